@@ -29,7 +29,7 @@ package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConve
     /// The reason of a handshake that failed because both ends are one node.
     package static let selfDialed = "it is this node itself"
     /// The beginning of the reason of a handshake that got no answer.
-    package static let silentHandshake = "no handshake within"
+    package static let handshakeTimedOut = "no handshake within"
 
     package var isLinkLost: Bool {
         if case .linkBroken = self { true } else { false }
@@ -58,9 +58,9 @@ package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConve
         case .streamClosed(let service, let peer):
             "the \(service) stream to node \(peer) is finished on this side"
         case .messageTooLong(let bytes, let bytesMax):
-            "message of \(bytes) bytes; a stream takes \(bytesMax) at most"
+            "message of \(bytes) bytes; a stream allows at most \(bytesMax)"
         case .datagramTooLong(let bytes, let bytesMax):
-            "datagram of \(bytes) bytes; \(bytesMax) at most"
+            "datagram of \(bytes) bytes; at most \(bytesMax) are allowed"
         case .serviceNameTooLong(let name):
             "service name \"\(name)\" must have 1 to \(WireLimits.serviceNameBytesMax) bytes"
         case .tooManyStreams(let peer, let streamsMax):

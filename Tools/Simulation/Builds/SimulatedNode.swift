@@ -127,7 +127,7 @@ final class SimulatedNode {
                 question.primary > 0 && question.layers.prefix(question.primary).allSatisfy(store.holds)
         }
         if let step = question.step {
-            offer.lendsSlot = !step.build.isEmpty && slots.wouldLend(to: step)
+            offer.lendsSlot = !step.build.rawValue.isEmpty && slots.wouldLend(to: step)
             offer.waitSeconds = step.outlook.map { slots.expectedWait(of: $0, isWaiting: isWaiting) }
         }
         return offer

@@ -70,7 +70,7 @@ package actor StallMonitor {
         if isNew { await cluster.changeStalls { $0.peers.insert(peer) } }
         await links.resetLinks(to: peer, reason: Self.resetReason)
         guard isNew else { return }
-        logger.warning("transfers with node \(cluster.name(of: peer)) stall, and it is avoided; \(Self.remedy)")
+        logger.warning("transfers with node \(cluster.name(of: peer)) stall, so this node avoids it; \(Self.remedy)")
         await checkOwnSide(after: peer)
     }
 
@@ -81,7 +81,7 @@ package actor StallMonitor {
         let deadline = ContinuousClock.now + Self.diagnosisTimeout
         while let member = alive(peer) {
             guard ContinuousClock.now < deadline else { return true }
-            switch await links.connectEvidence(at: member.address, within: Self.connectTimeout) {
+            switch await links.probeTCP(at: member.address, within: Self.connectTimeout) {
             case .answered: return try await losesNextRetransmission(to: peer)
             case .accepted: return false
             case .refused, .silent, .unreachable: try await Task.sleep(for: Self.pollInterval)
@@ -118,12 +118,12 @@ package actor StallMonitor {
             if await echo(other.id) { return }
             guard await retransmissions(to: other.id) == 0 else { continue }
             // Without lost packets, the peer may only be overloaded.
-            let evidence = await links.connectEvidence(at: other.address, within: Self.connectTimeout)
+            let evidence = await links.probeTCP(at: other.address, within: Self.connectTimeout)
             guard evidence == .silent || evidence == .unreachable else { return }
         }
         guard !Task.isCancelled else { return }
         await cluster.changeStalls { $0.isLocal = true }
-        logger.warning("transfers of this node stall, and it works alone; \(Self.remedy)")
+        logger.warning("transfers of this node stall, so it builds without its peers; \(Self.remedy)")
     }
 
     // MARK: Recovery

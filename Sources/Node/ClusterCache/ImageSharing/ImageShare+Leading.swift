@@ -84,7 +84,7 @@ extension ImageShare {
                 if isSoleSource, let corruptPeer = attempt.peer {
                     corruptPeers.insert(corruptPeer)
                     distrust(corruptPeer, for: blob)
-                    await PeerCalls(dialer: dialer).reportCorruption(of: blob.digest, to: corruptPeer, logger: logger)
+                    await PeerClient(dialer: dialer).reportCorruption(of: blob.digest, to: corruptPeer, logger: logger)
                 }
                 if failure == nil { failure = error }
                 logger.debug(

@@ -25,7 +25,7 @@ package final class Prefetcher: Sendable {
         var current: (selection: SnapshotSelection, stop: AsyncStream<Void>.Continuation)?
         var preempt: [CheckedContinuation<Void, Never>] = []
         /// What has come of trees that no step has read yet, oldest first.
-        var prefetched: [(tree: Digest, moved: MovedBytes)] = []
+        var prefetched: [(tree: Digest, moved: TransferredBytes)] = []
 
         /// Takes out what has one of these layers to bring.
         mutating func removeWaiting(_ layers: Set<Digest>) -> [SnapshotSelection] {
@@ -81,20 +81,20 @@ package final class Prefetcher: Sendable {
     }
 
     /// What has come of a tree, once: it counts with the step that reads the tree first.
-    package func takeStats(_ tree: LayerChain) -> MovedBytes {
+    package func takeStats(_ tree: LayerChain) -> TransferredBytes {
         state.withLock { state in
             let mine = state.prefetched.filter { $0.tree == tree.id }
             state.prefetched.removeAll { $0.tree == tree.id }
-            return mine.reduce(MovedBytes()) { $0 + $1.moved }
+            return mine.reduce(TransferredBytes()) { $0 + $1.moved }
         }
     }
 
-    private func record(_ moved: MovedBytes, of tree: LayerChain) {
+    private func record(_ moved: TransferredBytes, of tree: LayerChain) {
         var stats = moved
         stats.prefetched = moved.pulled
         // The step itself counts what it does without.
         stats.leftOut = 0
-        guard stats != MovedBytes() else { return }
+        guard stats != TransferredBytes() else { return }
         state.withLock { state in
             state.prefetched.append((tree.id, stats))
             if state.prefetched.count > Self.prefetchedMax { state.prefetched.removeFirst() }

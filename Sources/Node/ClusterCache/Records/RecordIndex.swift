@@ -15,7 +15,7 @@ package import Telemetry
 /// Finds the record of a cache key: in this node's store, else with a peer whose digest has the key.
 ///
 /// A hit in a peer's Bloom digest is a hint; only the peer's own answer counts (DESIGN promise P6).
-package final class RecordIndex: Sendable {
+package final class RecordIndex: RecordProvider {
     /// What a peer is told of stays so long: time to decide, to open a stream, and for the first request.
     package static let leaseTTL = Duration.seconds(30)
 
@@ -159,11 +159,6 @@ package final class RecordIndex: Sendable {
         MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds)
     }
 
-    /// Whether all layers of a tree are on this node.
-    package func holds(_ chain: LayerChain) -> Bool {
-        chain.layers.allSatisfy { snapshots.contains($0.id) }
-    }
-
     /// The record here or at a peer, also one that is newer than the peer's digest here if it `asksAll`.
     ///
     /// The arbiter of a key covers that moment as a rule; but it may have died with the home of a build. Peers whose digest
@@ -219,7 +214,7 @@ package final class RecordIndex: Sendable {
     private func query(
         _ peers: [PeerID], for key: CacheKey, areHinted: Bool = true
     ) async -> [PeerID: RecordSearch.Answer] {
-        let answers = await withTaskGroup(of: (peer: PeerID, answer: HaveQuestions.Answer?).self) { group in
+        let answers = await withTaskGroup(of: (peer: PeerID, answer: KeyQueryBatcher.Answer?).self) { group in
             for peer in peers { group.addTask { (peer, await self.digests.ask(key, at: peer)) } }
             return await group.reduce(into: [PeerID: RecordSearch.Answer]()) { answers, next in
                 answers[next.peer] = Self.answer(next.answer)
@@ -231,7 +226,7 @@ package final class RecordIndex: Sendable {
         return answers
     }
 
-    private static func answer(_ answer: HaveQuestions.Answer?) -> RecordSearch.Answer {
+    private static func answer(_ answer: KeyQueryBatcher.Answer?) -> RecordSearch.Answer {
         guard let answer else { return .silent }
         return answer.bytes == nil ? .denied : .held(load: answer.load)
     }
@@ -240,7 +235,7 @@ package final class RecordIndex: Sendable {
     package func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord? {
         counters.add(\.bloomHits, 1)
         do {
-            if let record = try await PeerCalls(dialer: dialer).have([key], at: peer).first ?? nil {
+            if let record = try await PeerClient(dialer: dialer).have([key], at: peer).first ?? nil {
                 var confirmed = record
                 confirmed.result.holders = [peer]
                 return confirmed

@@ -37,7 +37,7 @@ package struct ReplicaReceiver: Sendable {
 
     /// Answers each result that the peer offers, once it is durable here or refused, until the peer ends the stream.
     package func serve(_ stream: any PeerStream, from source: PeerID) async throws {
-        var response = Peerbuild_Peer_V1_CopyAnswer()
+        var response = Peerbuild_Peer_V1_ReplicaResponse()
         while true {
             // After the record is stored: a drain that begins later finds it, and gives it on.
             response.draining = cluster.isDraining
@@ -45,13 +45,13 @@ package struct ReplicaReceiver: Sendable {
             let late = PeerCallError.malformed("no result within \(Self.offerTimeout)")
             let next = try await withTimeout(Self.offerTimeout, orThrow: late) { try await stream.receive() }
             guard let next, !response.draining else { return await stream.finish() }
-            response = try await receive(Peerbuild_Peer_V1_CopyOffer(serializedBytes: next), from: source)
+            response = try await receive(Peerbuild_Peer_V1_ReplicaOffer(serializedBytes: next), from: source)
         }
     }
 
     private func receive(
-        _ offer: Peerbuild_Peer_V1_CopyOffer, from source: PeerID
-    ) async throws -> Peerbuild_Peer_V1_CopyAnswer {
+        _ offer: Peerbuild_Peer_V1_ReplicaOffer, from source: PeerID
+    ) async throws -> Peerbuild_Peer_V1_ReplicaResponse {
         guard offer.aliases.count <= Self.aliasesMax else {
             throw PeerCallError.malformed("\(offer.aliases.count) aliases")
         }
@@ -71,7 +71,7 @@ package struct ReplicaReceiver: Sendable {
         }
         let held = LayerPins(stores.snapshots)
         defer { held.release() }
-        var response = Peerbuild_Peer_V1_CopyAnswer()
+        var response = Peerbuild_Peer_V1_ReplicaResponse()
         do {
             if records.local(record.key) == nil {
                 response.bytes = try await pull(record, from: source, bytesMax: offer.bytesMax, into: held)

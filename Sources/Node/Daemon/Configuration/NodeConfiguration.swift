@@ -136,7 +136,7 @@ package struct NodeConfiguration: Sendable {
 
     /// The HTTP server for the dashboard, metrics and health probes.
     package struct Monitoring: Sendable {
-        package var address = HTTPAddress.automatic
+        package var address = HTTPListenAddress.automatic
         package var dashboardURL: String?
 
         fileprivate static let settings: [NodeSetting] = [
@@ -427,7 +427,7 @@ package struct NodeConfiguration: Sendable {
 
     /// The keys of a `[[worker.oci.gcpolicy]]` table.
     package static let gcPolicySettings: [Setting<DiskLimits.Policy>] = [
-        Setting(\.takesAll, .boolean, .file, key: "all", help: "Also evict shared and internal records"),
+        Setting(\.includesAll, .boolean, .file, key: "all", help: "Also evict shared and internal records"),
         Setting(
             \.filters, .list(.string()), .file, key: "filters",
             help: "Evict only records that match one of these filters, such as type==source.local"),
@@ -491,7 +491,7 @@ package enum ListenAddress: Sendable, Hashable, CustomStringConvertible {
 }
 
 /// The value of `--http`.
-package enum HTTPAddress: Sendable, Hashable {
+package enum HTTPListenAddress: Sendable, Hashable {
     /// The default port on loopback, or a free port if that is in use.
     case automatic
     case fixed(PeerAddress)
