@@ -20,7 +20,7 @@ package struct Solver: Sendable {
     /// The number of times that a lost result is looked up at other nodes.
     ///
     /// After that it is rebuilt, even if a node has a record.
-    package static let resultsSoughtMax = 1
+    package static let lostResultLookupsMax = 1
 
     struct Target: Sendable {
         var build: BuildID
@@ -30,10 +30,11 @@ package struct Solver: Sendable {
 
     var live: [VertexID: LiveVertex] = [:]
     /// The vertices of each build, in insertion order.
-    var held: [BuildID: [VertexID]] = [:]
-    /// The number of vertices and of requests so far.
+    var verticesByBuild: [BuildID: [VertexID]] = [:]
+    /// The number of vertices so far.
     private var vertexCountEver = 0
-    private(set) var requestCount = 0
+    /// The number of requests so far; it changes whenever builds want more.
+    package private(set) var requestCount = 0
     var targets: [Target] = []
     var failedBuilds: [BuildID] = []
     var queue: [VertexID] = []
@@ -56,9 +57,6 @@ package struct Solver: Sendable {
     /// The number of vertices that running builds hold.
     package var vertexCount: Int { live.count }
 
-    /// The number of requests so far; it changes whenever builds want more.
-    package var requestsSeen: Int { requestCount }
-
     /// The number of segments whose node is remembered.
     package var segmentCountHeld: Int { segmentNodes.count }
 
@@ -71,15 +69,15 @@ package struct Solver: Sendable {
     package func vertex(_ id: VertexID) -> Vertex? { live[id]?.vertex }
 
     /// Returns the record and aliases of a build's vertex; nil until it has a result.
-    package func settled(
+    package func completedRecord(
         _ digest: Digest, for build: BuildID
-    ) -> (record: FoundRecord, aliases: [CacheKey], isWhole: Bool)? {
-        for id in held[build] ?? [] where id.digest == digest {
+    ) -> (record: FoundRecord, aliases: [CacheKey], isComplete: Bool)? {
+        for id in verticesByBuild[build] ?? [] where id.digest == digest {
             guard let vertex = live[id], let key = vertex.key, let result = vertex.result else { continue }
             let aliases = vertex.definitionKey.map { $0 == key ? [] : [$0] } ?? []
             return (
                 FoundRecord(canonicalKey: key, result: result, reads: vertex.reads), aliases,
-                vertex.vertex.isWhole(result)
+                vertex.vertex.isComplete(result)
             )
         }
         return nil
@@ -88,7 +86,7 @@ package struct Solver: Sendable {
     /// Returns the key of each vertex of a build, and its result if it was wanted.
     package func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
         var outcomes: [Digest: (key: CacheKey?, result: VertexResult?)] = [:]
-        for id in held[build] ?? [] where outcomes[id.digest]?.result == nil {
+        for id in verticesByBuild[build] ?? [] where outcomes[id.digest]?.result == nil {
             if let vertex = live[id] { outcomes[id.digest] = (vertex.key, vertex.result) }
         }
         return outcomes
@@ -103,13 +101,13 @@ package struct Solver: Sendable {
         case .requested(let build, let session, let graph, let edges):
             request(edges, of: graph, for: build, session: session)
         case .expected(let build, let seconds):
-            if let held = held[build] { forecasts[build, default: .init()].expect(seconds, of: held, in: live) }
+            if let vertices = verticesByBuild[build] { forecasts[build, default: .init()].expect(seconds, of: vertices, in: live) }
         case .timed(let id, let seconds): for build in builds(of: id) { forecasts[build]?.ran(id, seconds: seconds) }
         case .released(let build): release(build)
-        case .sourceKeyed(let id, let key, let result): sourceKeyed(id, key, result)
+        case .sourceIdentified(let id, let key, let result): sourceIdentified(id, key, result)
         case .lookedUp(let id, let key, let record): lookedUp(id, key, record)
-        case .offered(let id, let key, let offer): offered(id, key, offer, reads: offer.reads)
-        case .spared(let id, let key, let reads): offered(id, key, nil, reads: reads)
+        case .remoteCacheHit(let id, let key, let hit): remoteCacheHit(id, key, hit, reads: hit.reads)
+        case .skipped(let id, let key, let reads): remoteCacheHit(id, key, nil, reads: reads)
         case .invalidated(let invalidations): invalidated(invalidations)
         case .contentDigested(let id, let input, let digest):
             guard live[id]?.state == .digesting else { break }
@@ -187,10 +185,10 @@ package struct Solver: Sendable {
             restart(id)
             live[id]?.excluded = []
             live[id]?.refusals = []
-            live[id]?.hasSoughtDevices = false
-            live[id]?.distrusted = []
+            live[id]?.skipsOptionalDevices = false
+            live[id]?.failedHolders = []
             live[id]?.resultsLost = 0
-            live[id]?.refusesOffers = false
+            live[id]?.ignoresRemoteCache = false
             live[id]?.fallback = nil
             // Consumers that wanted its result before the failure stay live as long as the failed build does.
             queue += live[id]?.consumers ?? []
@@ -198,7 +196,7 @@ package struct Solver: Sendable {
         if live[id]?.builds.contains(build) == false {
             if live[id]?.builds.isEmpty == false { effects.append(.joined(id, build: build)) }
             live[id]?.builds.append(build)
-            held[build, default: []].append(id)
+            verticesByBuild[build, default: []].append(id)
         }
         return id
     }
@@ -209,32 +207,32 @@ package struct Solver: Sendable {
         forecasts[build] = nil
         epochs[build] = nil
         if epochs.isEmpty { epoch = 0 }
-        let mine = held.removeValue(forKey: build) ?? []
+        let mine = verticesByBuild.removeValue(forKey: build) ?? []
         for id in mine {
             precondition(
                 live[id]?.builds.contains(build) == true, "build \(build) holds \(id.digest), which is not its own")
             live[id]?.builds.removeAll { $0 == build }
-            live[id]?.givenTo.removeAll { $0 == build }
+            live[id]?.deliveredTo.removeAll { $0 == build }
         }
         let orphans = mine.filter { live[$0]?.builds.isEmpty == true }
         guard !orphans.isEmpty else { return }
         let gone = Set(orphans)
-        var bereft: Set<VertexID> = []
+        var affectedInputs: Set<VertexID> = []
         for id in orphans {
             guard let vertex = live.removeValue(forKey: id) else { continue }
             switch vertex.state {
             case .running, .identifying, .lookingUp, .digesting: effects.append(.cancel(id))
             default: break
             }
-            bereft.formUnion(vertex.inputs.map(\.vertex).filter { !gone.contains($0) })
+            affectedInputs.formUnion(vertex.inputs.map(\.vertex).filter { !gone.contains($0) })
             if let segment = vertex.segment { leave(segment) }
             // Builds that joined a waiting duplicate later do not hold this vertex, so the duplicate runs itself.
-            for twin in vertex.twins where live[twin]?.state == .awaitingTwin {
-                live[twin]?.state = .awaitingInputs
-                queue.append(twin)
+            for duplicate in vertex.duplicates where live[duplicate]?.state == .awaitingDuplicate {
+                live[duplicate]?.state = .awaitingInputs
+                queue.append(duplicate)
             }
         }
-        for id in bereft { live[id]?.consumers.removeAll(where: gone.contains) }
+        for id in affectedInputs { live[id]?.consumers.removeAll(where: gone.contains) }
         uncachedRuns = uncachedRuns.filter { !gone.contains($0.value) }
     }
 

@@ -146,7 +146,7 @@ struct MachineSampleTests {
         let silent = Self.member(5) { $0.condition = .stalled }
         let unable = Self.member(6) { $0.load.fault = .controlGroups }
         let members = [well, unable, low, unknown, late, silent]
-        let ids = Placement.groups(members.map { (peer: $0.id, standing: $0.standing) })
+        let ids = Placement.groups(members.map { (peer: $0.id, condition: $0.schedulingCondition) })
             .map { $0.map(\.rawValue) }
         #expect(ids == [[1, 2], [3, 4, 5], [6]])
     }

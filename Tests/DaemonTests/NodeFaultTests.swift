@@ -108,12 +108,12 @@ struct NodeFaultTests {
             (SnapshotError.diskFull(path: "/"), disk),
             (SnapshotError.system(call: "write", path: "/", code: EROFS), disk),
             (VertexFailure("exit", exitCode: 1), .work),
-            (VertexFailure("gone", blame: .unclear), .unclear),
+            (VertexFailure("gone", cause: .unclear), .unclear),
             (CocoaError(.fileReadUnknown), .unclear),
         ]
-        for (error, blame) in errors { #expect(FailureCause(of: error) == blame, "\(error)") }
-        for blame in [FailureCause.work, .unclear] + NodeFault.allCases.map(FailureCause.node) {
-            #expect(FailureCause(code: blame.code) == blame)
+        for (error, cause) in errors { #expect(FailureCause(of: error) == cause, "\(error)") }
+        for cause in [FailureCause.work, .unclear] + NodeFault.allCases.map(FailureCause.node) {
+            #expect(FailureCause(code: cause.code) == cause)
         }
         // Of a later version.
         #expect(FailureCause(code: 6) == .node(.privileges) && FailureCause(code: 7) == .node(.other) && FailureCause(code: 99) == .unclear)

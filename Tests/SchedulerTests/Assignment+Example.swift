@@ -7,6 +7,6 @@ extension Assignment {
     /// A vertex without inputs that has not been placed yet.
     static let example = Assignment(
         vertex: VertexID(digest: Digest.of([2])), segment: SegmentID(number: 1), key: CacheKey(Digest.of([3])),
-        aliases: [], inputs: [], node: nil, excluded: [], rest: [], sideInputs: [], ignoresCache: false,
-        seeksDevices: false)
+        aliases: [], inputs: [], node: nil, excluded: [], rest: [], secondaryInputs: [], ignoresCache: false,
+        requiresOptionalDevices: false)
 }

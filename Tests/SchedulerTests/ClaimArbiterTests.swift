@@ -78,7 +78,7 @@ import Testing
                     #expect(holders[key] == nil)
                     holders[key] = id
                 case .answer(let id, _), .refuse(let id): open[id] = nil
-                case .tell: Issue.record("no claim said which node it came from")
+                case .notify: Issue.record("no claim said which node it came from")
                 }
             }
         }

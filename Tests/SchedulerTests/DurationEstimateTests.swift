@@ -8,26 +8,26 @@ import Testing
 @Suite struct DurationEstimateTests {
     private func step(_ build: BuildID, chain: Double, isSmall: Bool = false) -> SlotRequest {
         SlotRequest(
-            build: build, outlook: DurationEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
+            build: build, estimate: DurationEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
     }
 
     /// The order in which steps start that wait behind a running one for the only slot.
-    private func order(_ steps: [SlotRequest]) -> [Int] {
-        var (queue, order) = (SlotQueue(slots: 1), [-1])
+    private func action(_ steps: [SlotRequest]) -> [Int] {
+        var (queue, action) = (SlotQueue(slots: 1), [-1])
         _ = queue.handle(.requested(-1, SlotRequest(build: "first")), at: .zero)
         for (ticket, step) in steps.enumerated() { _ = queue.handle(.requested(ticket, step), at: .zero) }
-        while case .grant(let ticket, _) = queue.handle(.left(order[order.count - 1]), at: .zero).first {
-            order.append(ticket)
+        while case .grant(let ticket, _) = queue.handle(.left(action[action.count - 1]), at: .zero).first {
+            action.append(ticket)
         }
-        return Array(order.dropFirst())
+        return Array(action.dropFirst())
     }
 
     @Test func `small builds go first and long chains next, and neither passes others for ever`() {
         let (short, long) = (step("short", chain: 20), step("long", chain: 1e9))
         let small = step("small", chain: 1, isSmall: true)
-        #expect(order([short, step("long", chain: 90), long, small]) == [3, 2, 1, 0])
-        #expect(order([short] + Array(repeating: small, count: 9)).firstIndex(of: 0) == SlotQueue.smallStreakMax)
-        #expect(order([short] + Array(repeating: long, count: 300)).prefix(258).contains(0))
+        #expect(action([short, step("long", chain: 90), long, small]) == [3, 2, 1, 0])
+        #expect(action([short] + Array(repeating: small, count: 9)).firstIndex(of: 0) == SlotQueue.smallStreakMax)
+        #expect(action([short] + Array(repeating: long, count: 300)).prefix(258).contains(0))
     }
 
     @Test func `a step expects to wait for the running one and for those that are more urgent`() {
@@ -44,36 +44,36 @@ import Testing
     @Test func `a long queue gives away steps behind its most urgent one, and asks their taker again`() {
         let steps = (0..<40).map {
             RebalancePolicy.Step(
-                number: $0, since: .zero, inputs: [], outlook: DurationEstimate(seconds: 10, chainSeconds: Double(99 - $0)))
+                number: $0, since: .zero, inputs: [], estimate: DurationEstimate(seconds: 10, chainSeconds: Double(99 - $0)))
         }
         let peers = (2...200).map { NodeInfo(peer: PeerID(rawValue: $0), slots: 1) }
         let own = PeerID(rawValue: 1)
-        var (relief, takers) = (RebalancePolicy(node: own), [PeerID]())
+        var (rebalancer, takers) = (RebalancePolicy(node: own), [PeerID]())
         for round in 1...4 {
             let now = MonotonicInstant.zero + .seconds(2 * round)
-            var effects = relief.handle(.due(steps, peers: peers), at: now)
-            while case .ask(let question) = effects.first {
-                let offers = ((question.includesCoordinator ? [own] : []) + question.peers).map { peer in
-                    var offer = Candidate(peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0, seeksSlots: true)
+            var effects = rebalancer.handle(.due(steps, peers: peers), at: now)
+            while case .ask(let query) = effects.first {
+                let offers = ((query.includesCoordinator ? [own] : []) + query.peers).map { peer in
+                    var offer = Candidate(peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0, isRebalancing: true)
                     // The first step waits as long here as anywhere.
-                    let behind: Double = 99 - (question.step?.outlook?.chainSeconds ?? 99)
+                    let behind: Double = 99 - (query.step?.estimate?.chainSeconds ?? 99)
                     offer.waitSeconds = peer == own ? 10 + 10 * behind : takers.contains(peer) ? 9 : 10
                     return offer
                 }
-                effects = relief.handle(.offered(offers), at: now)
+                effects = rebalancer.handle(.offered(offers), at: now)
             }
-            for case .giveBack(_, let taker) in effects { takers.append(taker) }
+            for case .requeue(_, let taker) in effects { takers.append(taker) }
         }
         #expect(takers.count > 1 && Set(takers).count == 1, "\(takers)")
     }
 
     @Test func `all homes ask the same keeper, each once`() throws {
         let peers = (1...9).map { PeerID(rawValue: $0) }
-        var keepers = EstimateOwners()
+        var owners = EstimateOwners()
         let asked = (0..<2).map { _ in
-            keepers.questions(for: ["make"], coordinator: PeerID(rawValue: 77), peers: peers).map(\.keeper)
+            owners.queries(for: ["make"], coordinator: PeerID(rawValue: 77), peers: peers).map(\.owner)
         }
-        let keeper = try #require(EstimateOwners.keeper(of: "make", among: peers.reversed()))
-        #expect(asked == [[keeper], []])
+        let owner = try #require(EstimateOwners.owner(of: "make", among: peers.reversed()))
+        #expect(asked == [[owner], []])
     }
 }

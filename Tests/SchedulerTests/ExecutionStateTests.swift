@@ -19,7 +19,7 @@ import Testing
 
     @Test func `arbiters are asked in the order of their weights, then the step runs without a claim`() {
         var search = ClaimSearch(key: key, claimant: coordinator)
-        var effect = search.handle(.begun(members: peers))
+        var effect = search.handle(.started(members: peers))
         var left = [coordinator] + peers
         for _ in 0..<ClaimSearch.attemptsMax {
             let owner = RendezvousHash.owner(of: key.digest, among: left)
@@ -32,7 +32,7 @@ import Testing
 
     @Test func `a node alone asks itself again when it has turned its own claim away`() {
         var search = ClaimSearch(key: key, claimant: coordinator)
-        #expect(search.handle(.begun(members: [])) == .ask(coordinator))
+        #expect(search.handle(.started(members: [])) == .ask(coordinator))
         for _ in 1..<ClaimSearch.attemptsMax { #expect(search.handle(.unanswered(members: [])) == .ask(coordinator)) }
         #expect(search.handle(.unanswered(members: [])) == .runUnclaimed)
     }
@@ -49,39 +49,39 @@ import Testing
     // MARK: Steps
 
     @Test func `the own record comes first, then the claim, whose outcome a holder has to confirm`() {
-        var course = ExecutionState()
-        #expect(course.handle(.begun) == .look)
-        #expect(course.handle(.looked(nil)) == .claim(rejecting: nil))
-        #expect(course.handle(.outcome(.record(record(on: peers[0], peers[1])))) == .confirm(at: peers[0]))
-        #expect(course.handle(.confirmed(nil)) == .confirm(at: peers[1]))
-        #expect(course.handle(.confirmed(record(on: peers[1]))) == .take(record(on: peers[1])))
+        var state = ExecutionState()
+        #expect(state.handle(.started) == .lookUp)
+        #expect(state.handle(.lookedUp(nil)) == .claim(rejecting: nil))
+        #expect(state.handle(.outcome(.record(record(on: peers[0], peers[1])))) == .confirm(at: peers[0]))
+        #expect(state.handle(.confirmed(nil)) == .confirm(at: peers[1]))
+        #expect(state.handle(.confirmed(record(on: peers[1]))) == .take(record(on: peers[1])))
     }
 
     @Test func `a step whose outcomes nobody confirms runs without a claim`() {
-        var course = ExecutionState()
-        var effect = course.handle(.begun)
+        var state = ExecutionState()
+        var effect = state.handle(.started)
         for rejection in 0..<ExecutionState.rejectionsMax {
-            #expect(effect == .look)
-            #expect(course.handle(.looked(nil)) == .claim(rejecting: rejection == 0 ? nil : peers[0]))
-            #expect(course.handle(.outcome(.record(record(on: peers[0])))) == .confirm(at: peers[0]))
-            effect = course.handle(.confirmed(nil))
+            #expect(effect == .lookUp)
+            #expect(state.handle(.lookedUp(nil)) == .claim(rejecting: rejection == 0 ? nil : peers[0]))
+            #expect(state.handle(.outcome(.record(record(on: peers[0])))) == .confirm(at: peers[0]))
+            effect = state.handle(.confirmed(nil))
         }
         #expect(effect == .runUnclaimed)
     }
 
     @Test func `the failure of another node's run is this one's too`() {
-        var course = ExecutionState()
-        _ = course.handle(.begun)
-        _ = course.handle(.looked(nil))
+        var state = ExecutionState()
+        _ = state.handle(.started)
+        _ = state.handle(.lookedUp(nil))
         let failure = VertexFailure("exit code: 3", exitCode: 3)
-        #expect(course.handle(.outcome(.failed(failure))) == .fail(failure))
+        #expect(state.handle(.outcome(.failed(failure))) == .fail(failure))
     }
 
     // MARK: Records
 
     @Test func `the least busy peer gives its record, and the others that have the key hold it too`() {
         var search = RecordSearch()
-        #expect(search.handle(.hinted(peers)) == .ask(Array(peers.prefix(RecordSearch.askedMax))))
+        #expect(search.handle(.hinted(peers)) == .ask(Array(peers.prefix(RecordSearch.queriedMax))))
         let answers: [PeerID: RecordSearch.Answer] = [
             peers[0]: .silent, peers[1]: .held(load: 4), peers[2]: .held(load: 1),
         ]

@@ -10,9 +10,9 @@ import Testing
 
     private func node(
         _ number: UInt64, _ platform: Platform = Self.amd64, _ capabilities: NodeCapabilities = [],
-        standing: NodeCondition = .well, labels: [String: String] = [:]
+        condition: NodeCondition = .healthy, labels: [String: String] = [:]
     ) -> NodeInfo {
-        var node = NodeInfo(peer: PeerID(rawValue: number), standing: standing, platforms: [platform], slots: 1)
+        var node = NodeInfo(peer: PeerID(rawValue: number), condition: condition, platforms: [platform], slots: 1)
         (node.name, node.capabilities, node.labels) = ("n\(number)", capabilities, labels)
         return node
     }
@@ -47,7 +47,7 @@ import Testing
         wanted.needsNetwork = true
         let isolated = node(1, Self.amd64, .noStepNetwork)
         #expect(eligible(wanted, [isolated, node(2)]) == ["n2"])
-        #expect(eligible(wanted, [isolated, node(2, standing: .draining)]) == ["n2"])
+        #expect(eligible(wanted, [isolated, node(2, condition: .draining)]) == ["n2"])
         #expect(eligible(wanted, [isolated]) == ["n1"])
     }
 
@@ -74,7 +74,7 @@ import Testing
         let allows = NodeCapabilities(entitlements: ["security.insecure"])
         let nodes = [
             node(1, labels: ["disk": "ssd"]), node(2, Self.amd64, allows, labels: ["disk": "hdd"]),
-            node(3, Self.amd64, allows, standing: .draining, labels: ["disk": "ssd"]), node(4), node(5),
+            node(3, Self.amd64, allows, condition: .draining, labels: ["disk": "ssd"]), node(4), node(5),
         ]
         let text = try #require(wanted.explanation(among: nodes))
         for part in [

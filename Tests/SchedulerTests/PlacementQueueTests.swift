@@ -26,8 +26,8 @@ import Testing
         return PlacementRequest(assignment: assignment, constraints: constraints, segment: ["make"])
     }
 
-    private func known(_ number: UInt64, _ standing: NodeCondition = .well, running: Int = 0) -> NodeInfo {
-        NodeInfo(peer: peer(number), standing: standing, slots: 2, running: running)
+    private func known(_ number: UInt64, _ condition: NodeCondition = .healthy, running: Int = 0) -> NodeInfo {
+        NodeInfo(peer: peer(number), condition: condition, slots: 2, running: running)
     }
 
     private func offer(_ number: UInt64, running: Int = 0) -> Candidate {
@@ -35,35 +35,35 @@ import Testing
     }
 
     /// Takes one request to the point where the nodes are known.
-    private func orders(
+    private func actions(
         _ request: PlacementRequest, coordinator: NodeInfo? = nil, _ peers: [NodeInfo]
-    ) -> (PlacementQueue, [PlacementQueue.Order]) {
+    ) -> (PlacementQueue, [PlacementQueue.Action]) {
         var queue = PlacementQueue(coordinator: Self.coordinator)
-        #expect(queue.handle(.requested(placement(1), request)).map(\.order) == [.survey])
-        let orders = queue.handle(.surveyed(placement(1), coordinator: coordinator ?? known(1), peers: peers)).map(\.order)
-        return (queue, orders)
+        #expect(queue.handle(.requested(placement(1), request)).map(\.action) == [.listNodes])
+        let actions = queue.handle(.nodesListed(placement(1), coordinator: coordinator ?? known(1), peers: peers)).map(\.action)
+        return (queue, actions)
     }
 
-    private func question(_ orders: [PlacementQueue.Order]) throws -> PlacementQuestion {
-        #expect(orders.count == 1)
-        let question: PlacementQuestion? = if case .ask(let question) = orders.first { question } else { nil }
-        return try #require(question)
+    private func query(_ actions: [PlacementQueue.Action]) throws -> OfferQuery {
+        #expect(actions.count == 1)
+        let query: OfferQuery? = if case .ask(let query) = actions.first { query } else { nil }
+        return try #require(query)
     }
 
     private func decision(_ effects: [PlacementQueue.Effect]) throws -> PlacementDecision {
         let decision: PlacementDecision? =
-            if case .settle(let decision) = effects.first?.order { decision } else { nil }
+            if case .finish(let decision) = effects.first?.action { decision } else { nil }
         return try #require(decision)
     }
 
     @Test func `the home node and the three best peers are asked, and the best offer wins`() throws {
-        var (queue, orders) = orders(
+        var (queue, actions) = actions(
             request(holders: [peer(5)]), (2...6).map { known($0, running: $0 == 6 ? 0 : 2) })
-        let question = try question(orders)
-        #expect(question.includesCoordinator && question.peers.count == Placement.askedMax)
+        let query = try query(actions)
+        #expect(query.includesCoordinator && query.peers.count == Placement.queriedMax)
         // It holds the input, which takes ten seconds to pull.
-        #expect(question.peers.first == peer(5))
-        #expect(question.layers.count == 1 && question.primary == 1)
+        #expect(query.peers.first == peer(5))
+        #expect(query.layers.count == 1 && query.primary == 1)
         let effects = queue.handle(.offered(placement(1), [offer(1, running: 2), offer(5)]))
         let decision = try decision(effects)
         #expect(effects.count == 1 && decision.node == peer(5) && decision.candidates.count == 2)
@@ -73,13 +73,13 @@ import Testing
         var peers = (2...300).map { known($0) }
         (peers[200].running, peers[200].queued) = (2, 500)
         let (holder, step) = (peers[200].peer, request(holders: [peers[200].peer]))
-        var (queue, orders) = orders(step, peers)
-        let first = try question(orders).peers
-        #expect(first.count == Placement.askedMax + 1 && first.last == holder)
+        var (queue, actions) = actions(step, peers)
+        let first = try query(actions).peers
+        #expect(first.count == Placement.queriedMax + 1 && first.last == holder)
         _ = queue.handle(.offered(placement(1), [offer(first[0].rawValue)]))
         _ = queue.handle(.requested(placement(2), step))
-        orders = queue.handle(.surveyed(placement(2), coordinator: known(1), peers: peers)).map(\.order)
-        let second = try question(orders).peers
+        actions = queue.handle(.nodesListed(placement(2), coordinator: known(1), peers: peers)).map(\.action)
+        let second = try query(actions).peers
         #expect(second.suffix(2) == [holder, first[0]])
         // Both are full and lack the input, but the one fetches it anyway.
         var offers = [offer(second[0].rawValue, running: 2), offer(first[0].rawValue, running: 2)]
@@ -97,8 +97,8 @@ import Testing
             (step.assignment.vertex.salt, step.sharedMounts, step.step) = (name, [mount], SlotRequest(build: build))
             count += 1
             _ = queue.handle(.requested(placement(count), step))
-            var effects = queue.handle(.surveyed(placement(count), coordinator: known(1), peers: [known(2), known(3)]))
-            if case .ask = effects.first?.order { effects = queue.handle(.offered(placement(count), [offer(idle)])) }
+            var effects = queue.handle(.nodesListed(placement(count), coordinator: known(1), peers: [known(2), known(3)]))
+            if case .ask = effects.first?.action { effects = queue.handle(.offered(placement(count), [offer(idle)])) }
             let decision = try decision(effects)
             return "\(decision.node.rawValue)\(decision.isPinned ? " pinned" : "")"
         }
@@ -114,12 +114,12 @@ import Testing
     }
 
     @Test func `segments are placed one at a time, and what was given away counts as load`() throws {
-        var (queue, _) = orders(request(), [known(2)])
+        var (queue, _) = actions(request(), [known(2)])
         #expect(queue.handle(.requested(placement(2), request())) == [])
         let effects = queue.handle(.offered(placement(1), [offer(1, running: 2), offer(2)]))
         #expect(effects.map(\.placement) == [placement(1), placement(2)])
-        #expect(effects.last?.order == .survey)
-        _ = queue.handle(.surveyed(placement(2), coordinator: known(1), peers: [known(2)]))
+        #expect(effects.last?.action == .listNodes)
+        _ = queue.handle(.nodesListed(placement(2), coordinator: known(1), peers: [known(2)]))
         // The peer's own word does not count the vertex that is on its way.
         let second = try decision(queue.handle(.offered(placement(2), [offer(1, running: 1), offer(2)])))
         #expect(second.candidates.map(\.candidate.running) == [1, 1])
@@ -127,18 +127,18 @@ import Testing
     }
 
     @Test func `a segment stays where it began, unless that node failed it or is gone`() throws {
-        let stays = orders(request(node: peer(2)), [known(2), known(3)]).1
-        #expect(stays == [.settle(PlacementDecision(node: peer(2)))])
+        let stays = actions(request(node: peer(2)), [known(2), known(3)]).1
+        #expect(stays == [.finish(PlacementDecision(node: peer(2)))])
         for request in [request(node: peer(2), excluding: [peer(2)]), request(node: peer(4))] {
-            _ = try question(orders(request, [known(2), known(3)]).1)
+            _ = try query(actions(request, [known(2), known(3)]).1)
         }
     }
 
     @Test func `strained nodes are asked when no well one offers, and the best silent one is tried last`() throws {
-        var (queue, first) = orders(request(excluding: [Self.coordinator]), [known(2, .strained), known(3)])
-        #expect(try question(first).peers == [peer(3)])
-        let second = queue.handle(.offered(placement(1), [])).map(\.order)
-        #expect(try question(second).peers == [peer(2)])
+        var (queue, first) = actions(request(excluding: [Self.coordinator]), [known(2, .degraded), known(3)])
+        #expect(try query(first).peers == [peer(3)])
+        let second = queue.handle(.offered(placement(1), [])).map(\.action)
+        #expect(try query(second).peers == [peer(2)])
         #expect(try decision(queue.handle(.offered(placement(1), []))).node == peer(3))
     }
 
@@ -150,15 +150,15 @@ import Testing
         let wanted = request(platform: Platform(os: "linux", architecture: "amd64"))
         var coordinator = emulator(at: Self.coordinator)
         coordinator.capabilities = NodeCapabilities(emulators: ["amd64"])
-        let question = try question(orders(wanted, coordinator: coordinator, [known(2, .draining), suspect, other]).1)
+        let query = try query(actions(wanted, coordinator: coordinator, [known(2, .draining), suspect, other]).1)
         // No native node is available, so the emulator is used.
-        #expect(question.includesCoordinator && question.peers.isEmpty)
-        let found = try self.question(orders(wanted, coordinator: coordinator, [known(5)]).1)
+        #expect(query.includesCoordinator && query.peers.isEmpty)
+        let found = try self.query(actions(wanted, coordinator: coordinator, [known(5)]).1)
         #expect(!found.includesCoordinator && found.peers == [peer(5)])
     }
 
     @Test func `a segment leaves a home that drains`() throws {
-        let asked = try question(orders(request(node: Self.coordinator), coordinator: known(1, .draining), [known(2)]).1)
+        let asked = try query(actions(request(node: Self.coordinator), coordinator: known(1, .draining), [known(2)]).1)
         #expect(!asked.includesCoordinator && asked.peers == [peer(2)])
     }
 
@@ -167,15 +167,15 @@ import Testing
     }
 
     @Test func `when all nodes have failed a vertex there is no decision`() throws {
-        let orders = orders(request(excluding: [Self.coordinator, peer(2)]), [known(2)]).1
-        #expect(orders == [.settle(nil)])
+        let actions = actions(request(excluding: [Self.coordinator, peer(2)]), [known(2)]).1
+        #expect(actions == [.finish(nil)])
     }
 
     @Test func `work that stays at home needs no question`() throws {
         let wanted = request(node: peer(2), isCoordinatorOnly: true)
-        let first = orders(wanted, coordinator: known(1, .draining), [known(2)]).1
-        #expect(first == [.settle(PlacementDecision(node: Self.coordinator, constraints: wanted.constraints))])
-        #expect(orders(request(excluding: [Self.coordinator], isCoordinatorOnly: true), [known(2)]).1 == [.settle(nil)])
+        let first = actions(wanted, coordinator: known(1, .draining), [known(2)]).1
+        #expect(first == [.finish(PlacementDecision(node: Self.coordinator, constraints: wanted.constraints))])
+        #expect(actions(request(excluding: [Self.coordinator], isCoordinatorOnly: true), [known(2)]).1 == [.finish(nil)])
     }
 
     @Test func `a suspect node is asked when it is the only one that qualifies`() throws {
@@ -183,7 +183,7 @@ import Testing
         wanted.constraints.labels = [try #require(LabelConstraint(flag: "gpu=yes"))]
         var suspect = known(3)
         (suspect.isSuspect, suspect.labels) = (true, ["gpu": "yes"])
-        let asked = try question(orders(wanted, [known(2), suspect]).1)
+        let asked = try query(actions(wanted, [known(2), suspect]).1)
         #expect(asked.peers == [peer(3)])
         #expect(!asked.includesCoordinator)
     }
@@ -212,10 +212,10 @@ import Testing
         ]
         let suitable = Set((tiers.first { !$0.isEmpty } ?? []).map(\.peer))
         let chosen: [PeerID] =
-            switch try #require(orders(wanted, coordinator: nodes[0], Array(nodes.dropFirst())).1.first) {
-            case .ask(let question): question.peers + (question.includesCoordinator ? [Self.coordinator] : [])
-            case .settle(let decision): decision.map { [$0.node] } ?? []
-            case .survey: []
+            switch try #require(actions(wanted, coordinator: nodes[0], Array(nodes.dropFirst())).1.first) {
+            case .ask(let query): query.peers + (query.includesCoordinator ? [Self.coordinator] : [])
+            case .finish(let decision): decision.map { [$0.node] } ?? []
+            case .listNodes: []
             }
         #expect(suitable.isSuperset(of: chosen))
         #expect(chosen.isEmpty == suitable.isEmpty)
@@ -231,12 +231,12 @@ import Testing
     @Test func `an offer from outside is priced by what steps took and how fast downloads were`() {
         var queue = PlacementQueue(coordinator: Self.coordinator)
         let offer = RemoteCacheHit(place: "cache", bytes: 40_000_000)
-        #expect(queue.priced(offer, step: "RUN make 1") == offer)
+        #expect(queue.withEstimates(offer, step: "RUN make 1") == offer)
         _ = queue.handle(.ran("RUN make 2", seconds: 3))
         _ = queue.handle(.downloaded(bytes: 10_000_000, seconds: 1))
         // Too little to tell a rate.
         _ = queue.handle(.downloaded(bytes: 1_000, seconds: 1))
-        let priced = queue.priced(offer, step: "RUN make 1")
-        #expect(priced.runSeconds == 3 && priced.fetchSeconds == 4 && !priced.isRunSooner)
+        let withEstimates = queue.withEstimates(offer, step: "RUN make 1")
+        #expect(withEstimates.runSeconds == 3 && withEstimates.fetchSeconds == 4 && !withEstimates.isRunFaster)
     }
 }

@@ -47,7 +47,7 @@ import Testing
         #expect(ranked.queueDelaySeconds == 6)
         #expect(ranked.pullSeconds == 1)
         #expect(ranked.runSeconds == 6)
-        #expect(ranked.scoreSeconds == 12 + Placement.linkToll)
+        #expect(ranked.scoreSeconds == 12 + Placement.linkPenalty)
     }
 
     @Test func `without home among them equal nodes are chosen by the key alone`() {
@@ -62,7 +62,7 @@ import Testing
 
     @Test func `run times are learned by coarse name`() {
         var estimates = RunTimeEstimates()
-        #expect(RunTimeEstimates.coarse("RUN make -j8  all") == RunTimeEstimates.coarse("RUN make -j16 all"))
+        #expect(RunTimeEstimates.normalize("RUN make -j8  all") == RunTimeEstimates.normalize("RUN make -j16 all"))
         #expect(estimates.expected("x") == DurationEstimate.defaultSeconds)
         estimates.record("x", seconds: 10)
         estimates.record("x", seconds: 20)

@@ -8,28 +8,28 @@ import Testing
     private func peer(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
 
     /// A step whose input takes two seconds to a node that lacks it.
-    private func step(_ number: Int, shunned: [PeerID] = [], platform: Platform? = nil) -> RebalancePolicy.Step {
+    private func step(_ number: Int, excludedNodes: [PeerID] = [], platform: Platform? = nil) -> RebalancePolicy.Step {
         let chain = LayerChain([LayerDescriptor(id: Digest.of([1]), bytes: 200_000_000)])
         return RebalancePolicy.Step(
             number: number, since: .zero, constraints: PlacementConstraints(platform: platform),
-            inputs: [Assignment.Input(chain: chain, holders: [])], shunned: shunned)
+            inputs: [Assignment.Input(chain: chain, holders: [])], excludedNodes: excludedNodes)
     }
 
     /// One round among nodes that answer with the load that is known of them; the steps that move, and where.
     private func round(_ steps: [RebalancePolicy.Step], _ peers: [NodeInfo], after seconds: Double) -> [Int: PeerID] {
-        var relief = RebalancePolicy(node: peer(1))
+        var rebalancer = RebalancePolicy(node: peer(1))
         let now = MonotonicInstant.zero + .seconds(seconds)
-        var (effects, moves) = (relief.handle(.due(steps, peers: peers), at: now)[...], [Int: PeerID]())
+        var (effects, moves) = (rebalancer.handle(.due(steps, peers: peers), at: now)[...], [Int: PeerID]())
         while let effect = effects.popFirst() {
             switch effect {
-            case .giveBack(let number, let node): moves[number] = node
-            case .ask(let question):
-                let offers = peers.filter { question.peers.contains($0.peer) }.map {
+            case .requeue(let number, let node): moves[number] = node
+            case .ask(let query):
+                let offers = peers.filter { query.peers.contains($0.peer) }.map {
                     Candidate(
                         peer: $0.peer, slots: $0.slots, running: $0.running, queued: $0.queued,
-                        bytesToPull: question.layers.totalBytes)
+                        bytesToPull: query.layers.totalBytes)
                 }
-                effects += relief.handle(.offered(offers), at: now)
+                effects += rebalancer.handle(.offered(offers), at: now)
             }
         }
         return moves
@@ -46,15 +46,15 @@ import Testing
     @Test func `no step moves to a node that would not get it from its home`() {
         let (own, other) = (Platform(os: "linux", architecture: "amd64"), Platform(os: "linux", architecture: "arm64"))
         let peers = [
-            NodeInfo(peer: peer(2), standing: .draining, slots: 1),
-            NodeInfo(peer: peer(3), standing: .unable, slots: 1),
+            NodeInfo(peer: peer(2), condition: .draining, slots: 1),
+            NodeInfo(peer: peer(3), condition: .notReady, slots: 1),
             NodeInfo(peer: peer(4), isSuspect: true, slots: 1), NodeInfo(peer: peer(5), platforms: [other], slots: 1),
             NodeInfo(peer: peer(6), slots: 1), NodeInfo(peer: peer(7), slots: 2, running: 1, queued: 1),
-            NodeInfo(peer: peer(8), standing: .strained, slots: 1),
+            NodeInfo(peer: peer(8), condition: .degraded, slots: 1),
         ]
-        let steps = [step(1, shunned: [peer(6)], platform: own)]
+        let steps = [step(1, excludedNodes: [peer(6)], platform: own)]
         #expect(round(steps, peers, after: 4).isEmpty)
-        #expect(round(steps, peers, after: RebalancePolicy.strainedSeconds) == [1: peer(8)])
+        #expect(round(steps, peers, after: RebalancePolicy.degradedWaitSeconds) == [1: peer(8)])
     }
 
     @Test func `a queued step moves only to a node that satisfies its constraints`() throws {
@@ -70,9 +70,9 @@ import Testing
     }
 
     @Test func `a home shuns a named node that it did not take, and a step that keeps coming back has to stay`() {
-        var moves = StepMoves(PlacementRequest(assignment: .example, segment: []))
-        var shunned = [moves.placed(on: peer(1))]
-        while shunned.last != .some(nil), moves.givenBack(for: peer(2)) { shunned.append(moves.placed(on: peer(1))) }
-        #expect(shunned.prefix(2) == [[], [peer(2)]] && shunned.count == StepMoves.movesMax + 1)
+        var moves = RequeueState(PlacementRequest(assignment: .example, segment: []))
+        var excludedNodes = [moves.placed(on: peer(1))]
+        while excludedNodes.last != .some(nil), moves.requeued(for: peer(2)) { excludedNodes.append(moves.placed(on: peer(1))) }
+        #expect(excludedNodes.prefix(2) == [[], [peer(2)]] && excludedNodes.count == RequeueState.movesMax + 1)
     }
 }

@@ -53,7 +53,7 @@ struct SlotQueueTests {
         bench.queue = SlotQueue(slots: 1, hasPrioritySlot: true)
         bench.ask(SlotRequest(build: "hung"))
         bench.ask(SlotRequest(build: "normal"))
-        #expect(bench.queue.wouldLend(to: SlotRequest(build: "first", priority: .high), at: .zero))
+        #expect(bench.queue.wouldGrantSpareSlot(to: SlotRequest(build: "first", priority: .high), at: .zero))
         for build: BuildID in ["first", "second", "third"] { bench.ask(SlotRequest(build: build, priority: .high)) }
         #expect(bench.started == [1, -3] && bench.queue.holders == ["hung", "first"])
         bench.end(3)
@@ -67,7 +67,7 @@ struct SlotQueueTests {
     @Test func `the priority slot passes a step that runs alone, and is not for a build that has a slot`() {
         var bench = Bench(slots: 1)
         bench.queue = SlotQueue(slots: 1, hasPrioritySlot: true)
-        bench.ask(SlotRequest(build: "wide", priority: .high, isAlone: true))
+        bench.ask(SlotRequest(build: "wide", priority: .high, isExclusive: true))
         bench.ask(SlotRequest(build: "wide", priority: .high))
         bench.ask(SlotRequest(build: "other", priority: .high))
         #expect(bench.started == [1, -3])
@@ -77,7 +77,7 @@ struct SlotQueueTests {
         var bench = Bench(slots: 2, spare: 1)
         bench.ask(SlotRequest(build: "big", isFromPeer: true), times: 4)
         #expect(
-            ["big", "small"].map { bench.queue.wouldLend(to: SlotRequest(build: $0), at: .zero) } == [false, true])
+            ["big", "small"].map { bench.queue.wouldGrantSpareSlot(to: SlotRequest(build: $0), at: .zero) } == [false, true])
         bench.ask(SlotRequest(build: "small"), times: 2)
         bench.end(5, 1)
         #expect(bench.started == [1, 2, -5, -6, 3])
@@ -128,7 +128,7 @@ struct SlotQueueTests {
     @Test func `nobody passes or joins a step that runs alone, and a full queue refuses others`() {
         var bench = Bench(slots: 4, spare: 2, waitingMax: 2)
         bench.ask(SlotRequest(build: "a"))
-        bench.ask(SlotRequest(build: "b", isAlone: true))
+        bench.ask(SlotRequest(build: "b", isExclusive: true))
         bench.ask(SlotRequest(build: "c"), times: 2)
         bench.end(1)
         #expect(bench.started == [1, 2] && bench.refused == [4] && bench.queue.wait(of: 3) == .otherStep)
@@ -149,7 +149,7 @@ struct SlotQueueTests {
             let steps = running.compactMap { requests[$0] }
             let bytes = steps.reduce(0) { $0 + (peaks[$1.name] ?? 0) }
             if steps.count > slots + spare { faults.append("\(steps.count) run") }
-            if steps.count > 1, bytes > 100 || steps.contains(where: \.isAlone) { faults.append("\(steps)") }
+            if steps.count > 1, bytes > 100 || steps.contains(where: \.isExclusive) { faults.append("\(steps)") }
             if steps.count(where: { $0.stepsMax != nil }) > 1 { faults.append("beyond the limit") }
             if steps.isEmpty, bench.queue.waitingCount > 0 { faults.append("nothing runs") }
             guard faults.isEmpty else { break }
@@ -158,7 +158,7 @@ struct SlotQueueTests {
                 let build = pick(6)
                 let request = SlotRequest(
                     build: "\(build)", isFromPeer: build < 3, priority: BuildPriority.allCases[pick(3)],
-                    stepsMax: build == 0 ? 1 : nil, name: "\(pick(4))", isAlone: pick(20) == 0)
+                    stepsMax: build == 0 ? 1 : nil, name: "\(pick(4))", isExclusive: pick(20) == 0)
                 bench.ask(request)
                 requests[bench.tickets] = request
             } else if !running.isEmpty {

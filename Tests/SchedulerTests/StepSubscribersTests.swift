@@ -6,42 +6,42 @@ import Testing
 /// How long a step goes on that others wait for.
 @Suite struct StepSubscribersTests {
     @Test func `a step ends with the last who wants it, and at once`() {
-        var audience = StepSubscribers()
-        #expect(audience.join() == 1)
-        audience.begun()
-        #expect(audience.join() == 2)
-        #expect(audience.leave(1, isLost: false) == .goOn)
-        #expect(audience.leave(2, isLost: false) == .stop)
-        #expect(audience.join() == nil)
+        var subscribers = StepSubscribers()
+        #expect(subscribers.join() == 1)
+        subscribers.started()
+        #expect(subscribers.join() == 2)
+        #expect(subscribers.leave(1, isLost: false) == .keepRunning)
+        #expect(subscribers.leave(2, isLost: false) == .stop)
+        #expect(subscribers.join() == nil)
     }
 
     @Test func `a step whose home is lost goes on for a while`() {
-        var audience = StepSubscribers()
-        #expect(audience.join() == 1)
-        audience.begun()
-        #expect(audience.leave(1, isLost: true) == .goOnAlone(2))
-        #expect(audience.giveUp(2) == .stop)
-        #expect(audience.join() == nil)
+        var subscribers = StepSubscribers()
+        #expect(subscribers.join() == 1)
+        subscribers.started()
+        #expect(subscribers.leave(1, isLost: true) == .startGracePeriod(2))
+        #expect(subscribers.gracePeriodExpired(2) == .stop)
+        #expect(subscribers.join() == nil)
     }
 
     @Test func `a build that comes back and is cancelled ends its step at once`() {
-        var audience = StepSubscribers()
-        #expect(audience.join() == 1)
-        audience.begun()
-        #expect(audience.leave(1, isLost: true) == .goOnAlone(2))
-        #expect(audience.join() == 3)
+        var subscribers = StepSubscribers()
+        #expect(subscribers.join() == 1)
+        subscribers.started()
+        #expect(subscribers.leave(1, isLost: true) == .startGracePeriod(2))
+        #expect(subscribers.join() == 3)
         // The wait for it is over, whenever that is noticed.
-        #expect(audience.giveUp(2) == .goOn)
-        #expect(audience.leave(3, isLost: false) == .stop)
+        #expect(subscribers.gracePeriodExpired(2) == .keepRunning)
+        #expect(subscribers.leave(3, isLost: false) == .stop)
     }
 
     @Test func `a loss that is noticed after the build has come back keeps nothing running`() {
-        var audience = StepSubscribers()
-        #expect(audience.join() == 1)
-        audience.begun()
-        #expect(audience.join() == 2)
-        #expect(audience.leave(1, isLost: true) == .goOn)
-        #expect(audience.leave(2, isLost: false) == .stop)
+        var subscribers = StepSubscribers()
+        #expect(subscribers.join() == 1)
+        subscribers.started()
+        #expect(subscribers.join() == 2)
+        #expect(subscribers.leave(1, isLost: true) == .keepRunning)
+        #expect(subscribers.leave(2, isLost: false) == .stop)
     }
 
     @Test func `a step that has not begun, or that another node runs too, is not kept for a lost home`() {
@@ -49,16 +49,16 @@ import Testing
         #expect(early.join() == 1)
         #expect(early.leave(1, isLost: true) == .stop)
         for isLostFirst in [false, true] {
-            var audience = StepSubscribers()
-            #expect(audience.join() == 1)
-            audience.begun()
+            var subscribers = StepSubscribers()
+            #expect(subscribers.join() == 1)
+            subscribers.started()
             if isLostFirst {
-                #expect(audience.leave(1, isLost: true) == .goOnAlone(2))
-                #expect(audience.overtaken() == .stop)
-                #expect(audience.giveUp(2) == .goOn)
+                #expect(subscribers.leave(1, isLost: true) == .startGracePeriod(2))
+                #expect(subscribers.superseded() == .stop)
+                #expect(subscribers.gracePeriodExpired(2) == .keepRunning)
             } else {
-                #expect(audience.overtaken() == .goOn)
-                #expect(audience.leave(1, isLost: true) == .stop)
+                #expect(subscribers.superseded() == .keepRunning)
+                #expect(subscribers.leave(1, isLost: true) == .stop)
             }
         }
     }
@@ -66,41 +66,41 @@ import Testing
     @Test(arguments: UInt64(0)..<500)
     func `a step runs as long as somebody wants it, and never without an end`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
-        var audience = StepSubscribers()
-        audience.begun()
-        var present = [audience.join()].compactMap(\.self)
+        var subscribers = StepSubscribers()
+        subscribers.started()
+        var present = [subscribers.join()].compactMap(\.self)
         // The newest wait for a lost home is the one that counts.
         var vigils: [Int] = []
-        var (isAlone, isStopped) = (false, false)
+        var (isExclusive, isStopped) = (false, false)
         for _ in 0..<60 {
             let effect: StepSubscribers.Effect
             switch random.next() % 6 {
             case 0, 1:
-                let number = audience.join()
+                let number = subscribers.join()
                 #expect((number == nil) == isStopped)
                 guard let number else { continue }
                 present.append(number)
-                isAlone = false
+                isExclusive = false
                 continue
             case 2, 3, 4:
                 guard !present.isEmpty else { continue }
                 let isLost = random.next() % 2 == 0
-                effect = audience.leave(present.remove(at: Int(random.next() % UInt64(present.count))), isLost: isLost)
-                isAlone = present.isEmpty && isLost
+                effect = subscribers.leave(present.remove(at: Int(random.next() % UInt64(present.count))), isLost: isLost)
+                isExclusive = present.isEmpty && isLost
                 #expect((effect == .stop) == (present.isEmpty && !isLost))
             default:
                 guard !vigils.isEmpty else { continue }
-                let counts = isAlone && vigils.count == 1
-                effect = audience.giveUp(vigils.removeFirst())
+                let counts = isExclusive && vigils.count == 1
+                effect = subscribers.gracePeriodExpired(vigils.removeFirst())
                 #expect((effect == .stop) == counts)
             }
-            if case .goOnAlone(let vigil) = effect { vigils.append(vigil) }
-            if effect == .stop { (isAlone, isStopped) = (false, true) }
+            if case .startGracePeriod(let gracePeriod) = effect { vigils.append(gracePeriod) }
+            if effect == .stop { (isExclusive, isStopped) = (false, true) }
         }
         for number in present {
-            if case .goOnAlone(let vigil) = audience.leave(number, isLost: true) { vigils.append(vigil) }
+            if case .startGracePeriod(let gracePeriod) = subscribers.leave(number, isLost: true) { vigils.append(gracePeriod) }
         }
-        for vigil in vigils { _ = audience.giveUp(vigil) }
-        #expect(audience.join() == nil, "nobody is left, and all waits are over")
+        for gracePeriod in vigils { _ = subscribers.gracePeriodExpired(gracePeriod) }
+        #expect(subscribers.join() == nil, "nobody is left, and all waits are over")
     }
 }

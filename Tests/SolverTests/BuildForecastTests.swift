@@ -14,9 +14,9 @@ import Testing
         world.send(.expected(build: "b", [first.vertex: 1, known.vertex: 5]))
         let id = VertexID(digest: first.vertex)
         #expect(
-            world.solver.outlook(of: id) == DurationEstimate(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
+            world.solver.estimate(of: id) == DurationEstimate(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
         // A keeper answers.
         world.send(.expected(build: "b", [new.vertex: 8]))
-        #expect(world.solver.outlook(of: id) == DurationEstimate(seconds: 1, chainSeconds: 9, buildSeconds: 14))
+        #expect(world.solver.estimate(of: id) == DurationEstimate(seconds: 1, chainSeconds: 9, buildSeconds: 14))
     }
 }

@@ -21,12 +21,12 @@ import Testing
     }
 
     /// The node that has the held step gives it back.
-    private func refuse(_ world: inout SolverHarness, _ blame: FailureCause, _ number: Int) throws {
+    private func refuse(_ world: inout SolverHarness, _ cause: FailureCause, _ number: Int) throws {
         let held = try #require(world.holding.last)
         let node = PeerID(rawValue: UInt64(number))
         // Placement has chosen a node that is not excluded.
         world.send(.placed(held.vertex, on: node))
-        let failure = VertexFailure("reason \(number)", blame: blame)
+        let failure = VertexFailure("reason \(number)", cause: cause)
         world.send(.refused(held.vertex, Refusal(node: node, name: "n\(number)", failure: failure)))
         world.settle()
     }
@@ -77,11 +77,11 @@ import Testing
         var world = try deviceWorld()
         try refuse(&world, .node(.runtime), 11)
         for number in 12..<15 { try refuse(&world, .node(.device), number) }
-        #expect(!world.holding.map(\.seeksDevices).contains(false))
+        #expect(!world.holding.map(\.requiresOptionalDevices).contains(false))
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         let last = try #require(world.runs.last)
-        #expect(world.failed.isEmpty && !last.seeksDevices)
+        #expect(world.failed.isEmpty && !last.requiresOptionalDevices)
         #expect(last.excluded == [PeerID(rawValue: 11)])
         // The search is not made twice.
         try refuse(&world, .node(.device), 12)
@@ -95,13 +95,13 @@ import Testing
         world.send(.unplaceable(try #require(world.holding.last).vertex, reason: "no devices"))
         world.settle()
         #expect(world.failed.isEmpty)
-        #expect(world.runs.last?.seeksDevices == false)
+        #expect(world.runs.last?.requiresOptionalDevices == false)
     }
 
     @Test func `a step runs without an optional device after as many nodes as are asked`() throws {
         var world = try deviceWorld()
-        for number in 0..<Solver.devicesSoughtMax { try refuse(&world, .node(.device), 11 + number) }
-        #expect(world.failed.isEmpty && world.runs.last?.seeksDevices == false)
+        for number in 0..<Solver.deviceRefusalsMax { try refuse(&world, .node(.device), 11 + number) }
+        #expect(world.failed.isEmpty && world.runs.last?.requiresOptionalDevices == false)
         world.finish("a")
         #expect(world.fulfilled["b1"]?.count == 1)
     }

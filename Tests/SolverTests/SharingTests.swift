@@ -7,7 +7,7 @@ import Testing
 /// Which work of several builds is one piece of work, and which must not be.
 @Suite struct SharingTests {
     private static func sources(asked world: SolverHarness) -> [VertexID] {
-        world.pending.compactMap { if case .keySource(let id) = $0 { id } else { nil } }
+        world.pending.compactMap { if case .identifySource(let id) = $0 { id } else { nil } }
     }
 
     @Test(arguments: ["local://context", "oci-layout://store/image@sha256:1"])

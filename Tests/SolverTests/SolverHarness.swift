@@ -19,13 +19,13 @@ struct SolverHarness {
     /// What a cache outside the cluster has, by command; nil where its blobs are gone.
     var offered: [String: VertexResult?] = [:]
     /// Steps of which caches outside have no result, and all that is made of them, by command.
-    var spared: Set<String> = []
+    var skipped: Set<String> = []
     /// The size of each offered layer; a million bytes take a second.
     var offeredBytes: Int64 = 1
     /// What is known of steps that have run before, by command.
     var runSeconds: [String: Double] = [:]
     /// Offers that were taken or refused for a price, by command.
-    var weighed: [String: RemoteCacheHit] = [:]
+    var compared: [String: RemoteCacheHit] = [:]
     /// Longest runs of steps, in seconds, by command.
     var limits: [String: Double] = [:]
     /// Steps whose offered result was loaded after their run had failed, by command.
@@ -94,19 +94,19 @@ struct SolverHarness {
 
     private mutating func carryOut(_ effect: SolverEffect) {
         switch effect {
-        case .keySource(let id): identify(id)
+        case .identifySource(let id): identify(id)
         case .lookUp(let id, let key):
-            if records[key] == nil, spared.contains(command(id)) { return send(.spared(id, key: key)) }
+            if records[key] == nil, skipped.contains(command(id)) { return send(.skipped(id, key: key)) }
             let isOffered = records[key] == nil && offered[command(id)] != nil
             guard isOffered else { return send(.lookedUp(id, key: key, record: records[key])) }
             var offer = RemoteCacheHit(place: "cache", bytes: offeredBytes, bytesPerSecond: 1_000_000)
             offer.runSeconds = runSeconds[command(id)]
-            offer.offeredInputs = Set(
+            offer.cachedInputs = Set(
                 Solver.View.lineage(of: id, in: solver).last?.inputs.filter { offered[command($0.vertex)] != nil } ?? []
             )
-            send(.offered(id, key: key, offer))
-        case .weighed(let id, let offer): weighed[command(id)] = offer
-        case .limit(let id, let seconds): limits[command(id)] = seconds
+            send(.remoteCacheHit(id, key: key, offer))
+        case .compared(let id, let offer): compared[command(id)] = offer
+        case .startTimeout(let id, let seconds): limits[command(id)] = seconds
         case .fellBack(let id, let failure): fellBack[command(id)] = failure
         case .load(let id, let key):
             loaded.append(command(id))
@@ -135,7 +135,7 @@ struct SolverHarness {
         guard let vertex = solver.vertex(id) else { return }
         let key = CacheKeyDerivation.sourceKey(kind: "test", identity: [vertex.name + (contents[vertex.name] ?? "")])
         let isLocal = vertex.name.hasPrefix("local://")
-        send(.sourceKeyed(id, key, result: isLocal ? Self.result(vertex.name, on: Self.coordinator) : nil))
+        send(.sourceIdentified(id, key, result: isLocal ? Self.result(vertex.name, on: Self.coordinator) : nil))
     }
 
     private mutating func run(_ assignment: Assignment) {

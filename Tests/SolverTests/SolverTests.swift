@@ -131,7 +131,7 @@ import Testing
         try world.request("b1", graph, session: "one")
         try world.request("b2", graph, session: "two")
         let sources = world.pending.compactMap { effect -> VertexID? in
-            if case .keySource(let id) = effect { id } else { nil }
+            if case .identifySource(let id) = effect { id } else { nil }
         }
         #expect(Set(sources).count == 3)
         world.settle()
@@ -201,14 +201,14 @@ import Testing
         }
         // The other branch waits for this one, and this one's input is being read.
         let waiting = try [result(of: "left2"), result(of: "right")]
-        let awaited = world.solver.awaitedResults
+        let awaited = world.solver.neededResults
         #expect(awaited.count == 2 && waiting.allSatisfy(awaited.contains), "\(awaited)")
         world.finish("right2")
         // Nobody reads them any more; the build's own result is exported.
         let join = try #require(world.runs.last)
-        #expect(world.solver.awaitedResults == [SolverHarness.result("\(join.key)", on: world.node(of: join))])
+        #expect(world.solver.neededResults == [SolverHarness.result("\(join.key)", on: world.node(of: join))])
         world.send(.released(build: "b1"))
-        #expect(world.solver.awaitedResults.isEmpty)
+        #expect(world.solver.neededResults.isEmpty)
     }
 
     @Test(arguments: UInt64(0)..<16)
@@ -218,13 +218,13 @@ import Testing
         let first = builder.run("first", on: builder.source("docker-image://base@1"))
         try world.request("b1", try builder.graph(for: first))
         world.settle()
-        let given = world.solver.awaitedResults
+        let given = world.solver.neededResults
         #expect(given.count == 1)
         try world.request("b2", try builder.graph(for: builder.run("second", on: first)))
         world.settle()
-        #expect(world.solver.awaitedResults.count == 2 && given.allSatisfy(world.solver.awaitedResults.contains))
+        #expect(world.solver.neededResults.count == 2 && given.allSatisfy(world.solver.neededResults.contains))
         world.send(.released(build: "b1"))
-        #expect(world.solver.awaitedResults.count == 1 && !given.allSatisfy(world.solver.awaitedResults.contains))
+        #expect(world.solver.neededResults.count == 1 && !given.allSatisfy(world.solver.neededResults.contains))
     }
 
     @Test(arguments: UInt64(0)..<16)

@@ -37,7 +37,7 @@ package struct ClaimArbiter: Sendable {
     package enum Effect: Hashable, Sendable {
         case grant(ClaimID)
         /// Notify a waiting claim of the node that holds the key.
-        case tell(ClaimID, holder: PeerID)
+        case notify(ClaimID, holder: PeerID)
         case answer(ClaimID, ClaimOutcome)
         /// Too many claims are waiting: end this claim's stream.
         case refuse(ClaimID)
@@ -86,11 +86,11 @@ package struct ClaimArbiter: Sendable {
         entry.waiters.append(id)
         entries[key] = entry
         claims[id] = Claim(key: key, node: node)
-        return tell([id], holder: entry.holder)
+        return notify([id], holder: entry.holder)
     }
 
-    private func tell(_ waiters: [ClaimID], holder: ClaimID) -> [Effect] {
-        claims[holder]?.node.map { node in waiters.map { .tell($0, holder: node) } } ?? []
+    private func notify(_ waiters: [ClaimID], holder: ClaimID) -> [Effect] {
+        claims[holder]?.node.map { node in waiters.map { .notify($0, holder: node) } } ?? []
     }
 
     /// Ends the holder's claim and sends its outcome to all waiting claims.
@@ -104,7 +104,7 @@ package struct ClaimArbiter: Sendable {
             let claim = claims.removeValue(forKey: waiter)
             precondition(claim?.key == key, "claim \(waiter.number) waits for \(key) and is open for another key")
         }
-        if case .record(let record) = outcome { remember(record, for: key) }
+        if case .record(let record) = outcome { cacheRecord(record, for: key) }
         return entry.waiters.map { .answer($0, outcome) }
     }
 
@@ -123,7 +123,7 @@ package struct ClaimArbiter: Sendable {
         }
         entry.holder = entry.waiters.removeFirst()
         entries[key] = entry
-        return [.grant(entry.holder)] + tell(entry.waiters, holder: entry.holder)
+        return [.grant(entry.holder)] + notify(entry.waiters, holder: entry.holder)
     }
 
     /// Removes a lost node from the cached outcomes, and drops those without another holder.
@@ -134,7 +134,7 @@ package struct ClaimArbiter: Sendable {
         }
     }
 
-    private mutating func remember(_ record: FoundRecord, for key: CacheKey) {
+    private mutating func cacheRecord(_ record: FoundRecord, for key: CacheKey) {
         if finished.updateValue(record, forKey: key) == nil { finishedOrder.append(key) }
         while finished.count > Self.finishedKeysMax, finishedStart < finishedOrder.count {
             finished[finishedOrder[finishedStart]] = nil

@@ -13,7 +13,7 @@ package struct ClaimSearch: Sendable {
 
     package enum Event: Sendable {
         /// The node needs the key; `members` are its live peers.
-        case begun(members: [PeerID])
+        case started(members: [PeerID])
         /// The last arbiter ended the claim without a grant or an outcome.
         case unanswered(members: [PeerID])
     }
@@ -26,7 +26,7 @@ package struct ClaimSearch: Sendable {
 
     private let key: CacheKey
     private let claimant: PeerID
-    private var asked: [PeerID] = []
+    private var queried: [PeerID] = []
 
     package init(key: CacheKey, claimant: PeerID) {
         self.key = key
@@ -37,24 +37,24 @@ package struct ClaimSearch: Sendable {
     package mutating func handle(_ event: Event) -> Effect {
         let members: [PeerID]
         switch event {
-        case .begun(let others):
-            precondition(asked.isEmpty, "the claim of \(key) began again after \(asked.count) arbiters")
+        case .started(let others):
+            precondition(queried.isEmpty, "the claim of \(key) began again after \(queried.count) arbiters")
             members = others
         case .unanswered(let others):
-            precondition(!asked.isEmpty, "no arbiter was asked for \(key), so none can fail to answer")
+            precondition(!queried.isEmpty, "no arbiter was asked for \(key), so none can fail to answer")
             members = others
         }
-        guard asked.count < Self.attemptsMax else { return .runUnclaimed }
+        guard queried.count < Self.attemptsMax else { return .runUnclaimed }
         // The claimant always remains a candidate, even after it has refused its own claim.
         let rank = { [key] (peer: PeerID) in (RendezvousHash.weight(of: peer, for: key.digest), peer) }
         // Like `RendezvousHash.owner`; each weight is computed once, because there may be hundreds of members.
         var first = rank(claimant)
         for member in members {
             let next = rank(member)
-            if next > first, !asked.contains(member) { first = next }
+            if next > first, !queried.contains(member) { first = next }
         }
         let arbiter = first.1
-        asked.append(arbiter)
+        queried.append(arbiter)
         return .ask(arbiter)
     }
 }

@@ -9,9 +9,9 @@ package struct ExecutionState: Sendable {
     package static let rejectionsMax = 3
 
     package enum Event: Sendable {
-        case begun
+        case started
         /// The local record of the key; nil on a cache miss.
-        case looked(FoundRecord?)
+        case lookedUp(FoundRecord?)
         /// The claim ended with the outcome of another node's run.
         case outcome(ClaimOutcome)
         /// The record of the last queried holder; nil if it has none or did not answer.
@@ -20,7 +20,7 @@ package struct ExecutionState: Sendable {
 
     package enum Effect: Hashable, Sendable {
         /// Look up the key in the local records.
-        case look
+        case lookUp
         /// Claim the key, and run the step if the claim is granted.
         ///
         /// The arbiter drops the cached outcome of the rejected holder.
@@ -44,8 +44,8 @@ package struct ExecutionState: Sendable {
     package mutating func handle(_ event: Event) -> Effect {
         precondition(rejections < Self.rejectionsMax, "a step goes on after \(rejections) rejected records")
         switch event {
-        case .begun: return .look
-        case .looked(let record): return record.map { .take($0) } ?? .claim(rejecting: rejected)
+        case .started: return .lookUp
+        case .lookedUp(let record): return record.map { .take($0) } ?? .claim(rejecting: rejected)
         case .outcome(.failed(let failure)): return .fail(failure)
         case .outcome(.record(let record)):
             unconfirmed = record.result.holders
@@ -59,6 +59,6 @@ package struct ExecutionState: Sendable {
         guard unconfirmed.isEmpty else { return .confirm(at: unconfirmed.removeFirst()) }
         rejected = firstHolder
         rejections += 1
-        return rejections < Self.rejectionsMax ? .look : .runUnclaimed
+        return rejections < Self.rejectionsMax ? .lookUp : .runUnclaimed
     }
 }

@@ -5,9 +5,9 @@
 /// grace period: if it then cancels, the step stops at once.
 package struct StepSubscribers: Sendable {
     package enum Effect: Hashable, Sendable {
-        case goOn
+        case keepRunning
         /// Keep running without subscribers, and call `gracePeriodExpired` with this number later.
-        case goOnAlone(Int)
+        case startGracePeriod(Int)
         /// Cancel the step; no subscriber can join any more.
         case stop
     }
@@ -15,9 +15,9 @@ package struct StepSubscribers: Sendable {
     private var count = 0
     private var waiting: Set<Int> = []
     /// The number of the current grace period; nil while there are subscribers.
-    private var vigil: Int?
-    private var hasBegun = false
-    private var isOvertaken = false
+    private var gracePeriod: Int?
+    private var hasStarted = false
+    private var isSuperseded = false
     private var isStopped = false
 
     package init() {}
@@ -25,14 +25,14 @@ package struct StepSubscribers: Sendable {
     /// Records that the step's process has started.
     ///
     /// Before that, cancelling the step loses no work.
-    package mutating func begun() { hasBegun = true }
+    package mutating func started() { hasStarted = true }
 
     /// Adds a subscriber and returns its number; nil if the step is being cancelled.
     package mutating func join() -> Int? {
         guard !isStopped else { return nil }
         count += 1
         waiting.insert(count)
-        vigil = nil
+        gracePeriod = nil
         return count
     }
 
@@ -40,26 +40,26 @@ package struct StepSubscribers: Sendable {
     ///
     /// `isLost` means that its connection broke before it cancelled the step.
     package mutating func leave(_ number: Int, isLost: Bool) -> Effect {
-        guard waiting.remove(number) != nil, waiting.isEmpty else { return .goOn }
-        guard isLost, hasBegun, !isOvertaken else { return stop() }
+        guard waiting.remove(number) != nil, waiting.isEmpty else { return .keepRunning }
+        guard isLost, hasStarted, !isSuperseded else { return stop() }
         count += 1
-        vigil = count
-        return .goOnAlone(count)
+        gracePeriod = count
+        return .startGracePeriod(count)
     }
 
     /// Ends a grace period; it has no effect if a subscriber has joined since.
-    package mutating func giveUp(_ number: Int) -> Effect { vigil == number ? stop() : .goOn }
+    package mutating func gracePeriodExpired(_ number: Int) -> Effect { gracePeriod == number ? stop() : .keepRunning }
 
     /// Records that another node runs the same step.
     ///
     /// Builds that fail over will find that run, so no grace period is needed.
-    package mutating func overtaken() -> Effect {
-        isOvertaken = true
-        return waiting.isEmpty && !isStopped ? stop() : .goOn
+    package mutating func superseded() -> Effect {
+        isSuperseded = true
+        return waiting.isEmpty && !isStopped ? stop() : .keepRunning
     }
 
     private mutating func stop() -> Effect {
-        vigil = nil
+        gracePeriod = nil
         isStopped = true
         return .stop
     }

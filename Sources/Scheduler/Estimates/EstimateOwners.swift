@@ -11,32 +11,32 @@ package struct EstimateOwners: Sendable {
     /// A graph with more new steps fills all slots in any order.
     package static let namesMax = 256
     /// The maximum number of owners in one round of queries.
-    private static let keepersMax = 32
+    private static let ownersMax = 32
 
-    private var asked: Set<String> = []
+    private var queried: Set<String> = []
 
     package init() {}
 
     /// Returns the owner of a normalized name among all live members.
-    package static func keeper(of name: String, among members: [PeerID]) -> PeerID? {
+    package static func owner(of name: String, among members: [PeerID]) -> PeerID? {
         let digest = Digest.of(name.utf8)
         return members.lazy.map { (RendezvousHash.weight(of: $0, for: digest), $0) }.max { $0 < $1 }?.1
     }
 
     /// Groups the normalized names that have not been queried before by the peer that owns them.
-    package mutating func questions(
+    package mutating func queries(
         for names: [String], coordinator: PeerID, peers: [PeerID]
-    ) -> [(keeper: PeerID, names: [String])] {
+    ) -> [(owner: PeerID, names: [String])] {
         guard !peers.isEmpty else { return [] }
-        if asked.count >= RunTimeEstimates.namesMax { asked = [] }
+        if queried.count >= RunTimeEstimates.namesMax { queried = [] }
         let members = peers + [coordinator]
-        var questions: [PeerID: [String]] = [:]
-        for name in names.filter({ !asked.contains($0) }).prefix(Self.namesMax) {
-            guard let keeper = Self.keeper(of: name, among: members), keeper != coordinator,
-                questions[keeper] != nil || questions.count < Self.keepersMax, asked.insert(name).inserted
+        var queries: [PeerID: [String]] = [:]
+        for name in names.filter({ !queried.contains($0) }).prefix(Self.namesMax) {
+            guard let owner = Self.owner(of: name, among: members), owner != coordinator,
+                queries[owner] != nil || queries.count < Self.ownersMax, queried.insert(name).inserted
             else { continue }
-            questions[keeper, default: []].append(name)
+            queries[owner, default: []].append(name)
         }
-        return questions.sorted { $0.key < $1.key }.map { ($0.key, $0.value) }
+        return queries.sorted { $0.key < $1.key }.map { ($0.key, $0.value) }
     }
 }

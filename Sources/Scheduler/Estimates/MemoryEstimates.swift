@@ -4,7 +4,7 @@
 /// waiting.
 struct MemoryEstimates: Sendable {
     /// A lower peak reduces the estimate by the difference divided by this number.
-    private static let sinkingDivisor: Int64 = 4
+    private static let decayDivisor: Int64 = 4
     /// More than any machine has, but small enough that the sum over all running steps cannot overflow.
     private static let bytesMax: Int64 = 1 << 46
 
@@ -16,7 +16,7 @@ struct MemoryEstimates: Sendable {
     mutating func record(_ name: String, peak: Int64) {
         let peak = min(max(0, peak), Self.bytesMax)
         if let known = bytes[name] {
-            bytes[name] = max(peak, known - (known - peak) / Self.sinkingDivisor)
+            bytes[name] = max(peak, known - (known - peak) / Self.decayDivisor)
             return
         }
         bytes[name] = peak

@@ -37,7 +37,7 @@ package struct RunTimeEstimates: Sendable {
 
     /// Removes the parts of a step's name that vary between builds: each run of digits becomes `#`, and each run of
     /// whitespace one space.
-    package static func coarse(_ name: String) -> String {
+    package static func normalize(_ name: String) -> String {
         // Fast path for printable ASCII, which needs no Unicode tables.
         guard name.utf8.contains(where: { $0 < 0x20 || $0 > 0x7e }) else {
             var bytes: [UInt8] = []

@@ -9,12 +9,12 @@ struct InputReceivers: Sendable {
     /// The number of remembered placements: enough for the branches of a few builds.
     private static let placementsMax = 16
     /// The maximum number of nodes returned for one input.
-    private static let namedMax = 3
+    private static let nodesPerInputMax = 3
 
     private var placements: [(input: Digest, node: PeerID)] = []
 
     /// Records that the vertex was placed on `node`.
-    mutating func note(_ assignment: Assignment, at node: PeerID) {
+    mutating func record(_ assignment: Assignment, at node: PeerID) {
         guard let input = assignment.inputs.first?.chain.layers.last?.id else { return }
         placements.removeAll { $0.node == node && $0.input == input }
         placements.append((input, node))
@@ -24,6 +24,6 @@ struct InputReceivers: Sendable {
     /// Returns the most recent nodes that received a step with the same primary input.
     func nodes(for assignment: Assignment) -> [PeerID] {
         let input = assignment.inputs.first?.chain.layers.last?.id
-        return placements.filter { $0.input == input }.suffix(Self.namedMax).map(\.node)
+        return placements.filter { $0.input == input }.suffix(Self.nodesPerInputMax).map(\.node)
     }
 }

@@ -4,7 +4,7 @@ package import OCI
 /// A node's capabilities and load, as known from gossip.
 package struct NodeInfo: Hashable, Sendable {
     package var peer: PeerID
-    package var standing: NodeCondition
+    package var condition: NodeCondition
     /// Whether the node has missed probes and may be dead.
     package var isSuspect: Bool
     /// The configured platforms, the native one first.
@@ -23,11 +23,11 @@ package struct NodeInfo: Hashable, Sendable {
     package var queued: Int
 
     package init(
-        peer: PeerID, standing: NodeCondition = .well, isSuspect: Bool = false, platforms: [Platform]? = nil, slots: Int,
+        peer: PeerID, condition: NodeCondition = .healthy, isSuspect: Bool = false, platforms: [Platform]? = nil, slots: Int,
         running: Int = 0, queued: Int = 0
     ) {
         self.peer = peer
-        self.standing = standing
+        self.condition = condition
         self.isSuspect = isSuspect
         self.platforms = platforms
         self.slots = slots

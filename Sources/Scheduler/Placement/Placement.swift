@@ -14,9 +14,9 @@ package struct Candidate: Hashable, Sendable {
     /// Whether the node has all layers of the segment's primary input.
     package var holdsPrimaryInput: Bool
     /// Whether the node has a queued step that it would move to any free slot (`RebalancePolicy`).
-    package var seeksSlots: Bool
+    package var isRebalancing: Bool
     /// Whether the segment would start at once in a spare slot, regardless of the queue.
-    package var lendsSlot = false
+    package var offersSpareSlot = false
     /// The expected wait for a slot, from the estimates of the steps on the node; nil if the node reported none.
     package var waitSeconds: Double?
     /// The bytes of input that the node has to fetch for an earlier step anyway.
@@ -24,7 +24,7 @@ package struct Candidate: Hashable, Sendable {
 
     package init(
         peer: PeerID, slots: Int, running: Int, queued: Int, bytesToPull: Int64,
-        holdsPrimaryInput: Bool = false, seeksSlots: Bool = false
+        holdsPrimaryInput: Bool = false, isRebalancing: Bool = false
     ) {
         self.peer = peer
         self.slots = slots
@@ -32,7 +32,7 @@ package struct Candidate: Hashable, Sendable {
         self.queued = queued
         self.bytesToPull = bytesToPull
         self.holdsPrimaryInput = holdsPrimaryInput
-        self.seeksSlots = seeksSlots
+        self.isRebalancing = isRebalancing
     }
 
     /// The slots that are available at once.
@@ -46,8 +46,8 @@ package struct Candidate: Hashable, Sendable {
     package static func load(
         _ load: (running: Int, queued: Int), arriving: Int, slots: Int
     ) -> (running: Int, queued: Int) {
-        let seated = min(arriving, max(0, slots - load.running))
-        return (load.running + seated, load.queued + arriving - seated)
+        let admitted = min(arriving, max(0, slots - load.running))
+        return (load.running + admitted, load.queued + arriving - admitted)
     }
 }
 
@@ -58,25 +58,25 @@ package struct RankedCandidate: Hashable, Sendable {
     package var pullSeconds: Double
     package var runSeconds: Double
     /// The penalty for pulling to a node without a free slot, which delays the inputs of other steps.
-    var tollSeconds: Double
+    var penaltySeconds: Double
 
     /// `max(queue delay, pull time) + run time + penalty`: inputs are pulled while the segment waits for a slot.
-    package var scoreSeconds: Double { max(queueDelaySeconds, pullSeconds) + runSeconds + tollSeconds }
+    package var scoreSeconds: Double { max(queueDelaySeconds, pullSeconds) + runSeconds + penaltySeconds }
 }
 
 /// A node's fitness for new work.
 ///
 /// A node in a later condition gets work only if no node in an earlier one takes it.
 package enum NodeCondition: Int, Hashable, Sendable, CaseIterable, Comparable {
-    case well
+    case healthy
     /// The node's event loop stalled recently, or its disk is low.
-    case strained
+    case degraded
     /// The node takes no new work from peers.
     ///
     /// It runs its own builds' steps only if no other node does.
     case draining
     /// The node reported that it cannot run steps; it may have recovered since.
-    case unable
+    case notReady
 
     package static func < (left: NodeCondition, right: NodeCondition) -> Bool { left.rawValue < right.rawValue }
 }
@@ -91,23 +91,23 @@ package enum Placement {
     ///
     /// Without this penalty a full cluster transfers three times as many bytes to shorten waits, and its links become
     /// the bottleneck.
-    package static let linkToll = 16.0
+    package static let linkPenalty = 16.0
     /// The penalty for a step of a small build, which has few inputs and cannot make up for a wait.
-    static let smallLinkToll = 4.0
+    static let smallLinkPenalty = 4.0
     /// Scores closer than this are a tie, because the estimates are not more precise.
     package static let tieSeconds = 0.02
     /// The number of best nodes, by gossiped load, that are queried for an offer.
     ///
     /// Holders of inputs are queried in addition.
-    package static let askedMax = 3
+    package static let queriedMax = 3
     /// The assumed rate of every link between nodes, in bytes per second (about 1 Gbit/s).
     package static let assumedLinkRate = DownloadRate.assumed
 
     /// Groups nodes by condition, best first.
     ///
     /// A group is queried only if no node of an earlier group makes an offer.
-    package static func groups(_ nodes: [(peer: PeerID, standing: NodeCondition)]) -> [[PeerID]] {
-        NodeCondition.allCases.map { standing in nodes.filter { $0.standing == standing }.map(\.peer) }
+    package static func groups(_ nodes: [(peer: PeerID, condition: NodeCondition)]) -> [[PeerID]] {
+        NodeCondition.allCases.map { condition in nodes.filter { $0.condition == condition }.map(\.peer) }
             .filter { !$0.isEmpty }
     }
 
@@ -117,14 +117,14 @@ package enum Placement {
         let ahead = Double(candidate.running + candidate.queued) - slots + 1
         // With a free slot there is no wait. Otherwise the k-th queued step waits for k running steps to finish.
         let wait = candidate.waitSeconds ?? ahead / slots * runSeconds
-        let delay = ahead > 0 && !candidate.lendsSlot ? wait : 0
+        let delay = ahead > 0 && !candidate.offersSpareSlot ? wait : 0
         let share = min(1, Double(candidate.running) / slots)
-        let tolled = candidate.freeSlots == 0 ? max(0, candidate.bytesToPull - candidate.sharedBytes) : 0
+        let penalizedBytes = candidate.freeSlots == 0 ? max(0, candidate.bytesToPull - candidate.sharedBytes) : 0
         return RankedCandidate(
             candidate: candidate, queueDelaySeconds: delay,
             pullSeconds: candidate.pullSeconds,
             runSeconds: runSeconds * (1 + contention * share),
-            tollSeconds: (isSmall ? smallLinkToll : linkToll) * Double(tolled) / assumedLinkRate)
+            penaltySeconds: (isSmall ? smallLinkPenalty : linkPenalty) * Double(penalizedBytes) / assumedLinkRate)
     }
 
     /// Returns the best `count` candidates, best first.

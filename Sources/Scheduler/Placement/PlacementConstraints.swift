@@ -45,7 +45,7 @@ package struct PlacementConstraints: Hashable, Sendable {
         guard platform != nil || needsNetwork else { return self }
         // Draining and excluded nodes count: a step must not lose its network because a node is cordoned.
         func isOffered(_ constraints: PlacementConstraints) -> Bool {
-            nodes.contains { $0.standing != .unable && constraints.unmet(by: $0).isEmpty }
+            nodes.contains { $0.condition != .notReady && constraints.unmet(by: $0).isEmpty }
         }
         var resolved = self
         resolved.needsNetwork = false
@@ -56,7 +56,7 @@ package struct PlacementConstraints: Hashable, Sendable {
         native.allowsEmulation = false
         let runsNatively =
             native.platform != nil
-            && nodes.contains { !$0.isSuspect && $0.standing < .draining && native.isSatisfied(by: $0) }
+            && nodes.contains { !$0.isSuspect && $0.condition < .draining && native.isSatisfied(by: $0) }
         return runsNatively ? native : resolved
     }
 
@@ -67,7 +67,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     package func canBePlaced(among nodes: [NodeInfo]) -> Bool {
         var required = self
         required.needsNetwork = false
-        return nodes.enumerated().contains { ($0 == 0 || $1.standing != .draining) && required.isSatisfied(by: $1) }
+        return nodes.enumerated().contains { ($0 == 0 || $1.condition != .draining) && required.isSatisfied(by: $1) }
     }
 
     /// The architecture of the nodes that run the vertex natively; nil if any node does.
@@ -119,7 +119,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     /// Explains why a node that meets the requirements does not get the vertex.
     private func state(of node: NodeInfo) -> String {
         if excludedNodes.contains(node.peer) { return "has already failed the step" }
-        return node.standing == .draining ? "is cordoned or draining" : "cannot run steps"
+        return node.condition == .draining ? "is cordoned or draining" : "cannot run steps"
     }
 
     private func unmet(by node: NodeInfo) -> [Requirement] {

@@ -54,7 +54,7 @@ package struct PlacementDecision: Hashable, Sendable {
 }
 
 /// A query for offers: each node reports its load and how many bytes of these layers it lacks.
-package struct PlacementQuestion: Hashable, Sendable {
+package struct OfferQuery: Hashable, Sendable {
     package var includesCoordinator: Bool
     /// The peers to query, the most promising first.
     package var peers: [PeerID]
@@ -78,7 +78,7 @@ package struct PlacementQueue: Sendable {
         /// A segment needs a node.
         case requested(PlacementID, PlacementRequest)
         /// The current nodes: the coordinator and its live peers.
-        case surveyed(PlacementID, coordinator: NodeInfo, peers: [NodeInfo])
+        case nodesListed(PlacementID, coordinator: NodeInfo, peers: [NodeInfo])
         /// The offers that arrived before the timeout.
         case offered(PlacementID, [Candidate])
         /// A vertex that was placed on this node has ended or was requeued.
@@ -90,19 +90,19 @@ package struct PlacementQueue: Sendable {
     }
 
     /// The next action of a placement.
-    package enum Order: Hashable, Sendable {
+    package enum Action: Hashable, Sendable {
         /// Reply with `nodesListed`.
-        case survey
-        case ask(PlacementQuestion)
+        case listNodes
+        case ask(OfferQuery)
         /// The placement is finished.
         ///
         /// The decision is nil if no available node satisfies the constraints.
-        case settle(PlacementDecision?)
+        case finish(PlacementDecision?)
     }
 
     package struct Effect: Hashable, Sendable {
         package var placement: PlacementID
-        package var order: Order
+        package var action: Action
     }
 
     private let coordinator: PeerID
@@ -114,7 +114,7 @@ package struct PlacementQueue: Sendable {
     private var receivers = InputReceivers()
     private var affinity = MountAffinity()
     /// The placements in arrival order; the first is in progress.
-    private var line: [(id: PlacementID, request: PlacementRequest)] = []
+    private var pending: [(id: PlacementID, request: PlacementRequest)] = []
     private var newest = PlacementID(number: 0)
     /// The search for the first placement, once the nodes are listed.
     private var search: PlacementSearch?
@@ -127,24 +127,24 @@ package struct PlacementQueue: Sendable {
         case .requested(let id, let request):
             precondition(id > newest, "placement \(id.number) was requested after \(newest.number)")
             newest = id
-            line.append((id, request))
-            return line.count == 1 ? begin() : []
-        case .surveyed(let id, let coordinator, let peers):
+            pending.append((id, request))
+            return pending.count == 1 ? begin() : []
+        case .nodesListed(let id, let coordinator, let peers):
             precondition(coordinator.peer == self.coordinator, "\(coordinator.peer) answers for the home node \(self.coordinator)")
             return choose(for: id, coordinator, peers)
         case .offered(let id, let candidates):
             _ = turn(of: id)
-            guard let order = search?.offered(candidates, outstanding) else {
+            guard let action = search?.offered(candidates, outstanding) else {
                 preconditionFailure("placement \(id.number) has offers and has asked nobody")
             }
-            return follow(order, for: id)
+            return follow(action, for: id)
         case .ended(let node):
             let count = outstanding[node] ?? 0
             precondition(count > 0, "a vertex came back from \(node), which has \(count)")
             outstanding[node] = count > 1 ? count - 1 : nil
             return []
         case .ran(let name, let seconds):
-            estimates.record(RunTimeEstimates.coarse(name), seconds: seconds)
+            estimates.record(RunTimeEstimates.normalize(name), seconds: seconds)
             return []
         case .downloaded(let bytes, let seconds):
             downloads.record(bytes: bytes, seconds: seconds)
@@ -160,7 +160,7 @@ package struct PlacementQueue: Sendable {
         var (seconds, unknown) = ([Digest: Double](), [String]())
         for vertex in graph.vertices {
             guard case .exec = vertex.operation.op else { continue }
-            let name = RunTimeEstimates.coarse(vertex.name)
+            let name = RunTimeEstimates.normalize(vertex.name)
             if let known = estimates.known(name) { seconds[vertex.digest] = known } else { unknown.append(name) }
         }
         return (seconds, unknown)
@@ -172,49 +172,49 @@ package struct PlacementQueue: Sendable {
     }
 
     /// Adds this coordinator's estimates of the step's run time and of the download rate to a remote cache hit.
-    package func priced(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
+    package func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
         var offer = offer
         offer.bytesPerSecond = downloads.bytesPerSecond
-        offer.runSeconds = estimates.known(RunTimeEstimates.coarse(name))
+        offer.runSeconds = estimates.known(RunTimeEstimates.normalize(name))
         return offer
     }
 
     /// Returns the expected run time of a step with this name; nil if none has run.
-    package func knownSeconds(of name: String) -> Double? { estimates.known(RunTimeEstimates.coarse(name)) }
+    package func knownSeconds(of name: String) -> Double? { estimates.known(RunTimeEstimates.normalize(name)) }
 
     private func turn(of id: PlacementID) -> PlacementRequest {
-        guard let first = line.first, first.id == id else {
-            preconditionFailure("placement \(id.number) spoke in the turn of \(line.first?.id.number ?? 0)")
+        guard let first = pending.first, first.id == id else {
+            preconditionFailure("placement \(id.number) spoke in the turn of \(pending.first?.id.number ?? 0)")
         }
         return first.request
     }
 
     /// Starts the first pending placement.
-    private func begin() -> [Effect] { line.first.map { [Effect(placement: $0.id, order: .survey)] } ?? [] }
+    private func begin() -> [Effect] { pending.first.map { [Effect(placement: $0.id, action: .listNodes)] } ?? [] }
 
     private mutating func choose(for id: PlacementID, _ coordinator: NodeInfo, _ peers: [NodeInfo]) -> [Effect] {
         var request = turn(of: id)
         request.assignment.node = affinity.node(for: request) ?? request.assignment.node
         precondition(search == nil, "placement \(id.number) was told twice which nodes are there")
-        let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.coarse($1)) }
+        let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.normalize($1)) }
         let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
         var choice = PlacementSearch(request, coordinator: coordinator, peers: peers, receivers: near, runSeconds: seconds)
-        let order = choice.begin(outstanding)
+        let action = choice.begin(outstanding)
         search = choice
-        return follow(order, for: id)
+        return follow(action, for: id)
     }
 
-    private mutating func follow(_ order: Order, for id: PlacementID) -> [Effect] {
-        guard case .settle(let decision) = order else { return [Effect(placement: id, order: order)] }
-        return [settle(decision)] + begin()
+    private mutating func follow(_ action: Action, for id: PlacementID) -> [Effect] {
+        guard case .finish(let decision) = action else { return [Effect(placement: id, action: action)] }
+        return [finish(decision)] + begin()
     }
 
-    private mutating func settle(_ decision: PlacementDecision?) -> Effect {
+    private mutating func finish(_ decision: PlacementDecision?) -> Effect {
         search = nil
         var decision = decision
-        if let node = decision?.node { decision?.isPinned = affinity.add(line[0].request, on: node) }
-        if let decision, !decision.candidates.isEmpty { receivers.note(line[0].request.assignment, at: decision.node) }
+        if let node = decision?.node { decision?.isPinned = affinity.add(pending[0].request, on: node) }
+        if let decision, !decision.candidates.isEmpty { receivers.record(pending[0].request.assignment, at: decision.node) }
         if let decision { outstanding[decision.node, default: 0] += 1 }
-        return Effect(placement: line.removeFirst().id, order: .settle(decision))
+        return Effect(placement: pending.removeFirst().id, action: .finish(decision))
     }
 }

@@ -8,7 +8,7 @@ struct PlacementSearch: Sendable {
     /// The number of peers per condition whose gossiped load is compared.
     ///
     /// In larger clusters that load is too stale to be useful.
-    private static let weighedMax = 32
+    private static let sampledMax = 32
     /// The number of input holders that are queried regardless of their load: a busy holder may still be faster than a
     /// pull.
     private static let holdersMax = 2
@@ -26,12 +26,12 @@ struct PlacementSearch: Sendable {
     /// The groups that have not been queried yet, best condition first.
     private var groups: ArraySlice<[PeerID]>
     /// The node on which the segment started, if it can continue there.
-    private let begunAt: PeerID?
-    private var asked: Set<PeerID> = []
+    private let segmentNode: PeerID?
+    private var queried: Set<PeerID> = []
     /// The coordinator's unfinished vertices per node at the time of the query.
-    private var given: [PeerID: Int] = [:]
+    private var assigned: [PeerID: Int] = [:]
     /// The best node of the first query; it gets the segment if no node answers.
-    private var silent: PeerID?
+    private var fallbackNode: PeerID?
 
     /// `receivers` are running a step of this coordinator with the same primary input.
     init(_ request: PlacementRequest, coordinator: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double) {
@@ -44,108 +44,108 @@ struct PlacementSearch: Sendable {
         self.constraints = constraints
         let own = constraints.isSatisfied(by: coordinator) ? [coordinator] : []
         // A draining coordinator is queried only after all other nodes, because its steps would end with it.
-        let begun = request.assignment.node.flatMap { node in (own + peers).first { $0.peer == node } }
-            .flatMap { $0.standing < .draining && !$0.isSuspect && constraints.isSatisfied(by: $0) ? $0 : nil }
-        begunAt = constraints.coordinator == nil ? begun?.peer : own.first?.peer
+        let started = request.assignment.node.flatMap { node in (own + peers).first { $0.peer == node } }
+            .flatMap { $0.condition < .draining && !$0.isSuspect && constraints.isSatisfied(by: $0) ? $0 : nil }
+        segmentNode = constraints.coordinator == nil ? started?.peer : own.first?.peer
         var eligible: [NodeInfo] = []
-        if begunAt == nil {
-            let takes = { (node: NodeInfo) in node.standing != .draining && constraints.isSatisfied(by: node) }
-            eligible = Self.weighed(of: peers, for: request, with: receivers) { !$0.isSuspect && takes($0) }
+        if segmentNode == nil {
+            let takes = { (node: NodeInfo) in node.condition != .draining && constraints.isSatisfied(by: node) }
+            eligible = Self.sampled(of: peers, for: request, with: receivers) { !$0.isSuspect && takes($0) }
             // The only suitable node may just have missed a probe: trying it is better than failing the build.
             if eligible.isEmpty, own.isEmpty {
-                eligible = Self.weighed(of: peers, for: request, with: receivers, takes)
+                eligible = Self.sampled(of: peers, for: request, with: receivers, takes)
             }
         }
         self.peers = eligible
-        groups = Placement.groups((eligible + own).map { ($0.peer, $0.standing) })[...]
+        groups = Placement.groups((eligible + own).map { ($0.peer, $0.condition) })[...]
         var seen: Set<Digest> = []
-        layers = (assignment.inputs + assignment.sideInputs).flatMap(\.chain.layers).filter {
+        layers = (assignment.inputs + assignment.secondaryInputs).flatMap(\.chain.layers).filter {
             seen.insert($0.id).inserted
         }
         bytes = layers.totalBytes
     }
 
     /// Samples the eligible peers: all that have some of the inputs, plus others from an offset derived from the key.
-    private static func weighed(
+    private static func sampled(
         of peers: [NodeInfo], for request: PlacementRequest, with receivers: [PeerID],
         _ isEligible: (NodeInfo) -> Bool
     ) -> [NodeInfo] {
         let assignment = request.assignment
-        let near = Array(Set(receivers + (assignment.inputs + assignment.sideInputs).flatMap(\.holders)))
+        let near = Array(Set(receivers + (assignment.inputs + assignment.secondaryInputs).flatMap(\.holders)))
         let draw = assignment.key.digest.bytes.prefix(4).reduce(0) { $0 << 8 | Int($1) }
         let first = draw % max(1, peers.count)
-        var (weighed, counts) = ([NodeInfo](), NodeCondition.allCases.map { _ in 0 })
+        var (sampled, counts) = ([NodeInfo](), NodeCondition.allCases.map { _ in 0 })
         for part in [first..<peers.count, 0..<first] {
             for place in part {
-                let (peer, kind) = (peers[place].peer, peers[place].standing.rawValue)
-                guard counts[kind] < weighedMax || near.contains(peer), isEligible(peers[place]) else { continue }
+                let (peer, kind) = (peers[place].peer, peers[place].condition.rawValue)
+                guard counts[kind] < sampledMax || near.contains(peer), isEligible(peers[place]) else { continue }
                 counts[kind] += 1
-                weighed.append(peers[place])
+                sampled.append(peers[place])
             }
         }
-        return weighed
+        return sampled
     }
 
     /// Keeps a segment on the node where it started; otherwise queries the first group.
-    mutating func begin(_ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
-        begunAt.map { .settle(decision(for: $0)) } ?? ask(outstanding)
+    mutating func begin(_ outstanding: [PeerID: Int]) -> PlacementQueue.Action {
+        segmentNode.map { .finish(decision(for: $0)) } ?? ask(outstanding)
     }
 
     /// Chooses the best offer, or queries the next group if there is none.
-    mutating func offered(_ candidates: [Candidate], _ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
+    mutating func offered(_ candidates: [Candidate], _ outstanding: [PeerID: Int]) -> PlacementQueue.Action {
         for candidate in candidates {
-            precondition(asked.contains(candidate.peer), "\(candidate.peer) made an offer and was not asked")
+            precondition(queried.contains(candidate.peer), "\(candidate.peer) made an offer and was not asked")
         }
         let ranked = rank(
             candidates.map { offer in
-                var offer = offer.counting(given[offer.peer] ?? 0)
+                var offer = offer.counting(assigned[offer.peer] ?? 0)
                 if receivers.contains(offer.peer) {
                     offer.sharedBytes = assignment.inputs.first?.chain.layers.totalBytes ?? 0
                 }
                 return offer
             })
         guard let first = ranked.first else { return ask(outstanding) }
-        return .settle(decision(for: first.candidate.peer, among: ranked))
+        return .finish(decision(for: first.candidate.peer, among: ranked))
     }
 
     private func decision(for node: PeerID, among candidates: [RankedCandidate] = []) -> PlacementDecision {
         PlacementDecision(node: node, candidates: candidates, constraints: constraints)
     }
 
-    private mutating func ask(_ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
+    private mutating func ask(_ outstanding: [PeerID: Int]) -> PlacementQueue.Action {
         // No node answered in time, but one may be slow rather than dead.
-        guard let group = groups.popFirst() else { return .settle(silent.map { decision(for: $0) }) }
-        given = outstanding
+        guard let group = groups.popFirst() else { return .finish(fallbackNode.map { decision(for: $0) }) }
+        assigned = outstanding
         let members = peers.filter { group.contains($0.peer) }
-        var best = rank(members.map(estimate), best: Placement.askedMax).map(\.candidate.peer)
-        let holders = rank(members.compactMap(holding), best: Self.holdersMax).map(\.candidate.peer)
+        var best = rank(members.map(gossipCandidate), best: Placement.queriedMax).map(\.candidate.peer)
+        let holders = rank(members.compactMap(holderCandidate), best: Self.holdersMax).map(\.candidate.peer)
         for peer in holders + receivers where peer != coordinator && group.contains(peer) && !best.contains(peer) {
             best.append(peer)
         }
-        let question = PlacementQuestion(
+        let query = OfferQuery(
             includesCoordinator: group.contains(coordinator), peers: best, layers: layers,
             primary: assignment.inputs.first?.chain.layers.count ?? 0, step: step)
-        silent = silent ?? question.peers.first
-        asked = Set(question.peers + (question.includesCoordinator ? [coordinator] : []))
-        return .ask(question)
+        fallbackNode = fallbackNode ?? query.peers.first
+        queried = Set(query.peers + (query.includesCoordinator ? [coordinator] : []))
+        return .ask(query)
     }
 
     /// Derives a candidate from a peer's gossiped load.
-    private func estimate(_ node: NodeInfo) -> Candidate {
+    private func gossipCandidate(_ node: NodeInfo) -> Candidate {
         let holdsInput = assignment.inputs.first?.holders.contains(node.peer) ?? false
         return Candidate(
             peer: node.peer, slots: node.slots, running: node.running, queued: node.queued,
             bytesToPull: holdsInput ? 0 : bytes, holdsPrimaryInput: holdsInput
-        ).counting(given[node.peer] ?? 0)
+        ).counting(assigned[node.peer] ?? 0)
     }
 
     /// Returns a holder of some inputs as an idle candidate; nil for other nodes.
-    private func holding(_ node: NodeInfo) -> Candidate? {
+    private func holderCandidate(_ node: NodeInfo) -> Candidate? {
         let holds = { (input: Assignment.Input) in input.holders.contains(node.peer) }
-        guard assignment.inputs.contains(where: holds) || assignment.sideInputs.contains(where: holds) else {
+        guard assignment.inputs.contains(where: holds) || assignment.secondaryInputs.contains(where: holds) else {
             return nil
         }
-        let held = Set((assignment.inputs + assignment.sideInputs).filter(holds).flatMap(\.chain.layers).map(\.id))
+        let held = Set((assignment.inputs + assignment.secondaryInputs).filter(holds).flatMap(\.chain.layers).map(\.id))
         return Candidate(
             peer: node.peer, slots: node.slots, running: 0, queued: 0,
             bytesToPull: layers.filter { !held.contains($0.id) }.totalBytes)
@@ -153,7 +153,7 @@ struct PlacementSearch: Sendable {
 
     private func rank(_ candidates: [Candidate], best count: Int = .max) -> [RankedCandidate] {
         Placement.rank(
-            candidates, runSeconds: runSeconds, isSmall: step?.outlook?.isSmall == true, coordinator: coordinator,
+            candidates, runSeconds: runSeconds, isSmall: step?.estimate?.isSmall == true, coordinator: coordinator,
             key: assignment.key.digest, best: count)
     }
 }
@@ -161,10 +161,10 @@ struct PlacementSearch: Sendable {
 extension Candidate {
     /// Raises the candidate's load to at least the coordinator's `assigned` vertices, which its offer may not include
     /// yet.
-    func counting(_ given: Int) -> Candidate {
+    func counting(_ assigned: Int) -> Candidate {
         var candidate = self
-        candidate.running = max(running, min(slots, given))
-        candidate.queued = max(queued, given - slots)
+        candidate.running = max(running, min(slots, assigned))
+        candidate.queued = max(queued, assigned - slots)
         let unseen = candidate.running + candidate.queued - running - queued
         candidate.waitSeconds = waitSeconds.map {
             $0 + Double(unseen) * DurationEstimate.defaultSeconds / Double(max(1, slots))

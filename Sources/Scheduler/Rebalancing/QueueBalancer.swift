@@ -8,11 +8,11 @@ internal import Solver
 /// that become free.
 struct QueueBalancer: Sendable {
     /// The interval between two comparisons.
-    private static let periodNanoseconds = Duration.seconds(2).nanoseconds
+    private static let intervalNanoseconds = Duration.seconds(2).nanoseconds
     /// The number of nodes that one comparison queries, in addition to the recent targets.
-    private static let askedMax = 8
+    private static let queriedMax = 8
     /// The number of recent targets that are queried again, because they have most inputs of the next steps.
-    private static let takersMax = 3
+    private static let targetsMax = 3
     /// One in this many comparisons is for the most urgent step.
     private static let urgentEvery: UInt64 = 4
     /// A step moves only if that saves this many seconds and this share of its wait; the estimates are not more
@@ -23,18 +23,18 @@ struct QueueBalancer: Sendable {
     private let node: PeerID
     private var count: UInt64 = 0
     private var comparedAt: MonotonicInstant?
-    private var takers: [NodeInfo] = []
+    private var targets: [NodeInfo] = []
 
     init(node: PeerID) { self.node = node }
 
     private func isDue(at now: MonotonicInstant) -> Bool {
-        comparedAt.map { now.nanoseconds - $0.nanoseconds >= Self.periodNanoseconds } ?? true
+        comparedAt.map { now.nanoseconds - $0.nanoseconds >= Self.intervalNanoseconds } ?? true
     }
 
     /// Updates the recent targets from gossip, if a comparison is due.
     mutating func refresh(from peers: [NodeInfo], at now: MonotonicInstant) {
         guard isDue(at: now) else { return }
-        takers = takers.compactMap { taker in peers.firstIndex { $0.peer == taker.peer }.map { peers[$0] } }
+        targets = targets.compactMap { target in peers.firstIndex { $0.peer == target.peer }.map { peers[$0] } }
     }
 
     /// Returns the step to compare and the nodes to query: some `busy` ones and the recent targets.
@@ -42,28 +42,28 @@ struct QueueBalancer: Sendable {
     /// Returns nil if no comparison is due.
     mutating func next(
         of steps: ArraySlice<RebalancePolicy.Step>, beside busy: [NodeInfo], at now: MonotonicInstant
-    ) -> (step: RebalancePolicy.Step, asked: [NodeInfo])? {
-        guard isDue(at: now), let step = choose(of: steps), step.outlook != nil else { return nil }
+    ) -> (step: RebalancePolicy.Step, queried: [NodeInfo])? {
+        guard isDue(at: now), let step = choose(of: steps), step.estimate != nil else { return nil }
         let fits = { (other: NodeInfo) in
-            other.standing == .well && !other.isSuspect && step.constraints.isSatisfied(by: other)
+            other.condition == .healthy && !other.isSuspect && step.constraints.isSatisfied(by: other)
         }
-        var asked = Array(busy.filter(fits).prefix(Self.askedMax))
-        asked += takers.filter { taker in fits(taker) && !asked.contains { $0.peer == taker.peer } }
-        guard !asked.isEmpty else { return nil }
+        var queried = Array(busy.filter(fits).prefix(Self.queriedMax))
+        queried += targets.filter { target in fits(target) && !queried.contains { $0.peer == target.peer } }
+        guard !queried.isEmpty else { return nil }
         comparedAt = now
-        return (step, asked)
+        return (step, queried)
     }
 
     /// Returns the node where the step would start much sooner, including the transfer of its inputs; nil if the step
     /// stays.
-    mutating func taker(of step: RebalancePolicy.Step, among asked: [NodeInfo], _ offers: [Candidate]) -> PeerID? {
-        let toll = step.outlook?.isSmall == true ? Placement.smallLinkToll : Placement.linkToll
-        let start = { (offer: Candidate) in (offer.waitSeconds ?? .infinity) + (1 + toll) * offer.pullSeconds }
+    mutating func target(of step: RebalancePolicy.Step, among queried: [NodeInfo], _ offers: [Candidate]) -> PeerID? {
+        let penalty = step.estimate?.isSmall == true ? Placement.smallLinkPenalty : Placement.linkPenalty
+        let start = { (offer: Candidate) in (offer.waitSeconds ?? .infinity) + (1 + penalty) * offer.pullSeconds }
         guard let here = offers.first(where: { $0.peer == node })?.waitSeconds,
             let best = offers.filter({ $0.peer != node }).min(by: { start($0) < start($1) }),
             start(best) + max(Self.gainSecondsMin, Self.gainShareMin * here) <= here
         else { return nil }
-        takers = (takers.filter { $0.peer != best.peer } + asked.filter { $0.peer == best.peer }).suffix(Self.takersMax)
+        targets = (targets.filter { $0.peer != best.peer } + queried.filter { $0.peer == best.peer }).suffix(Self.targetsMax)
         return best.peer
     }
 
@@ -71,11 +71,11 @@ struct QueueBalancer: Sendable {
     /// steps.
     private mutating func choose(of steps: ArraySlice<RebalancePolicy.Step>) -> RebalancePolicy.Step? {
         let isLess = { (one: Int, other: Int) in
-            steps[one].outlook?.urgency ?? 0 < steps[other].outlook?.urgency ?? 0
+            steps[one].estimate?.urgency ?? 0 < steps[other].estimate?.urgency ?? 0
         }
         guard let first = steps.indices.max(by: isLess) else { return nil }
         defer { count += 1 }
-        guard count % Self.urgentEvery != 0, steps[first].outlook?.isSmall != true else { return steps[first] }
+        guard count % Self.urgentEvery != 0, steps[first].estimate?.isSmall != true else { return steps[first] }
         let (draw, size) = (SplitMix64.mix(count), UInt64(steps.count))
         let (one, other) = (steps.startIndex + Int(draw % size), steps.startIndex + Int((draw >> 32) % size))
         return steps[isLess(one, other) ? other : one]

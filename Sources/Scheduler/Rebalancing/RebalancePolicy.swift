@@ -10,16 +10,16 @@ package import Solver
 /// lost in queues. While no slot is free, steps move to nodes where they would start much sooner (`QueueBalancer`).
 package struct RebalancePolicy: Sendable {
     /// The interval between two rounds of queries, and the shortest wait that justifies a move.
-    package static let period = Duration.milliseconds(200)
+    package static let interval = Duration.milliseconds(200)
     /// The timeout of a query: a node that hangs must not keep free slots idle.
-    package static let answerLimit = Duration.milliseconds(300)
+    package static let queryTimeout = Duration.milliseconds(300)
     /// A degraded node only gets steps that have waited this many seconds.
-    package static let strainedSeconds = 5.0
+    package static let degradedWaitSeconds = 5.0
     /// The target number of queries that each node receives per interval from all queues, so that a free node is rarely
     /// missed.
-    private static let questionsHeard = 4
+    private static let queriesPerNode = 4
     /// The maximum number of load queries in one round, and of offer queries after them.
-    private static let askedMax = 256
+    private static let queriedMax = 256
 
     /// A step that waits for a slot and may run elsewhere.
     package struct Step: Hashable, Sendable {
@@ -31,27 +31,27 @@ package struct RebalancePolicy: Sendable {
         /// The input layers, without duplicates.
         package var layers: [LayerDescriptor]
         /// The coordinator's estimate, if it sent one.
-        package var outlook: DurationEstimate?
+        package var estimate: DurationEstimate?
         /// The time from which the step has waited long enough to move to any free node.
-        package let goesAnywhereFrom: MonotonicInstant
+        package let canMoveAnywhereFrom: MonotonicInstant
 
         package init(
             number: Int, since: MonotonicInstant, constraints: PlacementConstraints = PlacementConstraints(),
-            inputs: [Assignment.Input], shunned: [PeerID] = [], outlook: DurationEstimate? = nil
+            inputs: [Assignment.Input], excludedNodes: [PeerID] = [], estimate: DurationEstimate? = nil
         ) {
             self.number = number
             self.since = since
             self.constraints = constraints
-            self.constraints.excludedNodes += shunned
+            self.constraints.excludedNodes += excludedNodes
             var seen: Set<Digest> = []
             layers = inputs.flatMap(\.chain.layers).filter { seen.insert($0.id).inserted }
-            self.outlook = outlook
+            self.estimate = estimate
             let pullSeconds = DurationEstimate.clamped(Double(layers.totalBytes) / Placement.assumedLinkRate)
-            goesAnywhereFrom = MonotonicInstant(nanoseconds: since.nanoseconds &+ Int64(pullSeconds * 1e9))
+            canMoveAnywhereFrom = MonotonicInstant(nanoseconds: since.nanoseconds &+ Int64(pullSeconds * 1e9))
         }
 
         /// Whether the step has waited long enough to move to any free node.
-        package func goesAnywhere(at now: MonotonicInstant) -> Bool { now >= goesAnywhereFrom }
+        package func canMoveAnywhere(at now: MonotonicInstant) -> Bool { now >= canMoveAnywhereFrom }
     }
 
     package enum Event: Sendable {
@@ -65,31 +65,31 @@ package struct RebalancePolicy: Sendable {
         /// Query nodes for offers.
         ///
         /// This is always the last effect; without it the round is over.
-        case ask(PlacementQuestion)
+        case ask(OfferQuery)
         /// Requeue this step at its coordinator, unless it has started.
-        case giveBack(Int, to: PeerID)
+        case requeue(Int, to: PeerID)
     }
 
     /// The position in the list of peers at which the next round continues; each node starts at a different one.
     private var cursor: Int
     /// The number of nodes that the next round queries.
-    private var breadth = 2 * Self.questionsHeard
+    private var fanOut = 2 * Self.queriesPerNode
     private var steps: ArraySlice<Step> = []
     /// The step whose offers are awaited, and the queried nodes; nil during the load query.
-    private var offered: (step: Step, asked: Set<PeerID>)?
+    private var offered: (step: Step, queried: Set<PeerID>)?
     /// The nodes whose load was queried; after the replies, those that still have a free slot.
     private var nodes: [NodeInfo] = []
     /// The free slots of those nodes, minus the steps moved to them: a node's next offer may be sent before such a step
     /// arrives.
-    private var room: [PeerID: Int] = [:]
+    private var remainingSlots: [PeerID: Int] = [:]
     private var offersLeft = 0
 
-    private var comparison: QueueBalancer
+    private var balancer: QueueBalancer
     /// The step whose expected wait is being compared, and the queried nodes.
-    private var compared: (step: Step, asked: [NodeInfo])?
+    private var compared: (step: Step, queried: [NodeInfo])?
 
     package init(node: PeerID) {
-        comparison = QueueBalancer(node: node)
+        balancer = QueueBalancer(node: node)
         cursor = Int(SplitMix64.mix(node.rawValue) >> 40)
     }
 
@@ -105,57 +105,57 @@ package struct RebalancePolicy: Sendable {
         switch event {
         case .due(let waiting, let peers): return begin(waiting, peers, at: now)
         case .offered(let offers):
-            if let (step, asked) = compared {
-                return comparison.taker(of: step, among: asked, offers).map { [.giveBack(step.number, to: $0)] } ?? []
+            if let (step, queried) = compared {
+                return balancer.target(of: step, among: queried, offers).map { [.requeue(step.number, to: $0)] } ?? []
             }
-            guard let (step, asked) = offered else {
-                noteLoads(offers)
-                guard !room.isEmpty else { return compareWaits(at: now) }
-                steps = steps.sorted { $0.outlook?.urgency ?? 0 > $1.outlook?.urgency ?? 0 }[...]
+            guard let (step, queried) = offered else {
+                recordLoads(offers)
+                guard !remainingSlots.isEmpty else { return compareWaits(at: now) }
+                steps = steps.sorted { $0.estimate?.urgency ?? 0 > $1.estimate?.urgency ?? 0 }[...]
                 return askForNextStep(at: now)
             }
-            return move(step, offers, of: asked, at: now) + askForNextStep(at: now)
+            return move(step, offers, of: queried, at: now) + askForNextStep(at: now)
         }
     }
 
     private mutating func begin(_ waiting: [Step], _ peers: [NodeInfo], at now: MonotonicInstant) -> [Effect] {
-        let latest = now.nanoseconds - Self.period.nanoseconds
+        let latest = now.nanoseconds - Self.interval.nanoseconds
         steps = waiting.prefix(waiting.lastIndex { $0.since.nanoseconds <= latest }.map { $0 + 1 } ?? 0)
-        (offered, compared, offersLeft) = (nil, nil, Self.askedMax)
+        (offered, compared, offersLeft) = (nil, nil, Self.queriedMax)
         nodes.removeAll(keepingCapacity: true)
         guard !steps.isEmpty else { return [] }
-        comparison.refresh(from: peers, at: now)
+        balancer.refresh(from: peers, at: now)
         for _ in peers.indices {
-            guard nodes.count < breadth else { break }
+            guard nodes.count < fanOut else { break }
             cursor = (cursor + 1) % peers.count
-            if !peers[cursor].isSuspect, peers[cursor].standing <= .strained { nodes.append(peers[cursor]) }
+            if !peers[cursor].isSuspect, peers[cursor].condition <= .degraded { nodes.append(peers[cursor]) }
         }
-        return nodes.isEmpty ? [] : [question(nodes, [])]
+        return nodes.isEmpty ? [] : [query(nodes, [])]
     }
 
     /// Records the free slots and adapts the fan-out.
     ///
     /// The fewer nodes have a queue, the more nodes each one queries until it finds free slots.
-    private mutating func noteLoads(_ offers: [Candidate]) {
-        let asked = nodes.count
-        room = [:]
-        for offer in offers where offer.freeSlots > 0 { room[offer.peer] = offer.freeSlots }
-        if !room.isEmpty { nodes.removeAll { room[$0.peer] == nil } }
+    private mutating func recordLoads(_ offers: [Candidate]) {
+        let queried = nodes.count
+        remainingSlots = [:]
+        for offer in offers where offer.freeSlots > 0 { remainingSlots[offer.peer] = offer.freeSlots }
+        if !remainingSlots.isEmpty { nodes.removeAll { remainingSlots[$0.peer] == nil } }
         let oldest = steps.first?.constraints ?? PlacementConstraints()
-        let fit = room.isEmpty ? 0 : nodes.count { $0.standing == .well && oldest.isSatisfied(by: $0) }
-        let enough = offers.count(where: \.seeksSlots) + fit / max(1, steps.count)
+        let fit = remainingSlots.isEmpty ? 0 : nodes.count { $0.condition == .healthy && oldest.isSatisfied(by: $0) }
+        let enough = offers.count(where: \.isRebalancing) + fit / max(1, steps.count)
         // Zero counts as a quarter, so two such rounds reach the maximum fan-out.
-        breadth = min(Self.askedMax, 4 * Self.questionsHeard * (asked + 1) / (4 * enough + 1) + 1)
+        fanOut = min(Self.queriedMax, 4 * Self.queriesPerNode * (queried + 1) / (4 * enough + 1) + 1)
     }
 
     private mutating func askForNextStep(at now: MonotonicInstant) -> [Effect] {
         while !nodes.isEmpty, offersLeft > 0, let step = steps.popFirst() {
-            let standing: NodeCondition = (now - step.since).inSeconds < Self.strainedSeconds ? .well : .strained
-            let fit = nodes.filter { $0.standing <= standing && step.constraints.isSatisfied(by: $0) }
+            let condition: NodeCondition = (now - step.since).inSeconds < Self.degradedWaitSeconds ? .healthy : .degraded
+            let fit = nodes.filter { $0.condition <= condition && step.constraints.isSatisfied(by: $0) }
             guard !fit.isEmpty else { continue }
             offered = (step, Set(fit.map(\.peer)))
             offersLeft -= fit.count
-            return [question(fit, step.layers)]
+            return [query(fit, step.layers)]
         }
         return []
     }
@@ -163,28 +163,28 @@ package struct RebalancePolicy: Sendable {
     /// Moves the step to the free node that lacks the fewest bytes, if the step has waited as long as that transfer
     /// takes.
     private mutating func move(
-        _ step: Step, _ offers: [Candidate], of asked: Set<PeerID>, at now: MonotonicInstant
+        _ step: Step, _ offers: [Candidate], of queried: Set<PeerID>, at now: MonotonicInstant
     ) -> [Effect] {
         let best = offers.filter { $0.freeSlots > 0 }.min { $0.pullSeconds < $1.pullSeconds }
-        let taker = best.flatMap { $0.pullSeconds <= (now - step.since).inSeconds ? $0.peer : nil }
-        if let taker { room[taker, default: 0] -= 1 }
+        let target = best.flatMap { $0.pullSeconds <= (now - step.since).inSeconds ? $0.peer : nil }
+        if let target { remainingSlots[target, default: 0] -= 1 }
         // A node that did not answer is not queried again in this round.
         let free = Set(offers.filter { $0.freeSlots > 0 }.map(\.peer))
-        nodes.removeAll { asked.contains($0.peer) && !free.contains($0.peer) || room[$0.peer] == 0 }
-        return taker.map { [.giveBack(step.number, to: $0)] } ?? []
+        nodes.removeAll { queried.contains($0.peer) && !free.contains($0.peer) || remainingSlots[$0.peer] == 0 }
+        return target.map { [.requeue(step.number, to: $0)] } ?? []
     }
 
     /// Queries the expected wait of one step here and on some other nodes, when no slot is free.
     private mutating func compareWaits(at now: MonotonicInstant) -> [Effect] {
-        compared = comparison.next(of: steps, beside: nodes, at: now)
-        guard let (step, asked) = compared else { return [] }
-        let question = PlacementQuestion(
-            includesCoordinator: true, peers: asked.map(\.peer), layers: step.layers, primary: 0,
-            step: SlotRequest(build: "", outlook: step.outlook))
-        return [.ask(question)]
+        compared = balancer.next(of: steps, beside: nodes, at: now)
+        guard let (step, queried) = compared else { return [] }
+        let query = OfferQuery(
+            includesCoordinator: true, peers: queried.map(\.peer), layers: step.layers, primary: 0,
+            step: SlotRequest(build: "", estimate: step.estimate))
+        return [.ask(query)]
     }
 
-    private func question(_ nodes: [NodeInfo], _ layers: [LayerDescriptor]) -> Effect {
-        .ask(PlacementQuestion(includesCoordinator: false, peers: nodes.map(\.peer), layers: layers, primary: 0))
+    private func query(_ nodes: [NodeInfo], _ layers: [LayerDescriptor]) -> Effect {
+        .ask(OfferQuery(includesCoordinator: false, peers: nodes.map(\.peer), layers: layers, primary: 0))
     }
 }

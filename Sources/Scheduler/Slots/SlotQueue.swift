@@ -57,9 +57,9 @@ package struct SlotQueue: Sendable {
     static let smallUse = Duration.seconds(60)
     static let bigFactor = 4
     /// The interval at which the queue checks whether a build has become big.
-    static let wakePeriod = Duration.seconds(1)
+    static let wakeInterval = Duration.seconds(1)
     /// The slot time of a build without steps is kept at least this long, because its next step may be about to arrive.
-    static let accountLife = Duration.seconds(60)
+    static let usageTTL = Duration.seconds(60)
 
     /// A step leads by one turn per this many seconds of its critical path, up to `leadMax` turns.
     private static let secondsPerTurn = 1.0
@@ -67,7 +67,7 @@ package struct SlotQueue: Sendable {
     /// The number of consecutive steps of small builds that go first before a step of another build does.
     package static let smallStreakMax = 4
     /// With this many builds on a node, builds that are known to be large leave the spare slots to small ones.
-    private static let crowd = 3
+    private static let crowdedBuildsMin = 3
 
     /// The lowest rank starts first.
     private typealias Rank = (priority: Int, size: Int, running: Int, turn: Double, origin: Int, arrival: Int)
@@ -77,7 +77,7 @@ package struct SlotQueue: Sendable {
         var since: MonotonicInstant
         var isSpare: Bool
         /// Whether the step overtook one that was waiting for memory.
-        var hasPassed: Bool
+        var hasOvertaken: Bool
     }
 
     package let slots: Int
@@ -88,11 +88,11 @@ package struct SlotQueue: Sendable {
     package private(set) var wakeAt: MonotonicInstant?
 
     private var waiting: [Ticket: (request: SlotRequest, arrival: Int)] = [:]
-    private var outlooks = WaitingOutlooks()
+    private var queuedEstimates = QueuedEstimates()
     private var running: [Ticket: Running] = [:]
-    private var accounts: [BuildID: SlotAccount] = [:]
+    private var usageByBuild: [BuildID: BuildSlotUsage] = [:]
     /// The builds with waiting steps.
-    private var line: Set<BuildID> = []
+    private var waitingBuilds: Set<BuildID> = []
     private var sparesTaken = 0
     /// The step in the priority slot, which is a spare slot that does not count in `sparesTaken`.
     private var priorityTicket: Ticket?
@@ -103,7 +103,7 @@ package struct SlotQueue: Sendable {
     private var sweptAt: MonotonicInstant?
     private var memoryBytes: Int64?
     private var heldBytes: Int64 = 0
-    private var estimates = MemoryEstimates()
+    private var memoryEstimates = MemoryEstimates()
 
     /// At most `slots + spareSlots` steps run at once, and one more with `hasPrioritySlot`; at most `waitingMax` wait.
     package init(slots: Int, spareSlots: Int = 0, hasPrioritySlot: Bool = false, waitingMax: Int = waitingMaxDefault) {
@@ -133,18 +133,18 @@ package struct SlotQueue: Sendable {
         switch event {
         case .requested(let ticket, let request):
             // An exclusive step is a retry, which was admitted before.
-            guard waiting.count < waitingMax || request.isAlone else { return [.refuse(ticket)] }
+            guard waiting.count < waitingMax || request.isExclusive else { return [.refuse(ticket)] }
             enqueue(ticket, request, at: now)
         case .left(let ticket): remove(ticket, at: now)
-        case .measured(let name, let peak): estimates.record(name, peak: peak)
+        case .measured(let name, let peak): memoryEstimates.record(name, peak: peak)
         case .memoryChanged(let bytes): memoryBytes = bytes
         case .memoryHeld(let bytes): heldBytes = bytes
         case .woke: break
         }
         var effects: [Effect] = []
         while let effect = startNext(at: now) ?? startInPrioritySlot(at: now) { effects.append(effect) }
-        let mayLend = sparesTaken < spareSlots && line.contains { (accounts[$0]?.running ?? 0) < running.count }
-        wakeAt = mayLend ? wakeAt.flatMap { $0 > now ? $0 : nil } ?? now + Self.wakePeriod : nil
+        let mayLend = sparesTaken < spareSlots && waitingBuilds.contains { (usageByBuild[$0]?.running ?? 0) < running.count }
+        wakeAt = mayLend ? wakeAt.flatMap { $0 > now ? $0 : nil } ?? now + Self.wakeInterval : nil
         return effects
     }
 
@@ -152,19 +152,19 @@ package struct SlotQueue: Sendable {
     package func wait(of ticket: Ticket) -> SlotWait? {
         guard let request = waiting[ticket]?.request else { return nil }
         if isAtLimit(request), let steps = request.stepsMax { return .limit(steps: steps) }
-        if request.isAlone { return .emptyNode }
-        if running.values.contains(where: \.request.isAlone) { return .otherStep }
-        if !fits(request) { return .memory(bytes: estimates.expected(request)) }
+        if request.isExclusive { return .emptyNode }
+        if running.values.contains(where: \.request.isExclusive) { return .otherStep }
+        if !fits(request) { return .memory(bytes: memoryEstimates.expected(request)) }
         return hasFreeSlot ? .otherStep : .slot
     }
 
     /// Whether a new step would start at once in a spare slot.
-    package func wouldLend(to request: SlotRequest, at now: MonotonicInstant) -> Bool {
+    package func wouldGrantSpareSlot(to request: SlotRequest, at now: MonotonicInstant) -> Bool {
         if !hasFreeSlot, qualifiesForPrioritySlot(request) { return true }
-        let account = accounts[request.build] ?? SlotAccount(at: now)
-        guard !hasFreeSlot, sparesTaken < spareSlots, account.waiting.isEmpty else { return false }
-        guard !running.values.contains(where: \.request.isAlone) else { return false }
-        return lenders(at: now).contains { $0.yields(to: request, of: account, at: now) }
+        let usage = usageByBuild[request.build] ?? BuildSlotUsage(at: now)
+        guard !hasFreeSlot, sparesTaken < spareSlots, usage.waiting.isEmpty else { return false }
+        guard !running.values.contains(where: \.request.isExclusive) else { return false }
+        return slotHolders(at: now).contains { $0.yields(to: request, of: usage, at: now) }
     }
 
     /// Returns the seconds until a step would get a slot, if all steps take as long as estimated.
@@ -174,15 +174,15 @@ package struct SlotQueue: Sendable {
     package func expectedWait(
         of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool = false, at now: MonotonicInstant
     ) -> Double {
-        var rests = running.values.map { other in
-            let (expected, run) = (other.request.outlook?.seconds ?? 0, (now - other.since).inSeconds)
+        var remaining = running.values.map { other in
+            let (expected, run) = (other.request.estimate?.seconds ?? 0, (now - other.since).inSeconds)
             // A step that has exceeded its estimate may run much longer.
             return expected > run ? expected - run : max(run / 2, expected > 0 ? 0 : DurationEstimate.defaultSeconds)
         }
-        rests += repeatElement(0, count: max(0, slots - rests.count))
-        rests.sort()
-        rests.removeFirst(rests.count - slots)
-        return outlooks.wait(of: step, behind: arriving, isWaiting: isWaiting, rests: rests)
+        remaining += repeatElement(0, count: max(0, slots - remaining.count))
+        remaining.sort()
+        remaining.removeFirst(remaining.count - slots)
+        return queuedEstimates.wait(of: step, behind: arriving, isWaiting: isWaiting, remaining: remaining)
     }
 
     // MARK: Adding and removing steps
@@ -192,28 +192,28 @@ package struct SlotQueue: Sendable {
         forgetIdleBuilds(at: now)
         arrivals += 1
         waiting[ticket] = (request, arrivals)
-        outlooks.add(ticket, request)
-        var account = accounts.removeValue(forKey: request.build) ?? SlotAccount(at: now)
-        if line.insert(request.build).inserted { account.turn = round + 1 }
+        queuedEstimates.add(ticket, request)
+        var usage = usageByBuild.removeValue(forKey: request.build) ?? BuildSlotUsage(at: now)
+        if waitingBuilds.insert(request.build).inserted { usage.turn = round + 1 }
         // Priorities can differ within a build: a step shared with a more urgent build has that build's priority.
-        let last = account.waiting.lastIndex { other in
+        let last = usage.waiting.lastIndex { other in
             guard let other = waiting[other]?.request else { return true }
-            return (other.priority, other.isAlone ? 1 : 0, other.outlook?.chainSeconds ?? 0)
-                >= (request.priority, request.isAlone ? 1 : 0, request.outlook?.chainSeconds ?? 0)
+            return (other.priority, other.isExclusive ? 1 : 0, other.estimate?.chainSeconds ?? 0)
+                >= (request.priority, request.isExclusive ? 1 : 0, request.estimate?.chainSeconds ?? 0)
         }
-        account.waiting.insert(ticket, at: last.map { $0 + 1 } ?? 0)
-        accounts[request.build] = account
+        usage.waiting.insert(ticket, at: last.map { $0 + 1 } ?? 0)
+        usageByBuild[request.build] = usage
     }
 
     private mutating func remove(_ ticket: Ticket, at now: MonotonicInstant) {
         if let build = waiting.removeValue(forKey: ticket)?.request.build {
-            outlooks.remove(ticket)
-            if let index = accounts[build]?.waiting.firstIndex(of: ticket) {
-                accounts[build]?.waiting.remove(at: index)
+            queuedEstimates.remove(ticket)
+            if let index = usageByBuild[build]?.waiting.firstIndex(of: ticket) {
+                usageByBuild[build]?.waiting.remove(at: index)
             }
-            if accounts[build]?.waiting.isEmpty == true { line.remove(build) }
+            if usageByBuild[build]?.waiting.isEmpty == true { waitingBuilds.remove(build) }
         } else if let step = running.removeValue(forKey: ticket) {
-            accounts[step.request.build]?.add(running: -1, at: now)
+            usageByBuild[step.request.build]?.add(running: -1, at: now)
             if step.isSpare { freeSpareSlot(of: ticket) } else { takeOverSlot(at: now) }
         }
     }
@@ -232,9 +232,9 @@ package struct SlotQueue: Sendable {
     }
 
     private mutating func forgetIdleBuilds(at now: MonotonicInstant) {
-        if let sweptAt, now - sweptAt < Self.accountLife { return }
+        if let sweptAt, now - sweptAt < Self.usageTTL { return }
         sweptAt = now
-        accounts = accounts.filter { !$0.value.isIdle || now - $0.value.countedAt < Self.accountLife }
+        usageByBuild = usageByBuild.filter { !$0.value.isIdle || now - $0.value.countedAt < Self.usageTTL }
     }
 
     // MARK: Starting steps
@@ -242,94 +242,94 @@ package struct SlotQueue: Sendable {
     private var hasFreeSlot: Bool { running.count - sparesTaken - (priorityTicket == nil ? 0 : 1) < slots }
 
     private func qualifiesForPrioritySlot(_ request: SlotRequest) -> Bool {
-        hasPrioritySlot && priorityTicket == nil && request.priority == .high && !request.isAlone
-            && accounts[request.build]?.running ?? 0 == 0 && fits(request)
+        hasPrioritySlot && priorityTicket == nil && request.priority == .high && !request.isExclusive
+            && usageByBuild[request.build]?.running ?? 0 == 0 && fits(request)
     }
 
     /// Starts a high-priority step, even beside an exclusive step, because that step may hang.
     private mutating func startInPrioritySlot(at now: MonotonicInstant) -> Effect? {
         guard hasPrioritySlot, priorityTicket == nil else { return nil }
-        let qualified = line.compactMap { build -> (ticket: Ticket, request: SlotRequest, arrival: Int)? in
-            guard let ticket = accounts[build]?.waiting.first, let (request, arrival) = waiting[ticket] else {
+        let qualified = waitingBuilds.compactMap { build -> (ticket: Ticket, request: SlotRequest, arrival: Int)? in
+            guard let ticket = usageByBuild[build]?.waiting.first, let (request, arrival) = waiting[ticket] else {
                 return nil
             }
             return qualifiesForPrioritySlot(request) ? (ticket, request, arrival) : nil
         }
         guard let first = qualified.min(by: { $0.arrival < $1.arrival }) else { return nil }
         priorityTicket = first.ticket
-        return start(first.ticket, first.request, hasPassed: false, at: now)
+        return start(first.ticket, first.request, hasOvertaken: false, at: now)
     }
 
     private mutating func startNext(at now: MonotonicInstant) -> Effect? {
-        guard !line.isEmpty, hasFreeSlot || sparesTaken < spareSlots else { return nil }
-        guard !running.values.contains(where: \.request.isAlone) else { return nil }
+        guard !waitingBuilds.isEmpty, hasFreeSlot || sparesTaken < spareSlots else { return nil }
+        guard !running.values.contains(where: \.request.isExclusive) else { return nil }
         var blocked: SlotRequest?
         for ticket in candidates(at: now) {
             guard let request = waiting[ticket]?.request else { continue }
-            guard running.isEmpty || (!request.isAlone && fits(request)) else {
-                if request.isAlone { return nil }
+            guard running.isEmpty || (!request.isExclusive && fits(request)) else {
+                if request.isExclusive { return nil }
                 blocked = blocked ?? request
                 continue
             }
             if let blocked {
-                let passing = running.values.filter(\.hasPassed)
-                guard fits(blocked, beside: passing, and: estimates.expected(request)) else { continue }
+                let passing = running.values.filter(\.hasOvertaken)
+                guard fits(blocked, beside: passing, and: memoryEstimates.expected(request)) else { continue }
             }
-            return start(ticket, request, hasPassed: blocked != nil, at: now)
+            return start(ticket, request, hasOvertaken: blocked != nil, at: now)
         }
         return nil
     }
 
     private mutating func start(
-        _ ticket: Ticket, _ request: SlotRequest, hasPassed: Bool, at now: MonotonicInstant
+        _ ticket: Ticket, _ request: SlotRequest, hasOvertaken: Bool, at now: MonotonicInstant
     ) -> Effect {
         let isSpare = ticket == priorityTicket || !hasFreeSlot
         remove(ticket, at: now)
-        running[ticket] = Running(request: request, since: now, isSpare: isSpare, hasPassed: hasPassed)
+        running[ticket] = Running(request: request, since: now, isSpare: isSpare, hasOvertaken: hasOvertaken)
         if isSpare, ticket != priorityTicket { sparesTaken += 1 }
-        if request.outlook?.isSmall != true { smallStreak = 0 } else if !isSpare { smallStreak += 1 }
-        round = max(round, accounts[request.build]?.turn ?? 0)
-        accounts[request.build]?.turn = round + 1
-        accounts[request.build]?.add(running: 1, at: now)
+        if request.estimate?.isSmall != true { smallStreak = 0 } else if !isSpare { smallStreak += 1 }
+        round = max(round, usageByBuild[request.build]?.turn ?? 0)
+        usageByBuild[request.build]?.turn = round + 1
+        usageByBuild[request.build]?.add(running: 1, at: now)
         return .grant(ticket, isSpare: isSpare)
     }
 
     /// Returns the first waiting step of each build that may have a slot now, in rank order.
     private func candidates(at now: MonotonicInstant) -> [Ticket] {
-        let lenders = hasFreeSlot ? nil : self.lenders(at: now)
+        let slotHolders = hasFreeSlot ? nil : self.slotHolders(at: now)
         // Fast path: a long queue is checked every second, and usually none of its steps may have a spare slot.
-        if let lenders,
-            !outlooks.steps.contains(where: { step in
-                lenders.contains { $0.mayYield(to: step.priority, step.outlook) }
+        if let slotHolders,
+            !queuedEstimates.steps.contains(where: { step in
+                slotHolders.contains { $0.mayYield(to: step.priority, step.estimate) }
             })
         {
             return []
         }
         var found: [(ticket: Ticket, rank: Rank)] = []
-        found.reserveCapacity(line.count)
-        for build in line {
-            guard let account = accounts[build], let ticket = account.waiting.first,
+        found.reserveCapacity(waitingBuilds.count)
+        for build in waitingBuilds {
+            guard let usage = usageByBuild[build], let ticket = usage.waiting.first,
                 let (request, arrival) = waiting[ticket], !isAtLimit(request)
             else { continue }
-            if let lenders, !lenders.contains(where: { $0.yields(to: request, of: account, at: now) }) { continue }
-            found.append((ticket, rank(request, of: account, arrival: arrival)))
+            if let slotHolders, !slotHolders.contains(where: { $0.yields(to: request, of: usage, at: now) }) { continue }
+            found.append((ticket, rank(request, of: usage, arrival: arrival)))
         }
         // Arrival numbers are unique, so the order of the set does not affect the result.
         return found.sorted { $0.rank < $1.rank }.map(\.ticket)
     }
 
-    private func rank(_ request: SlotRequest, of account: SlotAccount, arrival: Int) -> Rank {
-        let isSmall = request.outlook?.isSmall == true
-        let lead = isSmall ? 0 : min(Self.leadMax, (request.outlook?.chainSeconds ?? 0) / Self.secondsPerTurn)
+    private func rank(_ request: SlotRequest, of usage: BuildSlotUsage, arrival: Int) -> Rank {
+        let isSmall = request.estimate?.isSmall == true
+        let lead = isSmall ? 0 : min(Self.leadMax, (request.estimate?.chainSeconds ?? 0) / Self.secondsPerTurn)
         let goesFirst = isSmall == (smallStreak < Self.smallStreakMax || !hasFreeSlot)
         return (
-            -request.priority.rawValue, goesFirst ? 0 : 1, account.running, Double(account.turn) - lead,
+            -request.priority.rawValue, goesFirst ? 0 : 1, usage.running, Double(usage.turn) - lead,
             request.isFromPeer ? 0 : 1, arrival
         )
     }
 
     private func isAtLimit(_ request: SlotRequest) -> Bool {
-        request.stepsMax.map { (accounts[request.build]?.running ?? 0) >= max(1, $0) } ?? false
+        request.stepsMax.map { (usageByBuild[request.build]?.running ?? 0) >= max(1, $0) } ?? false
     }
 
     /// Whether the request's estimated memory is available now.
@@ -340,7 +340,7 @@ package struct SlotQueue: Sendable {
     /// Whether the request, these steps and `more` bytes fit in memory together.
     private func fits(_ request: SlotRequest, beside steps: some Sequence<Running>, and more: Int64 = 0) -> Bool {
         guard let memoryBytes else { return true }
-        return steps.reduce(estimates.expected(request) + more) { $0 + estimates.expected($1.request) } <= memoryBytes
+        return steps.reduce(memoryEstimates.expected(request) + more) { $0 + memoryEstimates.expected($1.request) } <= memoryBytes
     }
 
     // MARK: Spare slots
@@ -348,24 +348,24 @@ package struct SlotQueue: Sendable {
     /// A step in a regular slot.
     ///
     /// It cannot be preempted, so a build that would preempt it gets a spare slot.
-    private struct Lender {
+    private struct SlotHolder {
         var priority: BuildPriority
         /// The number of running steps and the slot time of its build; nil unless the build is big.
         var big: (running: Int, used: Duration)?
         /// A build that is known to have more seconds of work gets no spare slot on account of this step.
-        var borrowerSecondsMax: Double
+        var yieldsToSecondsMax: Double
 
         /// Whether it may yield to such a step, regardless of the slot time that the step's build has used here.
-        func mayYield(to other: BuildPriority, _ outlook: DurationEstimate?) -> Bool {
+        func mayYield(to other: BuildPriority, _ estimate: DurationEstimate?) -> Bool {
             guard other == priority else { return other > priority }
-            return big != nil && outlook?.buildSeconds ?? 0 <= borrowerSecondsMax
+            return big != nil && estimate?.buildSeconds ?? 0 <= yieldsToSecondsMax
         }
 
-        func yields(to request: SlotRequest, of account: SlotAccount, at now: MonotonicInstant) -> Bool {
-            guard mayYield(to: request.priority, request.outlook) else { return false }
+        func yields(to request: SlotRequest, of usage: BuildSlotUsage, at now: MonotonicInstant) -> Bool {
+            guard mayYield(to: request.priority, request.estimate) else { return false }
             guard request.priority == priority else { return true }
-            guard let big, big.running > account.running else { return false }
-            let used = account.used(at: now)
+            guard let big, big.running > usage.running else { return false }
+            let used = usage.used(at: now)
             return used < SlotQueue.smallUse || used * SlotQueue.bigFactor <= big.used
         }
     }
@@ -373,17 +373,17 @@ package struct SlotQueue: Sendable {
     /// Returns the steps in regular slots.
     ///
     /// A build is big if it could fill the node, has a long step, or has used much slot time.
-    private func lenders(at now: MonotonicInstant) -> [Lender] {
-        let isCrowded = line.count >= Self.crowd || line.union(running.values.map(\.request.build)).count >= Self.crowd
+    private func slotHolders(at now: MonotonicInstant) -> [SlotHolder] {
+        let isCrowded = waitingBuilds.count >= Self.crowdedBuildsMin || waitingBuilds.union(running.values.map(\.request.build)).count >= Self.crowdedBuildsMin
         return running.values.compactMap { step in
-            guard !step.isSpare, let account = accounts[step.request.build] else { return nil }
-            let used = account.used(at: now)
-            let isWide = account.running + account.waiting.count >= max(2, slots)
+            guard !step.isSpare, let usage = usageByBuild[step.request.build] else { return nil }
+            let used = usage.used(at: now)
+            let isWide = usage.running + usage.waiting.count >= max(2, slots)
             let isBig = isWide || now - step.since >= Self.longStep || used >= Self.bigUse
-            let size = max(used.inSeconds, step.request.outlook?.buildSeconds ?? 0)
-            return Lender(
-                priority: step.request.priority, big: isBig ? (account.running, used) : nil,
-                borrowerSecondsMax: isCrowded
+            let size = max(used.inSeconds, step.request.estimate?.buildSeconds ?? 0)
+            return SlotHolder(
+                priority: step.request.priority, big: isBig ? (usage.running, used) : nil,
+                yieldsToSecondsMax: isCrowded
                     ? max(DurationEstimate.smallSecondsMax, size / Double(Self.bigFactor)) : .infinity)
         }
     }

@@ -16,13 +16,13 @@ package struct SlotRequest: Hashable, Sendable {
     /// The step's own memory limit; nil for none.
     package var memoryBytesMax: Int64?
     /// Whether no other step may run beside it.
-    package var isAlone: Bool
+    package var isExclusive: Bool
     /// The coordinator's estimate; nil for operations other than exec.
-    package var outlook: DurationEstimate?
+    package var estimate: DurationEstimate?
 
     package init(
         build: BuildID, isFromPeer: Bool = false, priority: BuildPriority = .normal, stepsMax: Int? = nil,
-        name: String = "", memoryBytesMax: Int64? = nil, isAlone: Bool = false, outlook: DurationEstimate? = nil
+        name: String = "", memoryBytesMax: Int64? = nil, isExclusive: Bool = false, estimate: DurationEstimate? = nil
     ) {
         self.build = build
         self.isFromPeer = isFromPeer
@@ -30,8 +30,8 @@ package struct SlotRequest: Hashable, Sendable {
         self.stepsMax = stepsMax
         self.name = name
         self.memoryBytesMax = memoryBytesMax
-        self.isAlone = isAlone
-        self.outlook = outlook
+        self.isExclusive = isExclusive
+        self.estimate = estimate
     }
 }
 

@@ -6,7 +6,7 @@ struct BuildForecast: Sendable {
     private struct Step: Hashable, Sendable {
         /// Nil for a step that the coordinator has no estimate for.
         var seconds: Double?
-        var isSpared = false
+        var isSkipped = false
     }
 
     /// Exec steps only; other operations take no slot and count as zero seconds.
@@ -14,7 +14,7 @@ struct BuildForecast: Sendable {
     private var chains: [VertexID: Double] = [:]
     /// The total of the known run times of the steps that were not cached.
     private var knownSeconds = 0.0
-    private var unseen = 0
+    private var unknownCount = 0
 
     /// Adds the run times of the build's steps, by digest.
     ///
@@ -27,34 +27,34 @@ struct BuildForecast: Sendable {
         // A vertex has a higher serial number than its inputs.
         for vertex in vertices.sorted(by: { $0.serial > $1.serial }) {
             if case .exec = vertex.vertex.operation.op, steps[vertex.id] == nil {
-                set(vertex.id, Step(seconds: seconds[vertex.id.digest], isSpared: vertex.isReported))
+                set(vertex.id, Step(seconds: seconds[vertex.id.digest], isSkipped: vertex.isReported))
             }
-            let own = steps[vertex.id].map { $0.seconds ?? DurationEstimate.unseenSeconds } ?? 0
+            let own = steps[vertex.id].map { $0.seconds ?? DurationEstimate.unknownStepSeconds } ?? 0
             chains[vertex.id] = own + vertex.consumers.reduce(0) { max($0, chains[$1] ?? 0) }
         }
     }
 
     /// Records that the step does not need to run.
-    mutating func spare(_ id: VertexID) { if steps[id] != nil { set(id, Step(isSpared: true)) } }
+    mutating func skip(_ id: VertexID) { if steps[id] != nil { set(id, Step(isSkipped: true)) } }
 
     /// Records the step's actual run time.
     mutating func ran(_ id: VertexID, seconds: Double) {
         if steps[id] != nil { set(id, Step(seconds: DurationEstimate.clamped(seconds))) }
     }
 
-    func outlook(of id: VertexID) -> DurationEstimate? {
+    func estimate(of id: VertexID) -> DurationEstimate? {
         guard let step = steps[id] else { return nil }
         // Few unknown steps are as long as the critical path assumes, so queues expect a fifth of that.
         return DurationEstimate(
-            seconds: step.seconds ?? DurationEstimate.unseenSeconds / 5, chainSeconds: chains[id] ?? 0,
+            seconds: step.seconds ?? DurationEstimate.unknownStepSeconds / 5, chainSeconds: chains[id] ?? 0,
             buildSeconds: knownSeconds,
-            isSmall: knownSeconds + Double(unseen) * DurationEstimate.defaultSeconds <= DurationEstimate.smallSecondsMax)
+            isSmall: knownSeconds + Double(unknownCount) * DurationEstimate.defaultSeconds <= DurationEstimate.smallSecondsMax)
     }
 
     private mutating func set(_ id: VertexID, _ step: Step) {
         for (step, sign) in [(steps.updateValue(step, forKey: id), -1), (step, 1)] {
-            guard let step, !step.isSpared else { continue }
-            if let seconds = step.seconds { knownSeconds += Double(sign) * seconds } else { unseen += sign }
+            guard let step, !step.isSkipped else { continue }
+            if let seconds = step.seconds { knownSeconds += Double(sign) * seconds } else { unknownCount += sign }
         }
     }
 }
@@ -62,7 +62,7 @@ struct BuildForecast: Sendable {
 extension Solver {
     /// Returns a step's estimate for the build that needs it most urgently; nil for other operations, and before
     /// `.expected`.
-    package func outlook(of id: VertexID) -> DurationEstimate? {
-        builds(of: id).compactMap { forecasts[$0]?.outlook(of: id) }.max { $0.urgency < $1.urgency }
+    package func estimate(of id: VertexID) -> DurationEstimate? {
+        builds(of: id).compactMap { forecasts[$0]?.estimate(of: id) }.max { $0.urgency < $1.urgency }
     }
 }

@@ -10,7 +10,7 @@ package struct DurationEstimate: Hashable, Sendable {
     /// The time that an unknown step adds to a critical path.
     ///
     /// It may be long, and then it must start early.
-    static let unseenSeconds = 50.0
+    static let unknownStepSeconds = 50.0
     /// A build with at most this much work is small; each unknown step counts as `defaultSeconds`.
     package static let smallSecondsMax = 10.0
     /// The run time assumed for a step that has never run.

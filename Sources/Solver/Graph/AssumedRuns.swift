@@ -20,8 +20,8 @@ package struct AssumedRuns {
                 return
             }
         }
-        let descent = LineageGraph(of: vertex, with: record.result, in: solver.live)
-        let replaced = Set(descent.contradicts ? [] : descent.ancestors.map(\.id))
+        let ancestry = LineageGraph(of: vertex, with: record.result, in: solver.live)
+        let replaced = Set(ancestry.contradicts ? [] : ancestry.ancestors.map(\.id))
         self.init(of: record.lineage, for: id, in: solver, replacing: replaced)
     }
 
@@ -36,12 +36,12 @@ package struct AssumedRuns {
             guard seen.insert(next).inserted, let ancestor = solver.live[next], let key = ancestor.key else { continue }
             let run = lineage[key]
             // A step that the lineage does not name counts by content: its runs do not matter.
-            guard run != nil || ancestor.vertex.run(of: key, endedAt: 0) == nil else { continue }
+            guard run != nil || ancestor.vertex.operation.run(of: key, endedAt: 0) == nil else { continue }
             if let run, let assumed = ancestor.assumedRun {
                 guard run.id == assumed else { return nil }
                 continue
             }
-            if let known = ancestor.result ?? ancestor.traced, !replaced.contains(next) {
+            if let known = ancestor.result ?? ancestor.inferredResult, !replaced.contains(next) {
                 guard known.lineage.agrees(with: lineage) else { return nil }
                 if ancestor.result != nil { continue }
             }
@@ -51,7 +51,7 @@ package struct AssumedRuns {
     }
 
     /// Records the runs in the live graph.
-    func note(in live: inout [VertexID: LiveVertex]) {
+    func apply(in live: inout [VertexID: LiveVertex]) {
         for run in runs { live[run.vertex]?.assumedRun = run.id }
     }
 }
@@ -74,18 +74,10 @@ extension LiveVertex {
     }
 }
 
-extension Vertex {
-    /// Returns the run that this operation adds to its inputs' lineage; nil for sources and for operations that only
-    /// stack layers.
-    ///
-    /// `time` is in Unix nanoseconds.
-    package func run(of key: CacheKey, generation: Int64 = 0, endedAt time: Int64) -> Lineage.Run? {
-        operation.run(of: key, generation: generation, endedAt: time)
-    }
-}
-
 extension Pb_Op {
-    /// See `Vertex.run(of:generation:endedAt:)`.
+    /// Returns the run that this operation adds to its inputs' lineage.
+    ///
+    /// Nil for sources and for operations that only stack layers. `time` is in Unix nanoseconds.
     package func run(of key: CacheKey, generation: Int64 = 0, endedAt time: Int64) -> Lineage.Run? {
         switch op {
         case .exec: Lineage.Run(key: key, generation: generation, id: time)

@@ -21,13 +21,13 @@ struct LineageGraph {
         var (child, layers, lineage) = (vertex, result.outputs.first??.layers ?? [], result.lineage)
         // Remote caches omit empty layers, so only layers that a node produced can be counted.
         while let top = layers.popLast(), top.blob == nil, top.created != nil, !layers.isEmpty,
-            let parent = child.grownFrom.flatMap({ live[$0] }), parent.vertex.madeOutputs == [0]
+            let parent = child.baseVertex.flatMap({ live[$0] }), parent.vertex.producedOutputs == [0]
         {
-            let holders = result.holders.filter { !parent.distrusted.contains($0) }
+            let holders = result.holders.filter { !parent.failedHolders.contains($0) }
             if let key = child.key { lineage[key] = nil }
             var seen = VertexResult(outputs: [LayerChain(layers)], holders: holders, lineage: lineage)
             let isFixed = parent.isSource || parent.ignoresCache || parent.key == nil
-            if let known = parent.result ?? parent.traced {
+            if let known = parent.result ?? parent.inferredResult {
                 if known.hasLayers(of: seen) {
                     let more = holders.filter { !known.holders.contains($0) }
                     guard !more.isEmpty, known.holders.count < Self.holdersMax else { return }
@@ -57,7 +57,7 @@ extension LiveVertex {
     /// The vertex to whose first output this one adds exactly one layer, as its own first output.
     ///
     /// Nil if it adds more or fewer layers, or if its key does not include that vertex's key.
-    fileprivate var grownFrom: VertexID? {
+    fileprivate var baseVertex: VertexID? {
         let index: Int64
         switch vertex.operation.op {
         case .exec(let exec):
@@ -89,10 +89,10 @@ extension LiveVertex {
 
     /// Whether a build has received its result, or a vertex other than `child` has read it.
     fileprivate func isUsed(besides child: VertexID, in live: [VertexID: LiveVertex]) -> Bool {
-        !givenTo.isEmpty
+        !deliveredTo.isEmpty
             || consumers.contains { id in
                 guard id != child, let other = live[id] else { return false }
-                return other.result != nil || other.traced != nil || !other.resultsRead.isEmpty
+                return other.result != nil || other.inferredResult != nil || !other.inputVersions.isEmpty
             }
     }
 }

@@ -22,7 +22,7 @@ struct LiveVertex: Sendable {
         /// The vertex must run; waiting for the results of its inputs.
         case awaitingInputs
         /// Waiting for the result of a running vertex with the same key.
-        case awaitingTwin
+        case awaitingDuplicate
         /// Being placed (nil) or running on a node.
         case running(on: PeerID?)
         case done
@@ -32,7 +32,7 @@ struct LiveVertex: Sendable {
     /// A remote cache hit that was passed over because running the vertex seemed faster.
     enum Fallback: Hashable, Sendable {
         /// The hit is available and takes this long to fetch.
-        case offered(seconds: Double)
+        case available(seconds: Double)
         /// The hit is being loaded, because the run failed or (nil) took longer than fetching.
         case loading(after: VertexFailure?)
     }
@@ -48,7 +48,7 @@ struct LiveVertex: Sendable {
     var consumers: [VertexID] = []
     var builds: [BuildID] = []
     /// The vertices with the same key that wait for this one's result.
-    var twins: [VertexID] = []
+    var duplicates: [VertexID] = []
     var isKeyWanted = false
     var isResultWanted = false
     /// Whether the result is wanted only to start its branch early; it may turn out to be unneeded.
@@ -60,15 +60,15 @@ struct LiveVertex: Sendable {
     var result: VertexResult?
     /// While there is no result: the one on which other results were built, with the nodes that hold it as part of
     /// those.
-    var traced: VertexResult?
+    var inferredResult: VertexResult?
     /// While there is no result: the id of the run from which the cache hits of descendants derive.
     var assumedRun: Int64?
     /// The runs whose files determined the canonical key.
     var reads = Lineage()
     /// Whether it must run, because its record was built on another result of some key than the rest of its build.
-    var shunsRecords = false
+    var mustRerun = false
     /// Whether an input's result has changed, so that only the content key may be looked up.
-    var shunsDefinitionKey = false
+    var ignoresDefinitionKey = false
     /// Assigned when the vertex is first run.
     var segment: SegmentID?
     /// The nodes that were lost while they had the vertex, or refused it.
@@ -76,18 +76,18 @@ struct LiveVertex: Sendable {
     /// The reasons why nodes refused it.
     var refusals: [Refusal] = []
     /// Whether no node had all the step's devices, so that it runs without the optional ones.
-    var hasSoughtDevices = false
+    var skipsOptionalDevices = false
     /// The holders that failed to deliver the result.
-    var distrusted: [PeerID] = []
+    var failedHolders: [PeerID] = []
     /// The number of results so far, and the version of each input that it last used.
     ///
     /// A late report of a lost input must not discard a newer result.
-    var resultsMade = 0
-    var resultsRead: [Int] = []
+    var resultVersion = 0
+    var inputVersions: [Int] = []
     /// The number of times that its holders failed to deliver the result.
     var resultsLost = 0
     /// Whether it runs despite a remote cache hit, because the hit lacked an output or would be slower.
-    var refusesOffers = false
+    var ignoresRemoteCache = false
     /// The remote cache hit to fall back to if the run fails or is too slow.
     var fallback: Fallback?
     /// Whether its completion was reported to clients.
@@ -95,7 +95,7 @@ struct LiveVertex: Sendable {
     /// Whether a build has requested its result and is still waiting.
     var isTarget = false
     /// The builds that received the result; they may read it until they end.
-    var givenTo: [BuildID] = []
+    var deliveredTo: [BuildID] = []
     /// The position in insertion order.
     let serial: Int
 
@@ -105,22 +105,22 @@ struct LiveVertex: Sendable {
     var inputsKeyed = 0
     var hasDemandedKeys = false
     /// The request count at which an ancestor last started the branches that descend from this vertex.
-    var branchesBegun = 0
+    var branchesStartedAt = 0
     /// An input that had no result at the last check.
     var inputAwaited: Int?
 
     /// The inferred result, if a node holds it and the vertex may use the cache.
-    var rescued: VertexResult? { ignoresCache || traced?.holders.isEmpty != false ? nil : traced }
+    var recoverableResult: VertexResult? { ignoresCache || inferredResult?.holders.isEmpty != false ? nil : inferredResult }
 
     /// The vertex in its initial state, keeping its builds, its consumers and its history with nodes.
-    var unbegun: LiveVertex {
+    var reset: LiveVertex {
         var fresh = LiveVertex(
             id: id, vertex: vertex, inputs: inputs, dependencies: dependencies, ignoresCache: ignoresCache,
             serial: serial)
-        (fresh.consumers, fresh.builds, fresh.givenTo, fresh.isTarget) = (consumers, builds, givenTo, isTarget)
-        (fresh.segment, fresh.excluded, fresh.refusals, fresh.distrusted) = (segment, excluded, refusals, distrusted)
-        (fresh.resultsMade, fresh.resultsLost, fresh.refusesOffers) = (resultsMade, resultsLost, refusesOffers)
-        fresh.hasSoughtDevices = hasSoughtDevices
+        (fresh.consumers, fresh.builds, fresh.deliveredTo, fresh.isTarget) = (consumers, builds, deliveredTo, isTarget)
+        (fresh.segment, fresh.excluded, fresh.refusals, fresh.failedHolders) = (segment, excluded, refusals, failedHolders)
+        (fresh.resultVersion, fresh.resultsLost, fresh.ignoresRemoteCache) = (resultVersion, resultsLost, ignoresRemoteCache)
+        fresh.skipsOptionalDevices = skipsOptionalDevices
         return fresh
     }
 
@@ -137,8 +137,8 @@ struct LiveVertex: Sendable {
     }
 
     /// Whether a node that lacks an optional device must refuse the step, because another node may have the device.
-    var seeksDevices: Bool {
-        guard !hasSoughtDevices, case .exec(let exec) = vertex.operation.op else { return false }
+    var requiresOptionalDevices: Bool {
+        guard !skipsOptionalDevices, case .exec(let exec) = vertex.operation.op else { return false }
         return exec.cdiDevices.contains(where: \.optional)
     }
 
@@ -147,7 +147,7 @@ struct LiveVertex: Sendable {
     }
 
     /// The inputs other than the primary one.
-    var sideEdges: [LiveEdge] { inputs.filter { [primaryInput] in $0 != primaryInput } }
+    var secondaryEdges: [LiveEdge] { inputs.filter { [primaryInput] in $0 != primaryInput } }
 
     /// The input on which the result is built: the root filesystem, or the base of a file op.
     var primaryInput: LiveEdge? {

@@ -17,19 +17,19 @@ package struct RemoteCacheHit: Hashable, Sendable {
     /// The step's expected run time; nil if unknown.
     package var runSeconds: Double?
     /// The inputs whose results are in the same cache.
-    package var offeredInputs: Set<LiveEdge>
+    package var cachedInputs: Set<LiveEdge>
     /// The runs whose files the step read, if the cache matched their definitions rather than the files.
     package var reads = Lineage()
 
     package init(
         place: String, bytes: Int64, bytesPerSecond: Double = DownloadRate.assumed, runSeconds: Double? = nil,
-        offeredInputs: Set<LiveEdge> = []
+        cachedInputs: Set<LiveEdge> = []
     ) {
         self.place = place
         self.bytes = bytes
         self.bytesPerSecond = bytesPerSecond
         self.runSeconds = runSeconds
-        self.offeredInputs = offeredInputs
+        self.cachedInputs = cachedInputs
     }
 
     package var fetchSeconds: Double { Double(max(0, bytes)) / max(1, bytesPerSecond) }
@@ -37,5 +37,5 @@ package struct RemoteCacheHit: Hashable, Sendable {
     /// Whether running the step is faster than fetching its result.
     ///
     /// A step without an estimate is assumed to be long, since it was worth caching.
-    package var isRunSooner: Bool { runSeconds.map { $0 + Self.savingSecondsMin < fetchSeconds } ?? false }
+    package var isRunFaster: Bool { runSeconds.map { $0 + Self.savingSecondsMin < fetchSeconds } ?? false }
 }

@@ -5,7 +5,7 @@ internal import OCI
 
 /// The outcomes of cache lookups and runs.
 extension Solver {
-    mutating func sourceKeyed(_ id: VertexID, _ key: CacheKey, _ result: VertexResult?) {
+    mutating func sourceIdentified(_ id: VertexID, _ key: CacheKey, _ result: VertexResult?) {
         guard live[id]?.state == .identifying else { return }
         live[id]?.definitionKey = key
         live[id]?.key = key
@@ -21,8 +21,8 @@ extension Solver {
 
     mutating func lookedUp(_ id: VertexID, _ key: CacheKey, _ record: FoundRecord?) {
         guard let vertex = live[id], vertex.state == .lookingUp(key) else { return }
-        if var record = record?.without(vertex.distrusted), let runs = AssumedRuns(of: record, for: id, in: self) {
-            runs.note(in: &live)
+        if var record = record?.without(vertex.failedHolders), let runs = AssumedRuns(of: record, for: id, in: self) {
+            runs.apply(in: &live)
             live[id]?.key = record.canonicalKey
             guard !record.isKeyOnly else {
                 live[id]?.postponeSpeculation()
@@ -39,7 +39,7 @@ extension Solver {
         }
         if case .loading(let failure) = vertex.fallback {
             live[id]?.fallback = nil
-            live[id]?.refusesOffers = true
+            live[id]?.ignoresRemoteCache = true
             if let failure { return fail(id, failure) }
         }
         let mayHitByContent = vertex.dependsOnContent && vertex.key == nil
@@ -55,14 +55,14 @@ extension Solver {
     /// branches of a build would run one after another, each waiting for the content of the previous one.
     mutating func startBranches(below id: VertexID) {
         // An ancestor has already started all descendants, and no vertex between it and this one is an input of theirs.
-        if live[id]?.branchesBegun == requestCount {
+        if live[id]?.branchesStartedAt == requestCount {
             for input in live[id]?.inputs ?? [] { demandResult(input.vertex, speculatively: true) }
             return
         }
         var only = id
         while let consumers = live[only]?.consumers, consumers.count == 1, live[consumers[0]]?.state == .idle {
             only = consumers[0]
-            live[only]?.branchesBegun = requestCount
+            live[only]?.branchesStartedAt = requestCount
         }
         var stack = [id]
         var seen: Set<VertexID> = []
@@ -94,27 +94,27 @@ extension Solver {
     ///
     /// - Returns: nil if `given` was built on another result than its builds have used; the vertex then runs.
     private mutating func reconciled(_ given: VertexResult, for vertex: LiveVertex) -> VertexResult? {
-        let differs = vertex.traced.map { !$0.hasLayers(of: given) } ?? false
-        var result = differs && !vertex.shunsRecords ? vertex.rescued ?? given : given
-        if !differs { result.holders += (vertex.traced?.holders ?? []).filter { !given.holders.contains($0) } }
-        let descent = LineageGraph(of: vertex, with: result, in: live)
-        if descent.contradicts, !vertex.ignoresCache, !vertex.shunsRecords {
-            live[vertex.id]?.shunsRecords = true
+        let differs = vertex.inferredResult.map { !$0.hasLayers(of: given) } ?? false
+        var result = differs && !vertex.mustRerun ? vertex.recoverableResult ?? given : given
+        if !differs { result.holders += (vertex.inferredResult?.holders ?? []).filter { !given.holders.contains($0) } }
+        let ancestry = LineageGraph(of: vertex, with: result, in: live)
+        if ancestry.contradicts, !vertex.ignoresCache, !vertex.mustRerun {
+            live[vertex.id]?.mustRerun = true
             live[vertex.id]?.state = .awaitingInputs
             queue.append(vertex.id)
             wakeConsumers(of: vertex.id)
             return nil
         }
-        for (id, known) in descent.contradicts ? [] : descent.ancestors {
-            if live[id]?.result == nil { live[id]?.traced = known } else { live[id]?.result = known }
+        for (id, known) in ancestry.contradicts ? [] : ancestry.ancestors {
+            if live[id]?.result == nil { live[id]?.inferredResult = known } else { live[id]?.result = known }
         }
         let run = vertex.key.flatMap { result.lineage[$0] }
-        if vertex.traced?.hasLayers(of: result) == false || vertex.assumedRun.map({ $0 != run?.id }) == true {
+        if vertex.inferredResult?.hasLayers(of: result) == false || vertex.assumedRun.map({ $0 != run?.id }) == true {
             forgetDescendants(of: vertex.id)
         }
         live[vertex.id]?.assumedRun = nil
-        live[vertex.id]?.traced = nil
-        live[vertex.id]?.shunsRecords = false
+        live[vertex.id]?.inferredResult = nil
+        live[vertex.id]?.mustRerun = false
         return result
     }
 
@@ -123,15 +123,15 @@ extension Solver {
         precondition(live[id] != nil && live[id]?.result == nil, "\(id.digest) is gone, or has a result already")
         precondition(live[id]?.key != nil, "\(id.digest) has a result and no key")
         guard let vertex = live[id], let result = reconciled(result, for: vertex) else { return }
-        if case .cached = outcome { for build in vertex.builds { forecasts[build]?.spare(id) } }
+        if case .cached = outcome { for build in vertex.builds { forecasts[build]?.skip(id) } }
         live[id]?.result = result
         live[id]?.fallback = nil
-        live[id]?.resultsMade += 1
+        live[id]?.resultVersion += 1
         live[id]?.state = .done
         live[id]?.isReported = true
         if let outcome { effects.append(.completed(id, outcome, ancestors: unreportedAncestors(of: id))) }
         wakeConsumers(of: id)
-        wakeTwins(of: id)
+        wakeDuplicates(of: id)
         fulfil(id)
     }
 
@@ -143,7 +143,7 @@ extension Solver {
             guard let vertex = live[next], !vertex.isReported else { continue }
             guard !vertex.isResultWanted else { continue }
             live[next]?.isReported = true
-            for build in vertex.builds { forecasts[build]?.spare(next) }
+            for build in vertex.builds { forecasts[build]?.skip(next) }
             found.append(next)
             stack += vertex.inputs.map(\.vertex)
         }
@@ -153,7 +153,7 @@ extension Solver {
     mutating func fulfil(_ id: VertexID) {
         guard live[id]?.isTarget == true, let result = live[id]?.result else { return }
         let ready = targets.filter { $0.edge.vertex == id }
-        guard !ready.contains(where: { remakes($0.edge) }) else { return }
+        guard !ready.contains(where: { rerunIfOutputMissing($0.edge) }) else { return }
         live[id]?.isTarget = false
         targets.removeAll { $0.edge.vertex == id }
         for target in ready {
@@ -162,7 +162,7 @@ extension Solver {
                 continue
             }
             let input = Assignment.Input(chain: chain, holders: result.holders)
-            if live[id]?.givenTo.contains(target.build) == false { live[id]?.givenTo.append(target.build) }
+            if live[id]?.deliveredTo.contains(target.build) == false { live[id]?.deliveredTo.append(target.build) }
             effects.append(.fulfilled(build: target.build, target.requested, input))
         }
     }
@@ -170,13 +170,13 @@ extension Solver {
     mutating func fail(_ id: VertexID, _ failure: VertexFailure) {
         guard let vertex = live[id], vertex.state != .done else { return }
         if case .failed = vertex.state { return }
-        guard !fallsBack(id, after: failure) else { return }
+        guard !fallBack(id, after: failure) else { return }
         live[id]?.state = .failed(failure)
         effects.append(.vertexFailed(id, failure))
         for build in vertex.builds where !failedBuilds.contains(build) {
             failedBuilds.append(build)
             effects.append(.buildFailed(build: build, id, failure))
         }
-        failTwins(of: id, failure)
+        failDuplicates(of: id, failure)
     }
 }

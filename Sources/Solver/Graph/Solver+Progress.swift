@@ -33,7 +33,7 @@ extension Solver {
             guard vertex.isResultWanted, let key = vertex.key else { return }
             lookUp(id, key)
         case .awaitingInputs: runIfReady(vertex)
-        case .identifying, .lookingUp, .awaitingTwin, .running, .done, .failed: break
+        case .identifying, .lookingUp, .awaitingDuplicate, .running, .done, .failed: break
         }
     }
 
@@ -42,7 +42,7 @@ extension Solver {
         demandInputsOfUncached(vertex)
         guard !vertex.isSource else {
             live[id]?.state = .identifying
-            effects.append(.keySource(id))
+            effects.append(.identifySource(id))
             return
         }
         guard let terms = definitionTerms(of: vertex) else { return }
@@ -55,7 +55,7 @@ extension Solver {
         if vertex.ignoresCache {
             live[id]?.state = vertex.dependsOnContent ? .awaitingContent : .awaitingInputs
             queue.append(id)
-        } else if vertex.shunsDefinitionKey {
+        } else if vertex.ignoresDefinitionKey {
             live[id]?.state = .awaitingContent
             queue.append(id)
             startBranches(below: id)
@@ -114,7 +114,7 @@ extension Solver {
         for (index, dependency) in vertex.dependencies.enumerated() {
             guard case .content(let selections) = dependency else { continue }
             guard let input = available(vertex.inputs[index]) else {
-                _ = remakes(vertex.inputs[index])
+                _ = rerunIfOutputMissing(vertex.inputs[index])
                 demandResult(vertex.inputs[index].vertex)
                 continue
             }
@@ -123,7 +123,7 @@ extension Solver {
         let wanted = vertex.dependencies.count { if case .content = $0 { true } else { false } }
         guard found.count == wanted else { return }
         live[vertex.id]?.state = .digesting
-        noteInputs(of: vertex)
+        recordInputVersions(of: vertex)
         let reads = vertex.inputLineages(in: live).reads
         live[vertex.id]?.reads = reads
         live[vertex.id]?.contentDigests = [:]
@@ -161,7 +161,7 @@ extension Solver {
 
     mutating func runIfReady(_ vertex: LiveVertex) {
         guard vertex.isResultWanted, let key = vertex.key else { return }
-        if let result = vertex.rescued, !vertex.shunsRecords {
+        if let result = vertex.recoverableResult, !vertex.mustRerun {
             return settle(vertex.id, result, result.holders.first.map { .cached(at: $0) })
         }
         if let awaited = vertex.inputAwaited.flatMap({ live[vertex.inputs[$0].vertex] }), awaited.result == nil,
@@ -172,7 +172,7 @@ extension Solver {
         live[vertex.id]?.inputAwaited = nil
         var inputs: [Assignment.Input] = []
         for (index, edge) in vertex.inputs.enumerated() {
-            if let result = live[edge.vertex]?.result, result.tree(of: edge) == nil, !remakes(edge) {
+            if let result = live[edge.vertex]?.result, result.tree(of: edge) == nil, !rerunIfOutputMissing(edge) {
                 fail(vertex.id, edge.missing)
                 return
             }
@@ -184,7 +184,7 @@ extension Solver {
             }
             inputs.append(input)
         }
-        guard inputs.count == vertex.inputs.count, !takesResultOfTwin(vertex, key) else { return }
+        guard inputs.count == vertex.inputs.count, !mergeWithDuplicate(vertex, key) else { return }
         precondition(vertex.result == nil, "\(vertex.id.digest) has a result and runs")
         let joined = vertex.segment ?? segmentToJoin(vertex)
         if joined == nil { segmentCount += 1 }
@@ -192,7 +192,7 @@ extension Solver {
         if vertex.segment == nil { segmentSizes[segment, default: 0] += 1 }
         live[vertex.id]?.segment = segment
         live[vertex.id]?.state = .running(on: nil)
-        noteInputs(of: vertex)
+        recordInputVersions(of: vertex)
         let rest = restOfSegment(from: vertex.id)
         let aliases = vertex.definitionKey.map { $0 == key ? [] : [$0] } ?? []
         let (lineage, reads) = vertex.inputLineages(in: live)
@@ -201,16 +201,16 @@ extension Solver {
                 Assignment(
                     vertex: vertex.id, segment: segment, key: key, aliases: aliases, inputs: inputs,
                     node: segmentNodes[segment], excluded: vertex.excluded, rest: rest,
-                    sideInputs: rest.dropFirst().flatMap { live[$0]?.sideEdges ?? [] }.compactMap(available),
-                    ignoresCache: vertex.ignoresCache || vertex.shunsRecords
-                        || vertex.resultsLost > Self.resultsSoughtMax,
-                    seeksDevices: vertex.seeksDevices, lineage: lineage, reads: reads)))
-        if case .offered(let seconds) = vertex.fallback { effects.append(.limit(vertex.id, seconds: seconds)) }
+                    secondaryInputs: rest.dropFirst().flatMap { live[$0]?.secondaryEdges ?? [] }.compactMap(available),
+                    ignoresCache: vertex.ignoresCache || vertex.mustRerun
+                        || vertex.resultsLost > Self.lostResultLookupsMax,
+                    requiresOptionalDevices: vertex.requiresOptionalDevices, lineage: lineage, reads: reads)))
+        if case .available(let seconds) = vertex.fallback { effects.append(.startTimeout(vertex.id, seconds: seconds)) }
     }
 
     /// Records the versions of the input results that a vertex uses.
-    private mutating func noteInputs(of vertex: LiveVertex) {
-        let read = vertex.inputs.map { live[$0.vertex]?.resultsMade ?? 0 }
-        live[vertex.id]?.resultsRead = read
+    private mutating func recordInputVersions(of vertex: LiveVertex) {
+        let read = vertex.inputs.map { live[$0.vertex]?.resultVersion ?? 0 }
+        live[vertex.id]?.inputVersions = read
     }
 }

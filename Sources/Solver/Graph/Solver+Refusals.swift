@@ -14,7 +14,7 @@ package struct Refusal: Hashable, Sendable {
     }
 
     /// Whether the node only lacks a device.
-    fileprivate var isOfDevice: Bool { failure.blame == .node(.device) }
+    fileprivate var isMissingDevice: Bool { failure.cause == .node(.device) }
 }
 
 /// Vertices that nodes refused.
@@ -30,37 +30,37 @@ extension Solver {
     /// The number of nodes that may refuse a vertex for lack of a device or of root.
     ///
     /// The node that has it may be the last one tried.
-    package static let devicesSoughtMax = 256
+    package static let deviceRefusalsMax = 256
 
     mutating func refused(_ id: VertexID, _ refusal: Refusal) {
         guard let vertex = live[id], vertex.state == .running(on: refusal.node) else { return }
         precondition(
-            vertex.refusals.count < Self.refusalsMax + Self.devicesSoughtMax,
+            vertex.refusals.count < Self.refusalsMax + Self.deviceRefusalsMax,
             "\(id.digest) runs after \(vertex.refusals.count) refusals")
         let refusals = vertex.refusals + [refusal]
         live[id]?.refusals = refusals
         exclude(refusal.node, from: id)
-        let lacking = refusals.count(where: \.failure.blame.isOfSpecialNeed)
+        let lacking = refusals.count(where: \.failure.cause.isOfSpecialNeed)
         guard refusals.count - lacking < Self.refusalsMax,
-            refusals.count(where: { $0.failure.blame == .unclear }) < Self.unclearFailuresMax,
-            refusals.count(where: { $0.failure.blame == .node(.disk) }) < Self.disksFilledMax
+            refusals.count(where: { $0.failure.cause == .unclear }) < Self.unclearFailuresMax,
+            refusals.count(where: { $0.failure.cause == .node(.disk) }) < Self.disksFilledMax
         else { return fail(id, refusals.failure) }
-        guard lacking < Self.devicesSoughtMax else { return unplaceable(id) }
+        guard lacking < Self.deviceRefusalsMax else { return unplaceable(id) }
         live[id]?.state = .awaitingInputs
         queue.append(id)
     }
 
     mutating func unplaceable(_ id: VertexID, _ reason: String? = nil) {
         guard let vertex = live[id], case .running = vertex.state else { return }
-        let lacking = vertex.refusals.filter(\.isOfDevice).map(\.node)
-        guard vertex.seeksDevices else {
+        let lacking = vertex.refusals.filter(\.isMissingDevice).map(\.node)
+        guard vertex.requiresOptionalDevices else {
             var failure = vertex.refusals.failure
             if let reason { failure.message = vertex.refusals.isEmpty ? reason : "\(failure.message); \(reason)" }
             return fail(id, failure)
         }
         // No node has all the devices: run the step without the optional ones.
-        live[id]?.hasSoughtDevices = true
-        live[id]?.refusals.removeAll(where: \.isOfDevice)
+        live[id]?.skipsOptionalDevices = true
+        live[id]?.refusals.removeAll(where: \.isMissingDevice)
         live[id]?.excluded.removeAll(where: lacking.contains)
         live[id]?.state = .awaitingInputs
         queue.append(id)
@@ -75,7 +75,7 @@ extension [Refusal] {
         }
         var faults: [(fault: NodeFault, names: [String])] = []
         for refusal in self {
-            guard case .node(let fault) = refusal.failure.blame else { continue }
+            guard case .node(let fault) = refusal.failure.cause else { continue }
             if let index = faults.firstIndex(where: { $0.fault == fault }) {
                 faults[index].names.append(refusal.name)
             } else {
@@ -88,7 +88,7 @@ extension [Refusal] {
         } else if count > 1 {
             failure.message += " (the same step failed at " + map(\.name).joined(separator: " and ") + ")"
         }
-        failure.blame = .work
+        failure.cause = .work
         return failure
     }
 }

@@ -12,7 +12,7 @@ extension Solver {
     }
 
     /// The number of vertices that placement and prefetching look ahead; later ones are minutes away.
-    private static let vertexesAheadMax = 64
+    private static let lookaheadMax = 64
 
     /// Returns the segment's vertices from `id` on.
     ///
@@ -20,7 +20,7 @@ extension Solver {
     func restOfSegment(from id: VertexID) -> [VertexID] {
         var run = [id]
         var current = id
-        while run.count < Self.vertexesAheadMax, let consumers = live[current]?.consumers, consumers.count == 1,
+        while run.count < Self.lookaheadMax, let consumers = live[current]?.consumers, consumers.count == 1,
             let next = live[consumers[0]],
             next.primaryInput?.vertex == current
         {
@@ -31,10 +31,10 @@ extension Solver {
     }
 
     /// An input snapshot and the parts of it that a vertex reads; nil selections mean all of it.
-    package typealias Reading = (input: Assignment.Input, selections: [ContentSelection]?)
+    package typealias InputRead = (input: Assignment.Input, selections: [ContentSelection]?)
 
     /// Returns the available inputs of a vertex other than its primary input.
-    package func sideReadings(of id: VertexID, _ isMeant: (LiveEdge) -> Bool = { _ in true }) -> [Reading] {
+    package func secondaryReads(of id: VertexID, _ isMeant: (LiveEdge) -> Bool = { _ in true }) -> [InputRead] {
         guard let vertex = live[id] else { return [] }
         let reads = InputDependency.reads(of: vertex.vertex.operation, inputs: vertex.inputs.count)
         let primary = vertex.primaryInput
@@ -47,17 +47,17 @@ extension Solver {
     }
 
     /// Returns the nodes that will read the result of `id` after their current step, and may prefetch it.
-    package func awaitedReadings(of id: VertexID) -> [(node: PeerID, reading: Reading)] {
+    package func prefetchTargets(of id: VertexID) -> [(node: PeerID, reading: InputRead)] {
         (live[id]?.consumers ?? []).flatMap { consumer in
-            guard let node = nodeRunningBefore(consumer, otherThan: id) else { return [(PeerID, Reading)]() }
-            return sideReadings(of: consumer) { $0.vertex == id }.map { (node, $0) }
+            guard let node = nodeRunningBefore(consumer, otherThan: id) else { return [(PeerID, InputRead)]() }
+            return secondaryReads(of: consumer) { $0.vertex == id }.map { (node, $0) }
         }
     }
 
     /// Returns the node that is running an earlier vertex of this one's segment.
     private func nodeRunningBefore(_ id: VertexID, otherThan side: VertexID) -> PeerID? {
         var current = id
-        for _ in 0..<Self.vertexesAheadMax {
+        for _ in 0..<Self.lookaheadMax {
             guard let primary = live[current]?.primaryInput?.vertex, primary != side, let parent = live[primary],
                 parent.consumers == [current]
             else { return nil }
@@ -70,7 +70,7 @@ extension Solver {
 
     /// The results that must be kept: inputs of wanted, unfinished vertices, the ends of graphs, and results delivered
     /// to running builds.
-    package var awaitedResults: [VertexResult] {
+    package var neededResults: [VertexResult] {
         order.compactMap { id in
             guard let vertex = live[id], let result = vertex.result else { return nil }
             let isAwaited = vertex.consumers.contains { consumer in
@@ -80,7 +80,7 @@ extension Solver {
                 if case .failed = consumer.state { return false }
                 return consumer.state != .done
             }
-            return vertex.consumers.isEmpty || !vertex.givenTo.isEmpty || isAwaited ? result : nil
+            return vertex.consumers.isEmpty || !vertex.deliveredTo.isEmpty || isAwaited ? result : nil
         }
     }
 }

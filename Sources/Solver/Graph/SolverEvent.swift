@@ -16,14 +16,14 @@ package enum SolverEvent: Sendable {
     /// A build has ended or was cancelled; the vertices that only it needed are dropped.
     case released(build: BuildID)
     /// A source was identified; local directories come with their result.
-    case sourceKeyed(VertexID, CacheKey, result: VertexResult?)
+    case sourceIdentified(VertexID, CacheKey, result: VertexResult?)
     case lookedUp(VertexID, key: CacheKey, record: FoundRecord?)
     /// No node has the record, but a remote cache has the result.
-    case offered(VertexID, key: CacheKey, RemoteCacheHit)
+    case remoteCacheHit(VertexID, key: CacheKey, RemoteCacheHit)
     /// The result is in no cache, but remote caches have the results of all its consumers.
     ///
     /// For `reads`, see `RemoteCacheHit.reads`.
-    case spared(VertexID, key: CacheKey, reads: Lineage = Lineage())
+    case skipped(VertexID, key: CacheKey, reads: Lineage = Lineage())
     /// These keys were refreshed or revoked, here or at another node.
     case invalidated([Invalidation])
     case contentDigested(VertexID, input: Int, Digest)
@@ -53,11 +53,11 @@ package enum SolverEvent: Sendable {
 /// Effects must be carried out in order.
 package enum SolverEffect: Hashable, Sendable {
     /// Identify a source: resolve a reference or sync a directory.
-    case keySource(VertexID)
+    case identifySource(VertexID)
     /// Look up the key locally, then at peers.
     case lookUp(VertexID, key: CacheKey)
     /// Report the estimates by which a remote cache hit was compared with running its step.
-    case weighed(VertexID, RemoteCacheHit)
+    case compared(VertexID, RemoteCacheHit)
     /// Load the remote cache hit, and reply with `.lookedUp`.
     case load(VertexID, key: CacheKey)
     /// Warn the client that a run failed and that the remote cache hit is loaded instead.
@@ -67,7 +67,7 @@ package enum SolverEffect: Hashable, Sendable {
     /// Place the vertex and run it.
     case run(Assignment)
     /// Send `.overdue` after this many seconds, even if the run has ended.
-    case limit(VertexID, seconds: Double)
+    case startTimeout(VertexID, seconds: Double)
     /// Cancel the work on a vertex that is no longer wanted.
     case cancel(VertexID)
     /// Store an alias of the record, valid as long as its `reads` are.
@@ -75,7 +75,7 @@ package enum SolverEffect: Hashable, Sendable {
     /// A build joined an existing vertex: replay the vertex's progress to it.
     case joined(VertexID, build: BuildID)
     /// A vertex waits for a duplicate: relay the duplicate's progress.
-    case follows(VertexID, twin: VertexID)
+    case follows(VertexID, duplicate: VertexID)
     /// A vertex has its result.
     ///
     /// Its `ancestors` were not needed, so they are reported as cached.

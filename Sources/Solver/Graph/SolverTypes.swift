@@ -117,11 +117,11 @@ package struct Assignment: Hashable, Sendable {
     /// The segment's vertices from this one on, for estimating their run time.
     package var rest: [VertexID]
     /// The available inputs of the segment's later vertices, which count as bytes to pull.
-    package var sideInputs: [Input]
+    package var secondaryInputs: [Input]
     /// Run even if a record exists.
     package var ignoresCache: Bool
     /// Whether a node that lacks an optional device must refuse the vertex.
-    package var seeksDevices: Bool
+    package var requiresOptionalDevices: Bool
     /// The runs that the result will derive from, besides its own.
     package var lineage = Lineage()
     /// The runs that the aliases rely on (`FoundRecord.reads`).
@@ -145,7 +145,7 @@ package struct VertexFailure: Error, Hashable, Sendable, CustomStringConvertible
     package var exitCode: Int32?
     package var isCancelled: Bool
     /// Only a failure of the work itself fails the build at once; others are retried on another node.
-    package var blame: FailureCause
+    package var cause: FailureCause
     /// The input whose content could not be read, if the vertex failed for that before it ran.
     package var unreadInput: Int?
     /// The vertex's inputs, for a client that debugs the failure.
@@ -155,11 +155,11 @@ package struct VertexFailure: Error, Hashable, Sendable, CustomStringConvertible
     /// The file action that failed.
     package var action: Int?
 
-    package init(_ message: String, exitCode: Int32? = nil, isCancelled: Bool = false, blame: FailureCause = .work) {
+    package init(_ message: String, exitCode: Int32? = nil, isCancelled: Bool = false, cause: FailureCause = .work) {
         self.message = message
         self.exitCode = exitCode
         self.isCancelled = isCancelled
-        self.blame = blame
+        self.cause = cause
     }
 
     package var description: String { message }

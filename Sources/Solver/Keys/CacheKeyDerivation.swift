@@ -1,4 +1,5 @@
 package import CacheMap
+package import ClusterModel
 package import LLB
 package import OCI
 internal import SwiftProtobuf
@@ -36,6 +37,16 @@ package enum CacheKeyDerivation {
         hasher.update([version, Label.source.rawValue])
         for part in [kind] + identity { update(&hasher, with: Array(part.utf8)) }
         return CacheKey(hasher.finish())
+    }
+
+    /// Returns the key under which a vertex that ignores the cache runs once per build, across coordinator failovers.
+    ///
+    /// Nil for other vertices, and after a holder has lost the result, because the key would lead to that holder again.
+    package static func key(of id: VertexID, inBuild build: BuildID, _ solver: Solver) -> CacheKey? {
+        guard let vertex = solver.live[id], vertex.ignoresCache, vertex.resultsLost == 0, let key = vertex.key else {
+            return nil
+        }
+        return sourceKey(kind: "without the cache", identity: [build.rawValue, "\(key)"])
     }
 
     private static func key(_ label: Label, _ vertex: Vertex, _ inputs: [InputTerm]) -> CacheKey {

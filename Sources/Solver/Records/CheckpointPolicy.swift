@@ -23,7 +23,7 @@ package struct CheckpointPolicy: Sendable {
     /// Beyond this the oldest results are omitted; later ones usually contain their layers.
     private static let keysMax = 64
 
-    private var lone = Batch()
+    private var pending = Batch()
     private var steps = 0
 
     package init() {}
@@ -38,20 +38,20 @@ package struct CheckpointPolicy: Sendable {
     package mutating func ended(making result: (key: CacheKey, seconds: Double)?) -> Batch? {
         steps -= 1
         guard let result else { return nil }
-        lone.keys = (lone.keys + [result.key]).suffix(Self.keysMax)
-        lone.seconds += result.seconds
+        pending.keys = (pending.keys + [result.key]).suffix(Self.keysMax)
+        pending.seconds += result.seconds
         return steps > 0 ? take() : nil
     }
 
     /// Adds results that no node accepted to the next batch, which may justify their size.
     package mutating func refused(_ batch: Batch) {
-        lone.keys = (batch.keys + lone.keys).suffix(Self.keysMax)
-        lone.seconds += batch.seconds
+        pending.keys = (batch.keys + pending.keys).suffix(Self.keysMax)
+        pending.seconds += batch.seconds
     }
 
     private mutating func take() -> Batch? {
-        guard lone.seconds >= Self.secondsMin else { return nil }
-        defer { lone = Batch() }
-        return lone
+        guard pending.seconds >= Self.secondsMin else { return nil }
+        defer { pending = Batch() }
+        return pending
     }
 }

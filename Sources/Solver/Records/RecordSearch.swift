@@ -6,12 +6,12 @@ package import ClusterModel
 /// at a time, the least busy first, until one returns it.
 package struct RecordSearch: Sendable {
     /// The number of peers with a digest hit that are queried in parallel.
-    package static let askedMax = 3
+    package static let queriedMax = 3
 
     /// A peer's answer to whether it holds the key.
     package enum Answer: Hashable, Sendable {
         /// No answer arrived in time.
-        case silent
+        case timedOut
         case denied
         /// The peer holds the key; `load` is its number of running and queued steps.
         case held(load: Int)
@@ -34,7 +34,7 @@ package struct RecordSearch: Sendable {
         case missed
     }
 
-    private var asked: [PeerID] = []
+    private var queried: [PeerID] = []
     /// The peers that reported holding the key.
     private var holders: [PeerID] = []
     /// The peers from which the record has not been requested yet.
@@ -47,11 +47,11 @@ package struct RecordSearch: Sendable {
     package mutating func handle(_ event: Event) -> Effect {
         switch event {
         case .hinted(let peers):
-            precondition(asked.isEmpty, "the search began again after \(asked.count) peers were asked")
-            asked = Array(peers.prefix(Self.askedMax))
-            return asked.isEmpty ? .missed : .ask(asked)
+            precondition(queried.isEmpty, "the search began again after \(queried.count) peers were asked")
+            queried = Array(peers.prefix(Self.queriedMax))
+            return queried.isEmpty ? .missed : .ask(queried)
         case .answered(let answers):
-            precondition(answers.count == asked.count, "\(answers.count) answers to \(asked.count) questions")
+            precondition(answers.count == queried.count, "\(answers.count) answers to \(queried.count) questions")
             rank(answers)
             return confirmNext()
         case .confirmed(let record):
@@ -66,9 +66,9 @@ package struct RecordSearch: Sendable {
 
     /// Orders the holders by load, followed by the peers that did not answer in time.
     private mutating func rank(_ answers: [PeerID: Answer]) {
-        let ranked = asked.compactMap { peer -> (load: Int, peer: PeerID)? in
-            switch answers[peer] ?? .silent {
-            case .silent: (.max, peer)
+        let ranked = queried.compactMap { peer -> (load: Int, peer: PeerID)? in
+            switch answers[peer] ?? .timedOut {
+            case .timedOut: (.max, peer)
             case .denied: nil
             case .held(let load): (load, peer)
             }

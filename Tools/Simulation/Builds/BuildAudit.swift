@@ -84,7 +84,7 @@ final class BuildAudit {
     func note(removalOf layers: Set<Int>, at node: SimulatedNode) {
         world.outcome.layersCollected += layers.count
         let read = node.executor.runs.flatMap { $0.first.assignment.inputs.flatMap(\.chain.layers) }
-        let awaited = node.coordinator.solver.awaitedResults.filter { $0.holders.contains(node.id) }.flatMap(\.layers)
+        let awaited = node.coordinator.solver.neededResults.filter { $0.holders.contains(node.id) }.flatMap(\.layers)
         for layer in read + awaited where layers.contains(layer.number) {
             violate("collected: node \(node.number) removes layer \(layer.number), which it needs")
         }
@@ -100,7 +100,7 @@ final class BuildAudit {
     func note(_ run: SimulatedRun, passes waiting: [SimulatedRun]) {
         guard world.settings.placement == .scored else { return }
         for small in waiting where small.isOfSmallBuild {
-            if run.first.outlook?.isSmall == true { small.passers.small += 1 } else { small.passers.others += 1 }
+            if run.first.estimate?.isSmall == true { small.passers.small += 1 } else { small.passers.others += 1 }
             guard small.passers.others > 1 + small.passers.small / SlotQueue.smallStreakMax else { continue }
             violate("starved: large builds keep passing build \(small.first.build) on node \(run.node.number)")
         }
@@ -138,12 +138,12 @@ final class BuildAudit {
 
     private func check(_ run: SimulatedRun, beside idle: [SimulatedNode]) {
         let assignment = run.first.assignment
-        guard case .queued(let since) = run.phase, isLong(since), assignment.excluded.count < StepMoves.failuresMax
+        guard case .queued(let since) = run.phase, isLong(since), assignment.excluded.count < RequeueState.failuresMax
         else { return }
         let layers = RebalancePolicy.Step(number: 0, since: since, inputs: assignment.inputs).layers
         let whole = layers.totalBytes
-        let shunned = run.first.shunned ?? assignment.excluded
-        for node in idle where !shunned.contains(node.id) {
+        let excludedNodes = run.first.excludedNodes ?? assignment.excluded
+        for node in idle where !excludedNodes.contains(node.id) {
             let bytes = world.nodes.count > Self.searchedNodesMax ? whole : node.store.missingBytes(of: layers)
             let pull = Duration.seconds(Double(bytes) / BuildWorkload.rate)
             guard isLong(since + pull) else { continue }

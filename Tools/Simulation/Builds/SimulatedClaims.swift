@@ -23,7 +23,7 @@ final class SimulatedClaims {
     private func apply(_ effects: [ClaimArbiter.Effect]) {
         for effect in effects {
             switch effect {
-            case .grant(let id), .tell(let id, _), .answer(let id, _), .refuse(let id): claimants[id]?(effect)
+            case .grant(let id), .notify(let id, _), .answer(let id, _), .refuse(let id): claimants[id]?(effect)
             }
         }
     }
@@ -59,7 +59,7 @@ final class SimulatedClaim {
         self.rejected = rejected
         self.node = node
         search = ClaimSearch(key: key, claimant: node.id)
-        follow(.begun(members: node.peers))
+        follow(.started(members: node.peers))
     }
 
     /// Without an outcome the next in line gets the key.
@@ -95,7 +95,7 @@ final class SimulatedClaim {
         case .grant:
             isGranted = true
             reply?(.granted)
-        case .tell(_, let holder): reply?(.held(by: holder))
+        case .notify(_, let holder): reply?(.held(by: holder))
         case .answer(_, let outcome): reply?(.outcome(outcome))
         case .refuse:
             if let stream { node.world.network.close(stream) }

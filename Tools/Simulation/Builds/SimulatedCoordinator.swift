@@ -26,7 +26,7 @@ final class SimulatedCoordinator {
     private var jobs: [VertexID: Job] = [:]
     private var placements: PlacementQueue
     private var placing: [PlacementID: (PeerID?) -> Void] = [:]
-    private var keepers = EstimateOwners()
+    private var owners = EstimateOwners()
     private var placementCount = 0
     private var world: BuildWorld { node.world }
 
@@ -44,9 +44,9 @@ final class SimulatedCoordinator {
         guard world.settings.placement == .scored else { return }
         let (seconds, unknown) = placements.expected(of: build.graph)
         tell(.expected(build: "\(build.number)", seconds))
-        let questions = keepers.questions(for: unknown, coordinator: node.id, peers: node.peers)
-        world.network.ask(questions.map(\.keeper), for: node, within: .seconds(1)) { keeper in
-            keeper.coordinator.placements.known(questions.first { $0.keeper == keeper.id }?.names ?? [])
+        let queries = owners.queries(for: unknown, coordinator: node.id, peers: node.peers)
+        world.network.ask(queries.map(\.owner), for: node, within: .seconds(1)) { owner in
+            owner.coordinator.placements.known(queries.first { $0.owner == owner.id }?.names ?? [])
         } then: { [self] answers in
             for (name, seconds) in answers.flatMap({ $0.sorted { $0.key < $1.key } }) {
                 decide(.ran(name, seconds: seconds))
@@ -59,10 +59,10 @@ final class SimulatedCoordinator {
     func learn(_ name: String, seconds: Double) {
         guard world.settings.placement == .scored else { return }
         decide(.ran(name, seconds: seconds))
-        let keeper = EstimateOwners.keeper(of: RunTimeEstimates.coarse(name), among: node.peers + [node.id]).map {
+        let owner = EstimateOwners.owner(of: RunTimeEstimates.normalize(name), among: node.peers + [node.id]).map {
             world[$0]
         }
-        if let keeper, keeper !== node, node.reaches(keeper) { keeper.coordinator.decide(.ran(name, seconds: seconds)) }
+        if let owner, owner !== node, node.reaches(owner) { owner.coordinator.decide(.ran(name, seconds: seconds)) }
     }
 
     func tell(_ event: SolverEvent) {
@@ -71,7 +71,7 @@ final class SimulatedCoordinator {
 
     /// Renews the leases of what its builds still come for.
     func keepResults() {
-        for result in solver.awaitedResults {
+        for result in solver.neededResults {
             for holder in result.holders where node.reaches(world[holder]) { world[holder].store.lease(result) }
         }
     }
@@ -87,9 +87,9 @@ final class SimulatedCoordinator {
 
     private func carryOut(_ effect: SolverEffect) {
         switch effect {
-        case .keySource(let id):
+        case .identifySource(let id):
             let key = CacheKeyDerivation.sourceKey(kind: "image", identity: [id.digest.hex])
-            start(id) { _, report in report(.sourceKeyed(id, key, result: nil)) }
+            start(id) { _, report in report(.sourceIdentified(id, key, result: nil)) }
         case .lookUp(let id, let key):
             start(id) { _, report in self.find(key) { report(.lookedUp(id, key: key, record: $0)) } }
         case .digestContent(let id, let input, let tree, _):
@@ -103,8 +103,8 @@ final class SimulatedCoordinator {
                 let names = assignment.rest.compactMap { self.solver.vertex($0)?.name }
                 var request = PlacementRequest(assignment: assignment, segment: names)
                 request.step = self.solver.builds(of: assignment.vertex).first.map { SlotRequest(build: $0) }
-                request.step?.outlook = self.solver.outlook(of: assignment.vertex)
-                self.dispatch(StepMoves(request), job, report)
+                request.step?.estimate = self.solver.estimate(of: assignment.vertex)
+                self.dispatch(RequeueState(request), job, report)
             }
         case .cancel(let id):
             let job = jobs.removeValue(forKey: id)
@@ -116,7 +116,7 @@ final class SimulatedCoordinator {
         case .fulfilled(let build, _, let tree): end(build, .success(tree))
         case .buildFailed(let build, _, let failure): end(build, .failure(failure))
         // No cache outside the cluster offers anything here, and nobody watches.
-        case .load, .weighed, .limit, .fellBack, .joined, .follows, .vertexFailed: break
+        case .load, .sampled, .limit, .fellBack, .joined, .follows, .vertexFailed: break
         }
     }
 
@@ -176,22 +176,22 @@ final class SimulatedCoordinator {
 
     // MARK: Placement
 
-    private func dispatch(_ moves: StepMoves, _ job: Job, _ report: @escaping (SolverEvent) -> Void) {
+    private func dispatch(_ moves: RequeueState, _ job: Job, _ report: @escaping (SolverEvent) -> Void) {
         let id = moves.request.assignment.vertex
         place(moves.request) { [self] peer in
             guard let peer else { return report(.unplaceable(id)) }
             guard !job.isStopped, let cost = world.workload.costs[id.digest] else { return ended(on: peer) }
             report(.placed(id, on: peer))
             var moves = moves
-            let shunned = moves.placed(on: peer)
+            let excludedNodes = moves.placed(on: peer)
             let execution = SimulatedExecution(
                 moves.request.assignment, cost: cost, build: solver.builds(of: id).first ?? "", coordinator: node.id,
-                shunned: world.settings.placement == .random ? nil : shunned)
-            execution.outlook = moves.request.step?.outlook
+                excludedNodes: world.settings.placement == .random ? nil : excludedNodes)
+            execution.estimate = moves.request.step?.estimate
             send(execution, to: world[peer], for: job) { [self] outcome in
                 switch outcome {
-                case .givenBack(let free) where moves.givenBack(for: free): dispatch(moves, job, report)
-                case .givenBack, nil: report(.lost(id, on: peer))
+                case .requeued(let free) where moves.requeued(for: free): dispatch(moves, job, report)
+                case .requeued, nil: report(.lost(id, on: peer))
                 case .inputLost(let input): report(.inputLost(id, input: input))
                 case .refused(let failure): report(.refused(id, Refusal(node: peer, name: "\(peer)", failure: failure)))
                 case .merged(let record): report(.finished(id, record.result, .merged(with: record.result.holders[0])))
@@ -246,7 +246,7 @@ final class SimulatedCoordinator {
         guard world.settings.placement == .scored else {
             var nodes = node.peers + [node.id]
             for failed in request.assignment.excluded { nodes.removeAll { $0 == failed } }
-            if let begun = request.assignment.node, nodes.contains(begun) { return then(begun) }
+            if let started = request.assignment.node, nodes.contains(started) { return then(started) }
             return then(nodes.isEmpty ? nil : nodes[world.random.below(nodes.count)])
         }
         placementCount += 1
@@ -257,11 +257,11 @@ final class SimulatedCoordinator {
     private func decide(_ event: PlacementQueue.Event) {
         for effect in placements.handle(event) {
             let id = effect.placement
-            switch effect.order {
-            case .survey: node.after(.zero) { [self] in decide(.surveyed(id, coordinator: node.described, peers: node.known)) }
-            case .ask(let question):
-                node.offers(question, isWaiting: false, within: .seconds(1)) { self.decide(.offered(id, $0)) }
-            case .settle(let decision): placing.removeValue(forKey: id)?(decision?.node)
+            switch effect.action {
+            case .listNodes: node.after(.zero) { [self] in decide(.nodesListed(id, coordinator: node.described, peers: node.known)) }
+            case .ask(let query):
+                node.offers(query, isWaiting: false, within: .seconds(1)) { self.decide(.offered(id, $0)) }
+            case .finish(let decision): placing.removeValue(forKey: id)?(decision?.node)
             }
         }
     }

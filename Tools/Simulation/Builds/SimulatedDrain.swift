@@ -12,12 +12,12 @@ final class SimulatedDrain {
 
     private unowned let node: SimulatedNode
     private let began: MonotonicInstant
-    private var course = DrainState(limit: limit)
+    private var state = DrainState(limit: limit)
     private var plan = ReplicationPlan([], copies: 1, among: [])
     private var keepers: [CacheKey: PeerID] = [:]
     private var isCopying = false
     private var world: BuildWorld { node.world }
-    private var takers: [PeerID] { node.known.filter { $0.standing != .draining }.map(\.peer) }
+    private var takers: [PeerID] { node.known.filter { $0.condition != .draining }.map(\.peer) }
 
     /// Begins at once.
     init(_ node: SimulatedNode) {
@@ -30,7 +30,7 @@ final class SimulatedDrain {
         var sight = DrainState.Sight()
         (sight.builds, sight.steps) = (node.coordinator.builds.count, node.executor.stepCount)
         (sight.made, sight.hasTakers, sight.isCopying) = (node.store.made, !takers.isEmpty, isCopying)
-        for order in course.orders(for: sight, after: world.now - began) {
+        for order in state.orders(for: sight, after: world.now - began) {
             switch order {
             case .copy: pass()
             // Simulated clients move only when their home has stopped, as stock clients do.

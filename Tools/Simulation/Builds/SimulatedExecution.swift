@@ -11,12 +11,12 @@ final class SimulatedExecution {
         case merged(FoundRecord)
         case refused(VertexFailure)
         case inputLost(Int)
-        case givenBack(for: PeerID)
+        case requeued(for: PeerID)
 
         var record: FoundRecord? {
             switch self {
             case .executed(let record), .merged(let record): record
-            case .refused, .inputLost, .givenBack: nil
+            case .refused, .inputLost, .requeued: nil
             }
         }
     }
@@ -26,9 +26,9 @@ final class SimulatedExecution {
     let build: BuildID
     let coordinator: PeerID
     /// Nodes that it must not be given back for; nil when it has to stay.
-    let shunned: [PeerID]?
-    var outlook: DurationEstimate?
-    var course = ExecutionState()
+    let excludedNodes: [PeerID]?
+    var estimate: DurationEstimate?
+    var state = ExecutionState()
     /// Tells the home; nil once that was done, or the home wants it no more.
     var answer: ((Outcome) -> Void)?
     /// The claim that it waits with.
@@ -36,12 +36,12 @@ final class SimulatedExecution {
     /// The run that it waits for, here or at another node, and its number in that run's audience.
     var seat: (run: SimulatedRun, number: Int)?
 
-    init(_ assignment: Assignment, cost: BuildWorkload.Cost, build: BuildID, coordinator: PeerID, shunned: [PeerID]?) {
+    init(_ assignment: Assignment, cost: BuildWorkload.Cost, build: BuildID, coordinator: PeerID, excludedNodes: [PeerID]?) {
         self.assignment = assignment
         self.cost = cost
         self.build = build
         self.coordinator = coordinator
-        self.shunned = shunned
+        self.excludedNodes = excludedNodes
     }
 }
 
@@ -62,7 +62,7 @@ final class SimulatedRun {
     let since: MonotonicInstant
     /// Executions on this node that came later and were granted the key too.
     var joiners: [SimulatedExecution] = []
-    var audience = StepSubscribers()
+    var subscribers = StepSubscribers()
     /// Nil for a run that nobody can join.
     var claims: [SimulatedClaim]?
     /// All nodes that were asked for its key.

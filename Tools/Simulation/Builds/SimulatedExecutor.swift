@@ -33,7 +33,7 @@ final class SimulatedExecutor {
         execution.answer = answer
         open.append(execution)
         if execution.cost.takesSlot { begunAt = world.now }
-        if execution.assignment.ignoresCache { start(execution, under: nil) } else { advance(execution, .begun) }
+        if execution.assignment.ignoresCache { start(execution, under: nil) } else { advance(execution, .started) }
     }
 
     /// Its home wants it no more, or is lost.
@@ -60,8 +60,8 @@ final class SimulatedExecutor {
     private func advance(_ execution: SimulatedExecution, _ event: ExecutionState.Event) {
         guard execution.answer != nil else { return }
         let key = execution.assignment.key
-        switch execution.course.handle(event) {
-        case .look: advance(execution, .looked(node.store.record(of: key)))
+        switch execution.state.handle(event) {
+        case .lookUp: advance(execution, .lookedUp(node.store.record(of: key)))
         case .claim(let rejected):
             let claim = SimulatedClaim(key, rejecting: rejected, from: node)
             execution.claim = claim
@@ -98,7 +98,7 @@ final class SimulatedExecutor {
     private func run(of key: CacheKey) -> SimulatedRun? { claimed[key] }
 
     private func seat(_ execution: SimulatedExecution, at run: SimulatedRun) {
-        execution.seat = run.audience.join().map { (run, $0) }
+        execution.seat = run.subscribers.join().map { (run, $0) }
     }
 
     private func leave(_ execution: SimulatedExecution, isLost: Bool) {
@@ -108,13 +108,13 @@ final class SimulatedExecutor {
     }
 
     private func leave(_ seat: (run: SimulatedRun, number: Int), isLost: Bool) {
-        follow(seat.run.audience.leave(seat.number, isLost: isLost && seat.run.claims != nil), of: seat.run)
+        follow(seat.run.subscribers.leave(seat.number, isLost: isLost && seat.run.claims != nil), of: seat.run)
     }
 
     private func follow(_ effect: StepSubscribers.Effect, of run: SimulatedRun) {
         switch effect {
-        case .goOn: break
-        case .goOnAlone(let vigil): node.after(Self.graceTime) { self.follow(run.audience.giveUp(vigil), of: run) }
+        case .keepRunning: break
+        case .startGracePeriod(let gracePeriod): node.after(Self.graceTime) { self.follow(run.subscribers.gracePeriodExpired(gracePeriod), of: run) }
         case .stop: if node.isUp { end(run, nil) }
         }
     }
@@ -125,7 +125,7 @@ final class SimulatedExecutor {
     func tellArbiters() {
         for run in runs {
             var search = ClaimSearch(key: run.key, claimant: node.id)
-            if run.arbiter == nil, case .ask(let first) = search.handle(.begun(members: node.peers)) {
+            if run.arbiter == nil, case .ask(let first) = search.handle(.started(members: node.peers)) {
                 run.arbiter = first
             }
             guard let claims = run.claims, let arbiter = run.arbiter,
@@ -142,7 +142,7 @@ final class SimulatedExecutor {
         claim.reply = { [self] reply in
             switch reply {
             case .granted, .outcome(.failed): break
-            case .held(let holder): if holder != node.id { follow(run.audience.overtaken(), of: run) }
+            case .held(let holder): if holder != node.id { follow(run.subscribers.superseded(), of: run) }
             case .outcome(.record(let record)):
                 node.store.confirm(run.key, at: record.result.holders[0]) {
                     if let there = $0 { self.end(run, .merged(there)) }
@@ -168,7 +168,7 @@ final class SimulatedExecutor {
         runs.append(run)
         if execution.cost.takesSlot { begunAt = world.now }
         seat(execution, at: run)
-        if execution.cost.takesSlot { arriving.append(execution.outlook) }
+        if execution.cost.takesSlot { arriving.append(execution.estimate) }
         if let claim {
             keep(claim, for: run)
             if let record = node.store.record(of: run.key) { return end(run, .merged(record)) }
@@ -182,7 +182,7 @@ final class SimulatedExecutor {
     }
 
     private func arrived(_ run: SimulatedRun) {
-        if let index = arriving.firstIndex(of: run.first.outlook) { arriving.remove(at: index) }
+        if let index = arriving.firstIndex(of: run.first.estimate) { arriving.remove(at: index) }
     }
 
     /// The run has its slot, or needs none.
@@ -190,9 +190,9 @@ final class SimulatedExecutor {
         let cost = run.first.cost
         if case .queued(let since) = run.phase { world.outcome.waitSeconds += (world.now - since).inSeconds }
         run.phase = .running
-        if node.refusesSteps { return end(run, .refused(VertexFailure("no runtime", blame: .node(.runtime)))) }
+        if node.refusesSteps { return end(run, .refused(VertexFailure("no runtime", cause: .node(.runtime)))) }
         guard node.store.makeRoom(for: cost.bytes) else { return end(run, SimulatedStore.diskFull) }
-        run.audience.begun()
+        run.subscribers.started()
         world.audit.note(startOf: run)
         if cost.takesSlot {
             node.slots.work(on: run)
@@ -220,8 +220,8 @@ final class SimulatedExecutor {
         for joiner in run.joiners {
             if let record = outcome?.record { answer(joiner, .merged(record)) }
             leave(joiner, isLost: false)
-            joiner.course = ExecutionState()
-            advance(joiner, .begun)
+            joiner.state = ExecutionState()
+            advance(joiner, .started)
         }
         for claim in run.claims ?? [] { claim.end(with: outcome?.record.map { .record($0) }) }
         run.joiners = []

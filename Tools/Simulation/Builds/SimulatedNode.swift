@@ -20,7 +20,7 @@ final class SimulatedNode {
     var load = (running: 0, queued: 0)
     var arrivingCount = 0
     /// From then on a step in its queue goes to any free slot.
-    var seeksSlotsFrom = MonotonicInstant(nanoseconds: .max)
+    var rebalancesFrom = MonotonicInstant(nanoseconds: .max)
 
     var isUp = true
     /// Nodes reach each other when this is equal.
@@ -48,7 +48,7 @@ final class SimulatedNode {
     /// As it would describe itself in gossip.
     var described: NodeInfo {
         NodeInfo(
-            peer: id, standing: drain != nil ? .draining : refusesSteps ? .unable : .well, slots: world.settings.slots,
+            peer: id, condition: drain != nil ? .draining : refusesSteps ? .notReady : .healthy, slots: world.settings.slots,
             running: load.running,
             queued: load.queued)
     }
@@ -104,31 +104,31 @@ final class SimulatedNode {
     ///
     /// `isWaiting`: the step is in this node's queue.
     func offers(
-        _ question: PlacementQuestion, isWaiting: Bool, within limit: Duration, then: @escaping ([Candidate]) -> Void
+        _ query: OfferQuery, isWaiting: Bool, within limit: Duration, then: @escaping ([Candidate]) -> Void
     ) {
-        let asked = question.includesCoordinator ? [id] + question.peers : question.peers
+        let asked = query.includesCoordinator ? [id] + query.peers : query.peers
         world.network.ask(
             asked, for: self, within: limit,
             { [world] other in
                 guard other === self || other.drain == nil else { return nil }
-                return other.offer(question, isWaiting: isWaiting && other === self, at: world.now)
+                return other.offer(query, isWaiting: isWaiting && other === self, at: world.now)
             },
             then: then)
     }
 
-    private func offer(_ question: PlacementQuestion, isWaiting: Bool, at now: MonotonicInstant) -> Candidate {
+    private func offer(_ query: OfferQuery, isWaiting: Bool, at now: MonotonicInstant) -> Candidate {
         let load = Candidate.load(load, arriving: arrivingCount, slots: slotCount)
         var offer = Candidate(
             peer: id, slots: slotCount, running: load.running, queued: load.queued, bytesToPull: 0,
-            seeksSlots: seeksSlotsFrom <= now)
-        if !question.layers.isEmpty {
-            offer.bytesToPull = store.missingBytes(of: question.layers)
+            isRebalancing: rebalancesFrom <= now)
+        if !query.layers.isEmpty {
+            offer.bytesToPull = store.missingBytes(of: query.layers)
             offer.holdsPrimaryInput =
-                question.primary > 0 && question.layers.prefix(question.primary).allSatisfy(store.holds)
+                query.primary > 0 && query.layers.prefix(query.primary).allSatisfy(store.holds)
         }
-        if let step = question.step {
-            offer.lendsSlot = !step.build.rawValue.isEmpty && slots.wouldLend(to: step)
-            offer.waitSeconds = step.outlook.map { slots.expectedWait(of: $0, isWaiting: isWaiting) }
+        if let step = query.step {
+            offer.offersSpareSlot = !step.build.rawValue.isEmpty && slots.wouldGrantSpareSlot(to: step)
+            offer.waitSeconds = step.estimate.map { slots.expectedWait(of: $0, isWaiting: isWaiting) }
         }
         return offer
     }

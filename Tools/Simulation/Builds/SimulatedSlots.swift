@@ -8,7 +8,7 @@ internal import Solver
 final class SimulatedSlots {
     private unowned let node: SimulatedNode
     private var queue: SlotQueue
-    private var relief: RebalancePolicy
+    private var rebalancer: RebalancePolicy
     /// The oldest first.
     private(set) var waiting: [SimulatedRun] = []
     private var movable: [RebalancePolicy.Step] = []
@@ -25,10 +25,10 @@ final class SimulatedSlots {
         self.node = node
         let slots = node.world.settings.slots
         queue = SlotQueue(slots: slots, spareSlots: SlotQueue.spareSlots(beside: slots), waitingMax: .max)
-        relief = RebalancePolicy(node: node.id)
+        rebalancer = RebalancePolicy(node: node.id)
     }
 
-    func wouldLend(to step: SlotRequest) -> Bool { queue.wouldLend(to: step, at: world.now) }
+    func wouldGrantSpareSlot(to step: SlotRequest) -> Bool { queue.wouldGrantSpareSlot(to: step, at: world.now) }
 
     func expectedWait(of step: DurationEstimate, isWaiting: Bool) -> Double {
         queue.expectedWait(of: step, behind: node.executor.arriving, isWaiting: isWaiting, at: world.now)
@@ -38,17 +38,17 @@ final class SimulatedSlots {
         let execution = run.first
         run.phase = .queued(since: world.now)
         waiting.append(run)
-        if let shunned = execution.shunned, world.settings.movesSteps {
+        if let excludedNodes = execution.excludedNodes, world.settings.movesSteps {
             movable.append(
                 RebalancePolicy.Step(
-                    number: run.number, since: world.now, inputs: execution.assignment.inputs, shunned: shunned,
-                    outlook: execution.outlook))
-            node.seeksSlotsFrom = min(node.seeksSlotsFrom, movable[movable.count - 1].goesAnywhereFrom)
+                    number: run.number, since: world.now, inputs: execution.assignment.inputs, excludedNodes: excludedNodes,
+                    estimate: execution.estimate))
+            node.rebalancesFrom = min(node.rebalancesFrom, movable[movable.count - 1].canMoveAnywhereFrom)
         }
         decide(
             .requested(
                 run.number,
-                SlotRequest(build: execution.build, isFromPeer: execution.coordinator != node.id, outlook: execution.outlook)))
+                SlotRequest(build: execution.build, isFromPeer: execution.coordinator != node.id, estimate: execution.estimate)))
         if !isScouting { scoutLater() }
     }
 
@@ -79,8 +79,8 @@ final class SimulatedSlots {
     private func take(_ number: Int) -> SimulatedRun? {
         guard let index = waiting.firstIndex(where: { $0.number == number }) else { return nil }
         if let place = movable.firstIndex(where: { $0.number == number }) { movable.remove(at: place) }
-        let first = movable.indices.lazy.map { self.movable[$0].goesAnywhereFrom }.min()
-        node.seeksSlotsFrom = first ?? MonotonicInstant(nanoseconds: .max)
+        let first = movable.indices.lazy.map { self.movable[$0].canMoveAnywhereFrom }.min()
+        node.rebalancesFrom = first ?? MonotonicInstant(nanoseconds: .max)
         return waiting.remove(at: index)
     }
 
@@ -99,18 +99,18 @@ final class SimulatedSlots {
 
     private func scoutLater() {
         isScouting = !movable.isEmpty
-        if isScouting { node.after(RebalancePolicy.period) { [self] in scout(.due(movable, peers: node.known)) } }
+        if isScouting { node.after(RebalancePolicy.interval) { [self] in scout(.due(movable, peers: node.known)) } }
     }
 
     private func scout(_ event: RebalancePolicy.Event) {
-        for effect in relief.handle(event, at: world.now) {
+        for effect in rebalancer.handle(event, at: world.now) {
             switch effect {
-            case .giveBack(let number, let free):
+            case .requeue(let number, let free):
                 guard let run = take(number) else { continue }
                 world.outcome.moves += 1
-                node.executor.end(run, .givenBack(for: free))
-            case .ask(let question):
-                return node.offers(question, isWaiting: true, within: RebalancePolicy.answerLimit) {
+                node.executor.end(run, .requeued(for: free))
+            case .ask(let query):
+                return node.offers(query, isWaiting: true, within: RebalancePolicy.queryTimeout) {
                     self.scout(.offered($0))
                 }
             }

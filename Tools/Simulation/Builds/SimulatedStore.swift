@@ -20,7 +20,7 @@ final class SimulatedStore {
     static let renewalPeriod = Duration.seconds(8)
     /// As `LayerPuller` has it.
     private static let holdersMax = 4
-    static let diskFull = SimulatedExecution.Outcome.refused(VertexFailure("the disk is full", blame: .node(.disk)))
+    static let diskFull = SimulatedExecution.Outcome.refused(VertexFailure("the disk is full", cause: .node(.disk)))
 
     private unowned let node: SimulatedNode
     /// Bytes that other programs leave; nil is more than the workload needs.
@@ -204,7 +204,7 @@ final class SimulatedStore {
     /// Only the newest layer of a tree is marked as used: the plan has to keep what that was made from.
     private func usage() -> [CacheUsage] {
         let trees = node.executor.runs.flatMap { $0.first.assignment.inputs.map(\.chain.layers) }
-        let awaited = node.coordinator.solver.awaitedResults.filter { $0.holders.contains(node.id) }.map(\.layers)
+        let awaited = node.coordinator.solver.neededResults.filter { $0.holders.contains(node.id) }.map(\.layers)
         let used = Set((trees + awaited).compactMap { $0.last(where: holds)?.number })
         return layers.sorted { $0.key < $1.key }.map { number, held in
             let layer = world.layers[number]

@@ -186,7 +186,7 @@ package nonisolated struct Peerbuild_Peer_V1_Failure: Sendable {
   package var cancelled: Bool = false
 
   /// The `FailureCause`: 0 is the step itself, 1 to 7 are faults of its node, 255 is unknown.
-  package var blame: UInt32 = 0
+  package var cause: UInt32 = 0
 
   /// The failed step's snapshots, one per mount or file action. An entry without holders is a placeholder.
   package var left: [Peerbuild_Peer_V1_Input] = []
@@ -542,10 +542,10 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
   package var holdsPrimary: Bool = false
 
   /// The peer is rebalancing: it has queued steps for any free slot that it finds.
-  package var seeksSlots: Bool = false
+  package var isRebalancing: Bool = false
 
   /// The step would start at once in a spare slot.
-  package var lendsSlot: Bool = false
+  package var offersSpareSlot: Bool = false
 
   /// The expected queue delay, from the duration estimates of the peer's steps.
   package var waitSeconds: Double {
@@ -824,15 +824,15 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._prefetch = newValue}
   }
 
-  /// A queued step may be requeued for a node with a free slot, unless that node is in `shunned`.
+  /// A queued step may be requeued for a node with a free slot, unless that node is in `excluded_nodes`.
   package var movable: Bool {
     get {_storage._movable}
     set {_uniqueStorage()._movable = newValue}
   }
 
-  package var shunned: [UInt64] {
-    get {_storage._shunned}
-    set {_uniqueStorage()._shunned = newValue}
+  package var excludedNodes: [UInt64] {
+    get {_storage._excludedNodes}
+    set {_uniqueStorage()._excludedNodes = newValue}
   }
 
   package var constraints: Peerbuild_Peer_V1_Constraints {
@@ -2812,7 +2812,7 @@ nonisolated extension Peerbuild_Peer_V1_InvalidationResponse: SwiftProtobuf.Mess
 
 nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Failure"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}message\0\u{3}has_exit_code\0\u{3}exit_code\0\u{1}cancelled\0\u{1}blame\0\u{2}\u{f}left\0\u{1}action\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}message\0\u{3}has_exit_code\0\u{3}exit_code\0\u{1}cancelled\0\u{1}cause\0\u{2}\u{f}left\0\u{1}action\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -2824,7 +2824,7 @@ nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftPro
       case 2: try { try decoder.decodeSingularBoolField(value: &self.hasExitCode_p) }()
       case 3: try { try decoder.decodeSingularInt32Field(value: &self.exitCode) }()
       case 4: try { try decoder.decodeSingularBoolField(value: &self.cancelled) }()
-      case 5: try { try decoder.decodeSingularUInt32Field(value: &self.blame) }()
+      case 5: try { try decoder.decodeSingularUInt32Field(value: &self.cause) }()
       case 20: try { try decoder.decodeRepeatedMessageField(value: &self.left) }()
       case 21: try { try decoder.decodeSingularUInt32Field(value: &self.action) }()
       default: break
@@ -2845,8 +2845,8 @@ nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftPro
     if self.cancelled != false {
       try visitor.visitSingularBoolField(value: self.cancelled, fieldNumber: 4)
     }
-    if self.blame != 0 {
-      try visitor.visitSingularUInt32Field(value: self.blame, fieldNumber: 5)
+    if self.cause != 0 {
+      try visitor.visitSingularUInt32Field(value: self.cause, fieldNumber: 5)
     }
     if !self.left.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.left, fieldNumber: 20)
@@ -2862,7 +2862,7 @@ nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftPro
     if lhs.hasExitCode_p != rhs.hasExitCode_p {return false}
     if lhs.exitCode != rhs.exitCode {return false}
     if lhs.cancelled != rhs.cancelled {return false}
-    if lhs.blame != rhs.blame {return false}
+    if lhs.cause != rhs.cause {return false}
     if lhs.left != rhs.left {return false}
     if lhs.action != rhs.action {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
@@ -3430,7 +3430,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6seeks_slots\0\u{4}\u{a}lends_slot\0\u{4}\u{1e}wait_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6is_rebalancing\0\u{4}\u{a}offers_spare_slot\0\u{4}\u{1e}wait_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3444,8 +3444,8 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 4: try { try decoder.decodeSingularBoolField(value: &self.draining) }()
       case 5: try { try decoder.decodeSingularInt64Field(value: &self.missingBytes) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.holdsPrimary) }()
-      case 60: try { try decoder.decodeSingularBoolField(value: &self.seeksSlots) }()
-      case 70: try { try decoder.decodeSingularBoolField(value: &self.lendsSlot) }()
+      case 60: try { try decoder.decodeSingularBoolField(value: &self.isRebalancing) }()
+      case 70: try { try decoder.decodeSingularBoolField(value: &self.offersSpareSlot) }()
       case 100: try { try decoder.decodeSingularDoubleField(value: &self._waitSeconds) }()
       default: break
       }
@@ -3475,11 +3475,11 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if self.holdsPrimary != false {
       try visitor.visitSingularBoolField(value: self.holdsPrimary, fieldNumber: 6)
     }
-    if self.seeksSlots != false {
-      try visitor.visitSingularBoolField(value: self.seeksSlots, fieldNumber: 60)
+    if self.isRebalancing != false {
+      try visitor.visitSingularBoolField(value: self.isRebalancing, fieldNumber: 60)
     }
-    if self.lendsSlot != false {
-      try visitor.visitSingularBoolField(value: self.lendsSlot, fieldNumber: 70)
+    if self.offersSpareSlot != false {
+      try visitor.visitSingularBoolField(value: self.offersSpareSlot, fieldNumber: 70)
     }
     try { if let v = self._waitSeconds {
       try visitor.visitSingularDoubleField(value: v, fieldNumber: 100)
@@ -3494,8 +3494,8 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.draining != rhs.draining {return false}
     if lhs.missingBytes != rhs.missingBytes {return false}
     if lhs.holdsPrimary != rhs.holdsPrimary {return false}
-    if lhs.seeksSlots != rhs.seeksSlots {return false}
-    if lhs.lendsSlot != rhs.lendsSlot {return false}
+    if lhs.isRebalancing != rhs.isRebalancing {return false}
+    if lhs.offersSpareSlot != rhs.offersSpareSlot {return false}
     if lhs._waitSeconds != rhs._waitSeconds {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
@@ -3828,7 +3828,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{2}\u{2}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}%outlook\0\u{4}\u{a}key_in_build\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{2}\u{2}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{2}%outlook\0\u{4}\u{a}key_in_build\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -3850,7 +3850,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _resetMounts: [String] = []
     var _prefetch: [Peerbuild_Peer_V1_Prefetch] = []
     var _movable: Bool = false
-    var _shunned: [UInt64] = []
+    var _excludedNodes: [UInt64] = []
     var _constraints: Peerbuild_Peer_V1_Constraints? = nil
     var _outlook: Peerbuild_Peer_V1_DurationEstimate? = nil
     var _keyInBuild: Data = Data()
@@ -3883,7 +3883,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _resetMounts = source._resetMounts
       _prefetch = source._prefetch
       _movable = source._movable
-      _shunned = source._shunned
+      _excludedNodes = source._excludedNodes
       _constraints = source._constraints
       _outlook = source._outlook
       _keyInBuild = source._keyInBuild
@@ -3924,7 +3924,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 45: try { try decoder.decodeRepeatedStringField(value: &_storage._resetMounts) }()
         case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._prefetch) }()
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
-        case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
+        case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._excludedNodes) }()
         case 63: try { try decoder.decodeSingularMessageField(value: &_storage._constraints) }()
         case 100: try { try decoder.decodeSingularMessageField(value: &_storage._outlook) }()
         case 110: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
@@ -3997,8 +3997,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if _storage._movable != false {
         try visitor.visitSingularBoolField(value: _storage._movable, fieldNumber: 61)
       }
-      if !_storage._shunned.isEmpty {
-        try visitor.visitPackedFixed64Field(value: _storage._shunned, fieldNumber: 62)
+      if !_storage._excludedNodes.isEmpty {
+        try visitor.visitPackedFixed64Field(value: _storage._excludedNodes, fieldNumber: 62)
       }
       try { if let v = _storage._constraints {
         try visitor.visitSingularMessageField(value: v, fieldNumber: 63)
@@ -4037,7 +4037,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._resetMounts != rhs_storage._resetMounts {return false}
         if _storage._prefetch != rhs_storage._prefetch {return false}
         if _storage._movable != rhs_storage._movable {return false}
-        if _storage._shunned != rhs_storage._shunned {return false}
+        if _storage._excludedNodes != rhs_storage._excludedNodes {return false}
         if _storage._constraints != rhs_storage._constraints {return false}
         if _storage._outlook != rhs_storage._outlook {return false}
         if _storage._keyInBuild != rhs_storage._keyInBuild {return false}

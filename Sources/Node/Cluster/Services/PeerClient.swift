@@ -46,7 +46,7 @@ package struct PeerClient: Sendable {
             $0.primary = UInt32(primary)
             $0.build = step?.build.rawValue ?? ""
             $0.priority = Int32(step?.priority.rawValue ?? 0)
-            if let outlook = step?.outlook { $0.outlook = PeerMessage.outlook(outlook) }
+            if let estimate = step?.estimate { $0.estimate = PeerMessage.estimate(estimate) }
         }
         return try await dialer.call(.offer, at: peer, request, timeout: limit)
     }

@@ -229,7 +229,7 @@ package enum PeerMessage {
             $0.hasExitCode_p = failure.exitCode != nil
             $0.exitCode = failure.exitCode ?? 0
             $0.cancelled = failure.isCancelled
-            $0.blame = failure.blame.code
+            $0.cause = failure.cause.code
             $0.left = leftBytes <= leftBytesMax ? left : []
             $0.action = failure.action.map { UInt32($0 + 1) } ?? 0
         }
@@ -243,7 +243,7 @@ package enum PeerMessage {
     package static func failure(_ message: Peerbuild_Peer_V1_Failure) -> VertexFailure {
         var failure = VertexFailure(
             message.message, exitCode: message.hasExitCode_p ? message.exitCode : nil, isCancelled: message.cancelled,
-            blame: FailureCause(code: message.blame))
+            cause: FailureCause(code: message.cause))
         if message.left.count <= leftMax {
             failure.left = message.left.map { $0.holders.isEmpty ? nil : try? input($0) }
         }

@@ -174,7 +174,7 @@ package final class RecordIndex: RecordProvider {
         for (peer, answer) in await query(refresher + peers.prefix(Self.queriedWithoutHintMax), for: key, areHinted: false)
         {
             // The question is a datagram, which may be lost.
-            guard answer != .denied, answer != .silent || refresher.contains(peer),
+            guard answer != .denied, answer != .timedOut || refresher.contains(peer),
                 let record = await confirm(key, at: peer), await accepts(record)
             else { continue }
             meters.update { $0.peerCacheHits += 1 }
@@ -227,7 +227,7 @@ package final class RecordIndex: RecordProvider {
     }
 
     private static func answer(_ answer: KeyQueryBatcher.Answer?) -> RecordSearch.Answer {
-        guard let answer else { return .silent }
+        guard let answer else { return .timedOut }
         return answer.bytes == nil ? .denied : .held(load: answer.load)
     }
 

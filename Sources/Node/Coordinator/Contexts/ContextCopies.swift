@@ -81,7 +81,7 @@ package final class ContextCopies: Sendable {
     /// Has another node take a copy of a directory's tree now.
     func give(_ layer: LayerDescriptor, of directory: Digest) async {
         let members = dialer.livePeers.map(\.id)
-        guard let keeper = ContextPlaces.keeper(of: directory, coordinator: dialer.selfID, among: members) else { return }
+        guard let keeper = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members) else { return }
         do {
             _ = try await call(keeper, about: directory, offering: layer)
         } catch {
@@ -124,7 +124,7 @@ package final class ContextCopies: Sendable {
     private func find(_ directory: Digest) async -> (LayerDescriptor, holder: PeerID)? {
         if let own = copy(of: directory) { return (own, dialer.selfID) }
         let members = [dialer.selfID] + dialer.livePeers.map(\.id)
-        let candidates = ContextPlaces.candidates(for: directory, among: members)
+        let candidates = ContextReplicaPlacement.candidates(for: directory, among: members)
         return await withTaskGroup(of: (LayerDescriptor, holder: PeerID)?.self) { group in
             for peer in candidates where peer != dialer.selfID {
                 group.addTask { [self] in

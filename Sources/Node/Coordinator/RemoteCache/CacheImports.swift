@@ -155,7 +155,7 @@ actor CacheImports {
             }
             var offer = RemoteCacheHit(
                 place: cache.place, bytes: ownBytes(of: found.values.map(\.layers)),
-                offeredInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
+                cachedInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
             offer.reads = match.reads
             return offer
         }

@@ -29,7 +29,7 @@ struct CacheLayers: Sendable {
         let coordinator = node.dialer.selfID
         let isShared = node.hasClusterKey && !isCoordinatorOnly
         let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
-        let shares = HolderShares.shares(
+        let shares = UploadAssignment.assign(
             of: layers.map { layer, holders in
                 let isHere = node.snapshots.contains(layer.id)
                 return .init(

@@ -57,7 +57,7 @@ struct CacheLookup: Sendable {
                 guard !onlyByContent.contains(index) else { return contents }
                 return contents + [.init(selector: input.1.selector?.description ?? "", records: records(of: input.0))]
             }
-            for output in view.wantedOutputs.union(view.vertex.madeOutputs) {
+            for output in view.wantedOutputs.union(view.vertex.producedOutputs) {
                 found[output, default: []].formUnion(matches.records(key.record(output: output), inputs: inputs))
             }
         }

@@ -21,8 +21,8 @@ extension Dispatcher {
     func constraints(of work: Work, hasSecrets: Bool) throws(VertexFailure) -> [PlacementConstraints] {
         let operation = work.vertex.operation
         // Where no other node may take the step, it runs without the optional devices that are not here.
-        let seeksDevices = work.assignment.seeksDevices && !hasSecrets && !dialer.livePeers.isEmpty
-        var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, seeksDevices: seeksDevices)
+        let requiresOptionalDevices = work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
+        var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
             var seen: Set<[LabelConstraint]> = []
@@ -58,7 +58,7 @@ extension Dispatcher {
         }
         return switch outcome {
         case .failed: true
-        case .refused(let refusal): refusal.failure.blame == .unclear
+        case .refused(let refusal): refusal.failure.cause == .unclear
         case .finished, .lost, .unplaceable, .inputLost: false
         }
     }

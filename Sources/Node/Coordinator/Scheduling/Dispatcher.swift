@@ -36,9 +36,9 @@ package struct Dispatcher: Sendable {
         /// Whether a client may look into what a failure leaves behind.
         var isDebuggable = false
         /// Names of nodes that get it only if no other takes it.
-        var avoided: Set<String> = []
+        var antiAffinity: Set<String> = []
         /// As in `StepRequest`.
-        var shunned: [PeerID]?
+        var excludedNodes: [PeerID]?
         /// As in `StepRequest`.
         var constraints = PlacementConstraints()
         /// The label constraints of each build that wants it.
@@ -52,7 +52,7 @@ package struct Dispatcher: Sendable {
         /// Hears of the step if it runs at this node.
         var copies: CheckpointReplicator?
         /// The times that the home expects; nil for operations that are no steps.
-        var outlook: DurationEstimate?
+        var estimate: DurationEstimate?
         /// Those of all builds that want it.
         var crashes: [StepCrashes] = []
         /// Hears the seconds that it ran.
@@ -74,7 +74,7 @@ package struct Dispatcher: Sendable {
     private enum Attempt {
         case ended(Outcome)
         /// It has not begun, and that node has a free slot; or that node had it, and drains.
-        case givenBack(for: PeerID)
+        case requeued(for: PeerID)
         /// As in `StepRequest.Outcome`.
         case rejected(NodeCapabilities)
     }
@@ -140,18 +140,18 @@ package struct Dispatcher: Sendable {
         _ work: Work, within constraints: PlacementConstraints, placed: @Sendable (PeerID) async -> Void
     ) async -> Outcome {
         var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
-        request.step = SlotRequest(build: work.build.id, priority: work.build.priority, outlook: work.outlook)
+        request.step = SlotRequest(build: work.build.id, priority: work.build.priority, estimate: work.estimate)
         request.sharedMounts = work.vertex.operation.sharedCacheMounts
-        let nodes = work.avoided.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
-        var avoided = nodes.filter { work.avoided.contains(dialer.name(of: $0)) }
-        var moves = StepMoves(request, avoiding: avoided)
+        let nodes = work.antiAffinity.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
+        var antiAffinity = nodes.filter { work.antiAffinity.contains(dialer.name(of: $0)) }
+        var moves = RequeueState(request, avoiding: antiAffinity)
         var work = work
         var reported: [PeerID: NodeCapabilities] = [:]
-        while let decision = await place(moves.request, avoiding: avoided, reported) {
+        while let decision = await place(moves.request, avoiding: antiAffinity, reported) {
             await placed(decision.node)
             report(decision, of: work)
-            work.shunned = moves.placed(on: decision.node)
-            if decision.isPinned { work.shunned = nil }
+            work.excludedNodes = moves.placed(on: decision.node)
+            if decision.isPinned { work.excludedNodes = nil }
             work.constraints = decision.constraints
             let attempt = await execute(work, on: decision.node)
             if !request.sharedMounts.isEmpty { await placer.releaseMounts(of: work.assignment.vertex) }
@@ -170,16 +170,16 @@ package struct Dispatcher: Sendable {
                 let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
                 work.feed.status(.done(line))
                 continue
-            case .givenBack(let node): free = node
+            case .requeued(let node): free = node
             }
             if free == decision.node {
                 guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
-                avoided.append(free)
+                antiAffinity.append(free)
                 let line = "node \(dialer.name(of: free)) drains: the step begins again at another node"
                 work.feed.status(.done(line))
                 continue
             }
-            guard !Task.isCancelled, moves.givenBack(for: free) else { return .lost(decision.node) }
+            guard !Task.isCancelled, moves.requeued(for: free) else { return .lost(decision.node) }
             let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
             work.feed.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
         }
@@ -187,11 +187,11 @@ package struct Dispatcher: Sendable {
     }
 
     private func place(
-        _ request: PlacementRequest, avoiding avoided: [PeerID], _ reported: [PeerID: NodeCapabilities]
+        _ request: PlacementRequest, avoiding antiAffinity: [PeerID], _ reported: [PeerID: NodeCapabilities]
     ) async -> PlacementDecision? {
-        guard !avoided.isEmpty else { return await placer.place(request, reported: reported) }
+        guard !antiAffinity.isEmpty else { return await placer.place(request, reported: reported) }
         var elsewhere = request
-        elsewhere.constraints.excludedNodes += avoided
+        elsewhere.constraints.excludedNodes += antiAffinity
         if let decision = await placer.place(elsewhere, reported: reported) { return decision }
         return await placer.place(request, reported: reported)
     }
@@ -245,9 +245,9 @@ package struct Dispatcher: Sendable {
             isDebuggable: work.isDebuggable)
         (execution.refreshes, execution.generation) = (work.vertex.metadata.ignoreCache, work.generation)
         (execution.lineage, execution.reads) = (work.assignment.lineage, work.assignment.reads)
-        execution.shunned = work.shunned
+        execution.excludedNodes = work.excludedNodes
         execution.constraints = work.constraints
-        execution.outlook = work.outlook
+        execution.estimate = work.estimate
         execution.resetMounts = work.resetMounts
         (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
         var lost: PeerID?
@@ -260,7 +260,7 @@ package struct Dispatcher: Sendable {
             return await finish(work, outcome, on: node)
         } catch {
             guard node != dialer.selfID else {
-                return .ended(failed(VertexFailure("\(error)", blame: .unclear), on: node))
+                return .ended(failed(VertexFailure("\(error)", cause: .unclear), on: node))
             }
             logger.info(
                 "a peer did not finish a step", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
@@ -280,7 +280,7 @@ package struct Dispatcher: Sendable {
     }
 
     private func failed(_ failure: VertexFailure, on node: PeerID) -> Outcome {
-        guard failure.blame != .work else { return .failed(failure) }
+        guard failure.cause != .work else { return .failed(failure) }
         return .refused(Refusal(node: node, name: dialer.name(of: node), failure: failure))
     }
 
@@ -288,7 +288,7 @@ package struct Dispatcher: Sendable {
         switch outcome {
         case .failed(let failure): return .ended(failed(failure, on: node))
         case .inputLost(let index): return .ended(.inputLost(index))
-        case .givenBack(let free): return .givenBack(for: free)
+        case .requeued(let free): return .requeued(for: free)
         case .rejected(let capabilities): return .rejected(capabilities)
         case .finished(let record, let merged, let moved, let seconds):
             if !merged {
@@ -331,7 +331,7 @@ extension VertexFailure {
         failure.message +=
             "; no other node is tried, as this uses the client's secrets or logins and the cluster has no key: "
             + "give its nodes one with --cluster-key-file"
-        failure.blame = .work
+        failure.cause = .work
         return failure
     }
 }

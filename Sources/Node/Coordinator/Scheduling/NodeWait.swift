@@ -42,7 +42,7 @@ final class NodeWait: Sendable {
     /// Returns when some node satisfies one of the `choices`, or after the timeout.
     func wait(for work: Dispatcher.Work, _ choices: [PlacementConstraints]) async -> Outcome {
         // Optional devices are not waited for, nor is another node for a step that has to stay at its coordinator.
-        guard timeout > .zero, case .exec = work.vertex.operation.op, !work.assignment.seeksDevices,
+        guard timeout > .zero, case .exec = work.vertex.operation.op, !work.assignment.requiresOptionalDevices,
             let first = choices.first, first.coordinator == nil, (first.platform ?? .host).os == "linux"
         else { return .notNeeded }
         let architecture = first.nativeArchitecture ?? Platform.host.architecture

@@ -23,7 +23,7 @@ package struct Rebalancer: Sendable {
     package func run() async {
         var relief = RebalancePolicy(node: dialer.selfID)
         for await _ in waiting.arrivals {
-            while waiting.hasMovable, (try? await clock.sleep(for: RebalancePolicy.period)) != nil {
+            while waiting.hasMovable, (try? await clock.sleep(for: RebalancePolicy.interval)) != nil {
                 let peers = dialer.livePeers.filter { $0.slots > 0 }.map(SchedulerShell.known)
                 var event: RebalancePolicy.Event? = .due(waiting.movable, peers: peers)
                 while let next = event { event = await carryOut(relief.handle(next, at: waiting.now)) }
@@ -35,18 +35,18 @@ package struct Rebalancer: Sendable {
     private func carryOut(_ effects: [RebalancePolicy.Effect]) async -> RebalancePolicy.Event? {
         for effect in effects {
             switch effect {
-            case .giveBack(let number, let node): waiting.giveBack(number, to: node)
-            case .ask(let question):
-                let others = await SchedulerShell.offers(of: question, dialer, within: RebalancePolicy.answerLimit)
-                return .offered(await ownOffer(question) + others)
+            case .requeue(let number, let node): waiting.requeue(number, to: node)
+            case .ask(let query):
+                let others = await SchedulerShell.offers(of: query, dialer, within: RebalancePolicy.queryTimeout)
+                return .offered(await ownOffer(query) + others)
             }
         }
         return nil
     }
 
     /// The wait that the step still has here, if the question asks for it.
-    private func ownOffer(_ question: PlacementQuestion) async -> [Candidate] {
-        guard question.includesCoordinator, let step = question.step?.outlook else { return [] }
+    private func ownOffer(_ query: OfferQuery) async -> [Candidate] {
+        guard query.includesCoordinator, let step = query.step?.estimate else { return [] }
         let load = slots.current
         var offer = Candidate(
             peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued, bytesToPull: 0)

@@ -22,7 +22,7 @@ package actor SchedulerShell {
     /// Recent negative answers of `canPlace`: hundreds of waiting steps ask the same about hundreds of nodes.
     private var unplaceable: (constraints: Set<PlacementConstraints>, since: Duration) = ([], .zero)
     /// Placements whose turn has not come.
-    private var waiting: [PlacementID: CheckedContinuation<PlacementQueue.Order, Never>] = [:]
+    private var waiting: [PlacementID: CheckedContinuation<PlacementQueue.Action, Never>] = [:]
 
     /// `executor` is this node's, whose load and capabilities the scheduler reads.
     package init(executor: Executor, dialer: any ClusterMembership, clock: any NodeClock) {
@@ -39,14 +39,14 @@ package actor SchedulerShell {
         runner.refreshCapabilities(for: request.constraints)
         count += 1
         let id = PlacementID(number: count)
-        var order = await next(for: id, after: .requested(id, request))
+        var action = await next(for: id, after: .requested(id, request))
         while true {
-            switch order {
-            case .survey:
+            switch action {
+            case .listNodes:
                 let peers = peers(reported)
-                order = await next(for: id, after: .surveyed(id, coordinator: coordinator, peers: peers))
-            case .ask(let question): order = await next(for: id, after: .offered(id, await offers(question)))
-            case .settle(let decision): return decision
+                action = await next(for: id, after: .nodesListed(id, coordinator: coordinator, peers: peers))
+            case .ask(let query): action = await next(for: id, after: .offered(id, await offers(query)))
+            case .finish(let decision): return decision
             }
         }
     }
@@ -111,16 +111,16 @@ package actor SchedulerShell {
     func downloaded(bytes: Int64, seconds: Double) { _ = queue.handle(.downloaded(bytes: bytes, seconds: seconds)) }
 
     /// The offer of a cache with the times that this node expects.
-    func priced(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit { queue.priced(offer, step: name) }
+    func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit { queue.withEstimates(offer, step: name) }
 
     /// Hands out what placements need next and returns what this one does, which may have to wait for its turn.
-    private func next(for id: PlacementID, after event: PlacementQueue.Event) async -> PlacementQueue.Order {
-        var own: PlacementQueue.Order?
+    private func next(for id: PlacementID, after event: PlacementQueue.Event) async -> PlacementQueue.Action {
+        var own: PlacementQueue.Action?
         for effect in queue.handle(event) {
             if effect.placement == id {
-                own = effect.order
+                own = effect.action
             } else {
-                waiting.removeValue(forKey: effect.placement)?.resume(returning: effect.order)
+                waiting.removeValue(forKey: effect.placement)?.resume(returning: effect.action)
             }
         }
         if let own { return own }
@@ -130,7 +130,7 @@ package actor SchedulerShell {
     private var coordinator: NodeInfo {
         let load = slots.current
         var node = runner.node
-        node.standing = max(runner.condition, dialer.isDraining ? .draining : .well)
+        node.condition = max(runner.condition, dialer.isDraining ? .draining : .healthy)
         (node.running, node.queued) = (load.running, load.queued)
         return node
     }
@@ -139,7 +139,7 @@ package actor SchedulerShell {
         var platforms = member.platforms.compactMap { Platform($0) }
         if platforms.indices.contains(Int(member.load.platform)) { platforms.swapAt(0, Int(member.load.platform)) }
         var node = NodeInfo(
-            peer: member.id, standing: member.load.isDraining ? .draining : member.standing,
+            peer: member.id, condition: member.load.isDraining ? .draining : member.schedulingCondition,
             isSuspect: member.state != .alive, platforms: platforms.isEmpty ? nil : platforms,
             slots: member.slots, running: Int(member.load.running), queued: Int(member.load.queued))
         (node.name, node.labels, node.capabilities) = (member.name, member.labels, member.metadata.capabilities)
@@ -147,21 +147,21 @@ package actor SchedulerShell {
     }
 
     /// The offers that come in time, in the order of the question.
-    private func offers(_ question: PlacementQuestion) async -> [Candidate] {
+    private func offers(_ query: OfferQuery) async -> [Candidate] {
         let here =
-            question.includesCoordinator
-            ? [await ownOffer(question.layers, primary: question.primary, step: question.step)] : []
-        return here + (await Self.offers(of: question, dialer, within: PeerClient.offerTimeout))
+            query.includesCoordinator
+            ? [await ownOffer(query.layers, primary: query.primary, step: query.step)] : []
+        return here + (await Self.offers(of: query, dialer, within: PeerClient.offerTimeout))
     }
 
     /// The offers of the question's peers that come within the limit, in its order.
     static func offers(
-        of question: PlacementQuestion, _ dialer: any PeerDialer, within limit: Duration
+        of query: OfferQuery, _ dialer: any PeerDialer, within limit: Duration
     ) async -> [Candidate] {
         let calls = PeerClient(dialer: dialer)
         let answers = await withTaskGroup(of: (Int, Candidate?).self) { group in
-            for (index, peer) in question.peers.enumerated() {
-                group.addTask { (index, await Self.offer(of: peer, question, calls, limit)) }
+            for (index, peer) in query.peers.enumerated() {
+                group.addTask { (index, await Self.offer(of: peer, query, calls, limit)) }
             }
             return await group.reduce(into: [(Int, Candidate?)]()) { $0.append($1) }
         }
@@ -175,11 +175,11 @@ package actor SchedulerShell {
         var offer = Candidate(
             peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued,
             bytesToPull: missing.map { wanted[$0] }.totalBytes,
-            holdsPrimaryInput: primary > 0 && missing.first ?? primary >= primary, seeksSlots: steps.seeksSlots)
+            holdsPrimaryInput: primary > 0 && missing.first ?? primary >= primary, isRebalancing: steps.isRebalancing)
         guard let step else { return offer }
         // A rebalancer's query names no build.
-        if !step.build.rawValue.isEmpty { offer.lendsSlot = await slots.wouldLend(to: step) }
-        if let outlook = step.outlook { offer.waitSeconds = await steps.expectedWait(of: outlook, for: slots) }
+        if !step.build.rawValue.isEmpty { offer.offersSpareSlot = await slots.wouldGrantSpareSlot(to: step) }
+        if let estimate = step.estimate { offer.waitSeconds = await steps.expectedWait(of: estimate, for: slots) }
         return offer
     }
 
@@ -191,7 +191,7 @@ package actor SchedulerShell {
             throw PeerCallError.malformed("\(request.layers.count) layers")
         }
         var step = SlotRequest(build: BuildID(request.group), priority: BuildPriority(code: request.priority))
-        if request.hasOutlook { step.outlook = PeerMessage.outlook(request.outlook) }
+        if request.hasEstimate { step.estimate = PeerMessage.estimate(request.estimate) }
         let offer = await ownOffer(try request.layers.map(PeerMessage.layer), primary: Int(request.primary), step: step)
         var response = Peerbuild_Peer_V1_OfferResponse()
         response.slots = UInt32(offer.slots)
@@ -200,26 +200,26 @@ package actor SchedulerShell {
         response.draining = dialer.isDraining
         response.missingBytes = offer.bytesToPull
         response.holdsPrimary = offer.holdsPrimaryInput
-        response.seeksSlots = offer.seeksSlots
-        response.lendsSlot = offer.lendsSlot
+        response.isRebalancing = offer.isRebalancing
+        response.offersSpareSlot = offer.offersSpareSlot
         if let wait = offer.waitSeconds { response.waitSeconds = wait }
         return response
     }
 
     /// What the peer says that the segment would cost it; nil when it says nothing in time, or drains.
     private static func offer(
-        of peer: PeerID, _ question: PlacementQuestion, _ calls: PeerClient, _ limit: Duration
+        of peer: PeerID, _ query: OfferQuery, _ calls: PeerClient, _ limit: Duration
     ) async -> Candidate? {
         guard
             let offer = try? await calls.offer(
-                question.layers, primary: question.primary, step: question.step, at: peer, within: limit),
+                query.layers, primary: query.primary, step: query.step, at: peer, within: limit),
             !offer.draining
         else { return nil }
         var candidate = Candidate(
             peer: peer, slots: max(1, Int(offer.slots)), running: Int(offer.running), queued: Int(offer.queued),
             bytesToPull: max(0, offer.missingBytes),
-            holdsPrimaryInput: offer.holdsPrimary, seeksSlots: offer.seeksSlots)
-        candidate.lendsSlot = offer.lendsSlot
+            holdsPrimaryInput: offer.holdsPrimary, isRebalancing: offer.isRebalancing)
+        candidate.offersSpareSlot = offer.offersSpareSlot
         if offer.hasWaitSeconds { candidate.waitSeconds = DurationEstimate.clamped(offer.waitSeconds) }
         return candidate
     }

@@ -12,7 +12,7 @@ package actor StepTimes {
     private let placer: SchedulerShell
     private let dialer: any PeerDialer
     private let jobs: TaskRegistry
-    private var keepers = EstimateOwners()
+    private var owners = EstimateOwners()
 
     init(placer: SchedulerShell, dialer: any PeerDialer, jobs: TaskRegistry) {
         self.placer = placer
@@ -23,20 +23,20 @@ package actor StepTimes {
     /// A step of this home has run: its keeper hears of that later, or never.
     package nonisolated func tell(_ name: String, seconds: Double) {
         jobs.start { [dialer] in
-            let (name, members) = (RunTimeEstimates.coarse(name), dialer.livePeers.map(\.id) + [dialer.selfID])
-            guard let keeper = EstimateOwners.keeper(of: name, among: members), keeper != dialer.selfID else { return }
-            _ = try? await PeerClient(dialer: dialer).times(observed: [name: seconds], wanted: [], at: keeper)
+            let (name, members) = (RunTimeEstimates.normalize(name), dialer.livePeers.map(\.id) + [dialer.selfID])
+            guard let owner = EstimateOwners.owner(of: name, among: members), owner != dialer.selfID else { return }
+            _ = try? await PeerClient(dialer: dialer).times(observed: [name: seconds], wanted: [], at: owner)
         }
     }
 
     /// Learns the times of these coarse names from their keepers; false when none of them knows one, or answers in time.
     func learn(_ names: [String]) async -> Bool {
         let calls = PeerClient(dialer: dialer)
-        let questions = keepers.questions(for: names, coordinator: dialer.selfID, peers: dialer.livePeers.map(\.id))
+        let queries = owners.queries(for: names, coordinator: dialer.selfID, peers: dialer.livePeers.map(\.id))
         return await withTaskGroup(of: Bool.self) { [placer] group in
-            for (keeper, names) in questions {
+            for (owner, names) in queries {
                 group.addTask {
-                    let known = (try? await calls.times(observed: [:], wanted: names, at: keeper)) ?? [:]
+                    let known = (try? await calls.times(observed: [:], wanted: names, at: owner)) ?? [:]
                     for name in names { if let seconds = known[name] { await placer.ran(name, seconds: seconds) } }
                     return !known.isEmpty
                 }

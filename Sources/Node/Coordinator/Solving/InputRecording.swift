@@ -122,6 +122,6 @@ struct InputRecording: Sendable {
 
 extension SolverShell {
     fileprivate func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] {
-        ContentsRead(by: build, in: solver).digests
+        InputDigests(by: build, in: solver).digests
     }
 }

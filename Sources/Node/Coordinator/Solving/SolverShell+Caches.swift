@@ -19,7 +19,7 @@ extension SolverShell {
         Solver.View.lineage(of: vertex, for: build, in: solver)
     }
 
-    private func surroundings(of id: VertexID) -> [Solver.View] { Solver.View.surroundings(of: id, in: solver) }
+    private func buildVertices(of id: VertexID) -> [Solver.View] { Solver.View.buildVertices(of: id, in: solver) }
 
     /// The record of a key, wherever it is, even if its holder's digest has not arrived yet.
     func record(of key: CacheKey) async -> FoundRecord? { await records.find(key, queriesAll: true, accepts: nil) }
@@ -39,7 +39,7 @@ extension SolverShell {
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
         // A peer may have just imported this result without those above it. Until its digest arrives, they would run.
-        let queriesAll = hasFailedOver(id) || Solver.View.mightSpareSteps(id, in: solver)
+        let queriesAll = hasFailedOver(id) || Solver.View.mightSkipSteps(id, in: solver)
         if let record = await records.find(key, queriesAll: queriesAll, accepts: filter(for: id)) {
             return handle(.lookedUp(id, key: key, record: record))
         }
@@ -56,18 +56,18 @@ extension SolverShell {
                 await self.admits($0, for: id)
             }
             guard let offer else { continue }
-            let priced = await dispatcher.placer.priced(offer, step: solver.vertex(id)?.name ?? "")
-            return handle(.offered(id, key: key, priced))
+            let withEstimates = await dispatcher.placer.withEstimates(offer, step: solver.vertex(id)?.name ?? "")
+            return handle(.remoteCacheHit(id, key: key, withEstimates))
         }
         // Only what nobody has can be spared: an offer is still there when somebody wants it later.
         for (build, imports) in readable {
             if isSpeculative, let reads = await imports.reads(ofKnown: id) {
-                return handle(.spared(id, key: key, reads: reads))
+                return handle(.skipped(id, key: key, reads: reads))
             }
-            let reads = await imports.spares(id, for: build, after: solver.requestsSeen) {
-                await self.surroundings(of: id)
+            let reads = await imports.spares(id, for: build, after: solver.requestCount) {
+                await self.buildVertices(of: id)
             }
-            if let reads { return handle(.spared(id, key: key, reads: reads)) }
+            if let reads { return handle(.skipped(id, key: key, reads: reads)) }
         }
         // Another build may want the vertex by now: what a cancelled look-up has not found says nothing.
         guard !Task.isCancelled else { return }
@@ -116,7 +116,7 @@ extension SolverShell {
     ///
     /// The keys that its own key derives from are recorded with it, so that a build without the remote cache finds it too.
     private func recorded(_ record: FoundRecord, of id: VertexID, _ vertex: Vertex) async -> Executor.Loaded {
-        guard vertex.isWhole(record.result) else { return Executor.Loaded(record, isRecorded: false) }
+        guard vertex.isComplete(record.result) else { return Executor.Loaded(record, isRecorded: false) }
         do {
             try await records.add(
                 keyOnly: Solver.View.lineage(of: id, in: solver).dropLast().compactMap { view in

@@ -23,7 +23,7 @@ extension SolverShell {
     /// The layers that running builds still need, by the peer that holds them.
     private var neededLayers: [PeerID: Set<Digest>] {
         var layers: [PeerID: Set<Digest>] = [:]
-        for result in solver.awaitedResults {
+        for result in solver.neededResults {
             let chains = result.outputs.flatMap { $0?.layers.map(\.id) ?? [] }
             for holder in result.holders where holder != dialer.selfID { layers[holder, default: []].formUnion(chains) }
         }

@@ -27,19 +27,19 @@ extension SolverShell {
         var work = Dispatcher.Work(
             assignment: assignment, vertex: pinned, build: build, parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id), feed: feed(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
-            prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
+            prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
         work.buildLabels = sharers.map(\.limits.labels)
         work.crashes = sharers.map(\.crashes)
         if let failure = work.crashes.lazy.compactMap({ $0.failure(of: assignment.key) }).first {
             guard !Task.isCancelled else { return }
             return handle(.failed(id, failure))
         }
-        work.outlook = solver.outlook(of: id)
+        work.estimate = solver.estimate(of: id)
         work.resetMounts = client.resetMounts.intersection(vertex.operation.cacheMounts.map(\.id))
         work.timed = { await self.handle(.timed(id, seconds: $0)) }
         work.alternatives = offers[id]?.candidates ?? []
         work.isDebuggable = owners(of: id).contains { $0.1.failures.isOpen }
-        if case .exec(let exec) = vertex.operation.op { work.avoided = client.firstRuns.nodes(of: exec.meta.args) }
+        if case .exec(let exec) = vertex.operation.op { work.antiAffinity = client.firstRuns.nodes(of: exec.meta.args) }
         let refreshes = vertex.metadata.ignoreCache
         let known = records.invalidations.table[assignment.key]
         // Only a revocation can be newer than the build and still apply to its own results.

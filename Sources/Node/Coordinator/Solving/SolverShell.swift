@@ -73,7 +73,7 @@ package actor SolverShell {
     ///
     /// Asked when something is collected, so that nothing stays for a build that is over.
     package var awaitedHere: Set<Digest> {
-        let results = solver.awaitedResults.filter { $0.holders.contains(dialer.selfID) }
+        let results = solver.neededResults.filter { $0.holders.contains(dialer.selfID) }
         return Set(results.flatMap(\.outputs).flatMap { $0?.layers.map(\.id) ?? [] })
     }
 
@@ -135,7 +135,7 @@ package actor SolverShell {
     ///
     /// The loss of the node that made it then costs nothing.
     func adopt(_ edge: Edge, for build: BuildID, name: String) async {
-        guard let known = solver.settled(edge.vertex, for: build), known.isWhole else { return }
+        guard let known = solver.completedRecord(edge.vertex, for: build), known.isComplete else { return }
         let (record, key) = (known.record, known.record.canonicalKey)
         guard records.local(key) == nil, record.result.outputs.layers.allSatisfy({ layers.contains($0.id) }) else {
             return
@@ -208,9 +208,9 @@ package actor SolverShell {
 
     private func apply(_ effect: SolverEffect) {
         switch effect {
-        case .keySource(let id): start(id) { await $0.keySource(id) }
+        case .identifySource(let id): start(id) { await $0.identifySource(id) }
         case .lookUp(let id, let key): start(id) { await $0.lookUp(id, key) }
-        case .weighed(let id, let offer):
+        case .compared(let id, let offer):
             offers[id] = offer
             feed(of: id).changeReport { $0.candidates = offer.candidates }
         case .fellBack(let id, let failure):
@@ -219,7 +219,7 @@ package actor SolverShell {
         case .digestContent(let id, let input, let tree, let selections):
             start(id) { await $0.digest(id, input, tree, selections) }
         case .run(let assignment): start(assignment.vertex) { await $0.run(assignment) }
-        case .limit(let id, let seconds):
+        case .startTimeout(let id, let seconds):
             jobs.start { [clock] in
                 guard (try? await clock.sleep(for: .seconds(seconds))) != nil else { return }
                 await self.handle(.overdue(id))
@@ -237,7 +237,7 @@ package actor SolverShell {
         case .completed(let id, let outcome, let ancestors): completed(id, outcome, ancestors)
         case .joined(let id, let build):
             if let client = clients[build] { feeds[id]?.join(client.progress) }
-        case .follows(let id, let twin): feed(of: twin).relay(to: feed(of: id))
+        case .follows(let id, let duplicate): feed(of: duplicate).relay(to: feed(of: id))
         case .vertexFailed(let id, let failure): feed(of: id).complete(isCached: false, error: failure.message)
         case .fulfilled(let build, let edge, let tree):
             for continuation in waiting[build]?.removeValue(forKey: edge) ?? [] { continuation.resume(returning: tree) }
@@ -282,13 +282,13 @@ package actor SolverShell {
 
     // MARK: What may come early
 
-    func sideReadings(of rest: ArraySlice<VertexID>) -> [SnapshotSelection] {
-        rest.flatMap { solver.sideReadings(of: $0) }.map { SnapshotSelection(tree: $0.input, selections: $0.selections) }
+    func secondaryReads(of rest: ArraySlice<VertexID>) -> [SnapshotSelection] {
+        rest.flatMap { solver.secondaryReads(of: $0) }.map { SnapshotSelection(tree: $0.input, selections: $0.selections) }
     }
 
     /// A result has come to be: nodes that run what its readers grow from may fetch it.
     private func announce(_ id: VertexID) {
-        for (node, reading) in solver.awaitedReadings(of: id) {
+        for (node, reading) in solver.prefetchTargets(of: id) {
             let reading = SnapshotSelection(tree: reading.input, selections: reading.selections)
             jobs.start { [dispatcher] in await dispatcher.prefetch(reading, at: node) }
         }
@@ -296,7 +296,7 @@ package actor SolverShell {
 
     // MARK: Work
 
-    private func keySource(_ id: VertexID) async {
+    private func identifySource(_ id: VertexID) async {
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
         let feed = feed(of: id)
         feed.begin()
@@ -309,7 +309,7 @@ package actor SolverShell {
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held)
             let identity = try await sources.identify(vertex, for: reader) { feed.status($0) }
-            handle(.sourceKeyed(id, identity.key, result: identity.result))
+            handle(.sourceIdentified(id, identity.key, result: identity.result))
         } catch {
             // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.
             guard !Task.isCancelled else { return }

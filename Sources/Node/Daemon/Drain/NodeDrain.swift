@@ -5,6 +5,7 @@ internal import Coordinator
 internal import Execution
 package import Interfaces
 internal import Logging
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 

@@ -87,7 +87,7 @@ struct MountPreparation {
         guard mounts.status(of: use.key).failure == nil, mounts.dialer.peersInService.contains(node) else { return }
         throw VertexFailure(
             "the cache mount \(use.id) cannot be copied from node \(mounts.dialer.name(of: node)) (\(reason)), so the step "
-                + "has to run there; prune the mount, or name it in --local-cache-mount", blame: .node(.other))
+                + "has to run there; prune the mount, or name it in --local-cache-mount", cause: .node(.other))
     }
 
     private func warn(missing node: PeerID, _ reason: String) {

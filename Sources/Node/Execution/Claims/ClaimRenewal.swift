@@ -92,12 +92,12 @@ struct ClaimRenewal: Sendable {
     private func tell(besides known: [PeerID]) async -> ClaimAnswer? {
         let dialer = claims.dialer
         var search = ClaimSearch(key: key, claimant: dialer.selfID)
-        var effect = search.handle(.begun(members: dialer.livePeers.map(\.id)))
+        var effect = search.handle(.started(members: dialer.livePeers.map(\.id)))
         var (rejected, rejections): (PeerID?, Int) = (nil, 0)
         while case .ask(let arbiter) = effect, !known.contains(arbiter), !Task.isCancelled {
             let answer = try? await claims.acquire(key, rejected, from: arbiter) { [run, own = dialer.selfID] holder in
                 // The arbiter may see the end of this node's old claim a moment later.
-                if holder != own { run.overtaken() }
+                if holder != own { run.superseded() }
             }
             switch answer {
             case .outcome(.record(let record)):

@@ -54,7 +54,7 @@ package actor ClaimServer {
         for effect in effects {
             switch effect {
             case .grant(let id): waiting[id]?.yield(.granted)
-            case .tell(let id, let holder): waiting[id]?.yield(.held(holder))
+            case .notify(let id, let holder): waiting[id]?.yield(.held(holder))
             case .answer(let id, let outcome):
                 waiting[id]?.yield(.outcome(outcome))
                 waiting.removeValue(forKey: id)?.finish()

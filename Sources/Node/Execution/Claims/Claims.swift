@@ -54,7 +54,7 @@ struct Claims: Sendable {
         _ key: CacheKey, rejecting: PeerID? = nil, heldBy: @escaping @Sendable (PeerID) -> Void = { _ in }
     ) async throws -> ClaimAnswer {
         var search = ClaimSearch(key: key, claimant: dialer.selfID)
-        var effect = search.handle(.begun(members: dialer.livePeers.map(\.id)))
+        var effect = search.handle(.started(members: dialer.livePeers.map(\.id)))
         while case .ask(let arbiter) = effect {
             try Task.checkCancellation()
             if let answer = try await acquire(key, rejecting, from: arbiter, heldBy) { return answer }

@@ -68,7 +68,7 @@ final class SharedRun: Sendable {
             started: { [self] in
                 tell({ state in
                     state.hasStarted = true
-                    state.audience.begun()
+                    state.audience.started()
                 }) { $0.started() }
             },
             log: { [self] stream, bytes in
@@ -131,10 +131,10 @@ final class SharedRun: Sendable {
     }
 
     /// No build has come back for the run in time; returns whether that stops it.
-    func giveUp(_ vigil: Int) -> Bool {
+    func gracePeriodExpired(_ gracePeriod: Int) -> Bool {
         var isStopped = false
         carryOut { [isOver = outcome.outcome != nil] state in
-            let effect = state.audience.giveUp(vigil)
+            let effect = state.audience.gracePeriodExpired(gracePeriod)
             isStopped = effect == .stop && !isOver
             return effect
         }
@@ -142,7 +142,7 @@ final class SharedRun: Sendable {
     }
 
     /// Another node runs the same step by now.
-    func overtaken() { carryOut { $0.audience.overtaken() } }
+    func superseded() { carryOut { $0.audience.superseded() } }
 
     /// Waits until the run is over, or the task is cancelled, without a wish for its outcome.
     func waitUntilEnded() async { _ = try? await outcome.value }
@@ -151,8 +151,8 @@ final class SharedRun: Sendable {
         let effect = state.withLock { decide(&$0) }
         guard outcome.outcome == nil else { return }
         switch effect {
-        case .goOn: break
-        case .goOnAlone(let vigil): orphaned(self, vigil)
+        case .keepRunning: break
+        case .startGracePeriod(let gracePeriod): orphaned(self, gracePeriod)
         case .stop: abandon()
         }
     }
@@ -188,15 +188,15 @@ struct OrphanedRuns: Sendable {
     var list = OrphanList()
 
     /// Lets the run go on for a while; `vigil` is what `StepSubscribers` calls this wait.
-    func keep(_ run: SharedRun, _ vigil: Int, step: String, of build: String = "") {
+    func keep(_ run: SharedRun, _ gracePeriod: Int, step: String, of build: String = "") {
         logger.info(
             "the home node of a step is gone; the step goes on for a while, as its build may come back",
             metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
-        list.runs.withLock { $0.append((build, run, vigil)) }
+        list.runs.withLock { $0.append((build, run, gracePeriod)) }
         jobs.start(for: .current) { [graceTime, logger, clock, list] in
-            defer { list.runs.withLock { $0.removeAll { $0.run === run && $0.vigil == vigil } } }
+            defer { list.runs.withLock { $0.removeAll { $0.run === run && $0.gracePeriod == gracePeriod } } }
             _ = try? await withTimeout(graceTime, clock: clock) { await run.waitUntilEnded() }
-            guard run.giveUp(vigil), !Task.isCancelled else { return }
+            guard run.gracePeriodExpired(gracePeriod), !Task.isCancelled else { return }
             logger.warning(
                 "no build has come back for a step whose home is gone; it is stopped, and a later build runs it anew",
                 metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
@@ -206,10 +206,10 @@ struct OrphanedRuns: Sendable {
 
 /// The steps that `OrphanedRuns` keeps, by the build that began each.
 package final class OrphanList: Sendable {
-    fileprivate let runs = Mutex<[(build: String, run: SharedRun, vigil: Int)]>([])
+    fileprivate let runs = Mutex<[(build: String, run: SharedRun, gracePeriod: Int)]>([])
 
     /// Stops the steps of a build unless another build has joined them; returns whether there were any.
     package func stop(of build: String) -> Bool {
-        runs.withLock { $0.filter { $0.build == build } }.count { $0.run.giveUp($0.vigil) } > 0
+        runs.withLock { $0.filter { $0.build == build } }.count { $0.run.gracePeriodExpired($0.gracePeriod) } > 0
     }
 }

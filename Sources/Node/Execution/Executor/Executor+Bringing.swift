@@ -38,10 +38,10 @@ extension Executor {
             return record
         }
         var course = ExecutionState()
-        var effect = course.handle(.begun)
+        var effect = course.handle(.started)
         while true {
             switch effect {
-            case .look: effect = course.handle(.looked(await accepted(records.local(key))))
+            case .lookUp: effect = course.handle(.lookedUp(await accepted(records.local(key))))
             case .claim(let rejected):
                 let reason = "waiting for another node, which runs this step or loads its result"
                 let answer = try await WaitNotice.during(reason, progress, clock: clock) { _ in

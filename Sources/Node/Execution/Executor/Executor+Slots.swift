@@ -28,11 +28,11 @@ extension Executor {
             build: execution.build.id, isFromPeer: execution.priority == .peer, priority: execution.build.priority)
         switch execution.operation.op {
         case .exec:
-            request.name = RunTimeEstimates.coarse(execution.name)
-            request.outlook = execution.outlook
+            request.name = RunTimeEstimates.normalize(execution.name)
+            request.estimate = execution.estimate
             request.memoryBytesMax = execution.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
             if let value = try await attempt(request, execution, observer, body) { return value }
-            request.isAlone = true
+            request.isExclusive = true
             guard let value = try await attempt(request, execution, observer, body) else {
                 preconditionFailure("\(execution.name) was to run a third time")
             }
@@ -66,7 +66,7 @@ extension Executor {
             guard case .failure(let error as OperationError) = result, error.exitCode != nil, let use,
                 let kill = use.kill
             else { return try result.get() }
-            let runsAgain = !request.isAlone && Self.mayFitAlone(use, error)
+            let runsAgain = !request.isExclusive && Self.mayFitAlone(use, error)
             let line = lastWords(kill, use, request, runsAgain: runsAgain)
             observer.log(2, Array("peerbuild: \(line)\n".utf8))
             logger.warning("\(line)", metadata: ["step": "\(execution.name)"])
@@ -94,7 +94,7 @@ extension Executor {
         let cause =
             "\(start) at \(Self.size(use.peakBytes)), as node \(dialer.name(of: dialer.selfID)) ran out of memory"
         if runsAgain { return "\(cause); the step runs once more, alone" }
-        return request.isAlone ? "\(cause), though no other step ran" : cause
+        return request.isExclusive ? "\(cause), though no other step ran" : cause
     }
 
     private func notice(_ places: String, _ observer: StepRequest.Observer) -> Slots.Notice {

@@ -22,7 +22,7 @@ extension Executor {
             case .finished(_, let merged, _, _): word = merged ? "shared" : "ran"
             case .failed(let cause): (word, failure) = ("failed", cause.message)
             case .inputLost: word = "input lost"
-            case .givenBack, .rejected: word = "moved"
+            case .requeued, .rejected: word = "moved"
             }
             span.attributes["peerbuild.outcome"] = word
             return outcome

@@ -77,10 +77,10 @@ package struct Executor: Sendable {
         }
         let following = ClaimWaiter(claims: claims, runs: runs, remote: remote, logger: logger)
         var course = ExecutionState()
-        var effect = course.handle(.begun)
+        var effect = course.handle(.started)
         while true {
             switch effect {
-            case .look: effect = course.handle(.looked(usable(records.local(execution.key), for: execution)))
+            case .lookUp: effect = course.handle(.lookedUp(usable(records.local(execution.key), for: execution)))
             case .claim(let rejected):
                 if case .exec = execution.operation.op { runner.warmUp() }
                 let answer = try await Span.around("claim") {
@@ -115,8 +115,8 @@ package struct Executor: Sendable {
         let orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock, list: orphans)
         let run = SharedRun(
             abandon: { [jobs] in jobs.cancel(name) },
-            orphaned: { [step = execution.name, build = execution.build.id, scope = BuildScope.current] run, vigil in
-                BuildScope.$current.withValue(scope) { orphans.keep(run, vigil, step: step, of: build.rawValue) }
+            orphaned: { [step = execution.name, build = execution.build.id, scope = BuildScope.current] run, gracePeriod in
+                BuildScope.$current.withValue(scope) { orphans.keep(run, gracePeriod, step: step, of: build.rawValue) }
             })
         runs.add(run, for: execution.key)
         var shared = execution
@@ -138,11 +138,11 @@ package struct Executor: Sendable {
             case .finished(let record, _, _, _) where usable(record, for: execution) != nil:
                 await claim.finish(.record(record))
                 return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
-            case .failed(let failure) where failure.exitCode != nil && failure.blame == .work:
+            case .failed(let failure) where failure.exitCode != nil && failure.cause == .work:
                 // It would fail again, and has shown its output.
                 await claim.finish(.failed(failure))
                 return .failed(failure)
-            case .finished, .failed, .inputLost, .givenBack, .rejected, nil: return nil
+            case .finished, .failed, .inputLost, .requeued, .rejected, nil: return nil
             }
         } catch {
             guard Task.isCancelled else { return nil }
@@ -169,7 +169,7 @@ package struct Executor: Sendable {
             switch result {
             case .success(.finished(let record, _, _, _)): .record(record)
             case .success(.failed(let failure))
-            where failure.exitCode != nil && failure.blame == .work
+            where failure.exitCode != nil && failure.cause == .work
                 && (execution.session as? SharedSession)?.hasLostAgent != true:
                 .failed(failure)
             // A missing secret, a full disk, a client that has gone with its agent: it may go well for the next in line,
@@ -192,11 +192,11 @@ package struct Executor: Sendable {
             try await runner.supervise(execution, observer) {
                 do {
                     return try await run(execution, in: held, observer, tally)
-                } catch let move as WaitingSteps.GivenBack {
-                    return .givenBack(for: move.node)
+                } catch let move as WaitingSteps.Requeued {
+                    return .requeued(for: move.node)
                 } catch let full as Slots.Full {
                     let text = "the node's queue is full (\(full.waiting) steps); add nodes, or build later"
-                    return .failed(VertexFailure(text, blame: .unclear))
+                    return .failed(VertexFailure(text, cause: .unclear))
                 }
             }
         }

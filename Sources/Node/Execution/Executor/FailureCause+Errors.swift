@@ -18,7 +18,7 @@ extension FailureCause {
     /// Takes an error of no known kind as unclear.
     package init(of error: any Error) {
         switch error {
-        case let failure as VertexFailure: self = failure.blame
+        case let failure as VertexFailure: self = failure.cause
         case is any ClientCausedError: self = .work
         case let error as OperationError: self = Self.of(error)
         case let error as SnapshotError: self = Self.of(error)

@@ -12,7 +12,7 @@ extension PlacementConstraints {
     /// optional devices are required too.
     ///
     /// - Throws: `VertexFailure` for a worker constraint that is invalid.
-    package init(of operation: Pb_Op, granted: Set<Entitlement>, seeksDevices: Bool) throws(VertexFailure) {
+    package init(of operation: Pb_Op, granted: Set<Entitlement>, requiresOptionalDevices: Bool) throws(VertexFailure) {
         let named = operation.platform
         let os = named.os.isEmpty ? "linux" : named.os
         self.init(
@@ -21,7 +21,7 @@ extension PlacementConstraints {
         for filter in operation.constraints.filter { labels += try Self.conditions(of: filter) }
         guard case .exec(let exec) = operation.op else { return }
         entitlements = exec.requiredEntitlements.filter(granted.contains)
-        devices = exec.cdiDevices.filter { seeksDevices || !$0.optional }.map(\.name)
+        devices = exec.cdiDevices.filter { requiresOptionalDevices || !$0.optional }.map(\.name)
         needsNetwork = exec.network == .unset
     }
 

@@ -41,13 +41,13 @@ package struct StepRequest: Sendable {
     package var resetMounts: Set<String> = []
     var priority: Slots.Priority
     /// The times that its home expects; nil when that has not said.
-    package var outlook: DurationEstimate?
+    package var estimate: DurationEstimate?
     /// What later vertices of the segment read and that exists already: it may come while this one runs.
     var prefetch: [SnapshotSelection] = []
     /// Where what a failure leaves behind is kept; nil when no client will look into it.
     var leftovers: FailedStepMounts?
     /// Nodes that the step must not be given back for while it waits for a slot; nil when it has to stay here.
-    package var shunned: [PeerID]?
+    package var excludedNodes: [PeerID]?
     /// The requirements by which the coordinator chose this node.
     package var constraints = PlacementConstraints()
 
@@ -103,7 +103,7 @@ package struct StepRequest: Sendable {
         case failed(VertexFailure)
         case inputLost(Int)
         /// It waited for a slot and has not begun; that node has a free one. A node that drains names itself.
-        case givenBack(for: PeerID)
+        case requeued(for: PeerID)
         /// The node does not satisfy the constraints, or lost its step network during the run; it has these capabilities.
         case rejected(NodeCapabilities)
 
@@ -112,7 +112,7 @@ package struct StepRequest: Sendable {
             switch self {
             case .finished(let record, _, _, _): record.result.outputs.compactMap(\.self)
             case .failed(let failure): failure.left.compactMap { $0?.chain }
-            case .inputLost, .givenBack, .rejected: []
+            case .inputLost, .requeued, .rejected: []
             }
         }
     }

@@ -32,10 +32,10 @@ package struct WorkerStepRunner: StepRunner {
     package var node: NodeInfo { capabilities.node }
 
     package var condition: NodeCondition {
-        if fitness.lack != nil { return .unable }
+        if fitness.lack != nil { return .notReady }
         // Stalls of the event loop are ignored here: this node's own slots describe its load better.
         let isDiskLow = FileSystem.freeBytes(at: fetcher.snapshots.root).map { $0 < DiskWatermark.lowBytes } ?? false
-        return isDiskLow ? .strained : .well
+        return isDiskLow ? .degraded : .healthy
     }
 
     package func refreshCapabilities(for constraints: PlacementConstraints) { capabilities.refresh(for: constraints) }
@@ -73,21 +73,21 @@ package struct WorkerStepRunner: StepRunner {
 
     /// A failure with whose fault it is: what the error leaves open an empty container tells.
     private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
-        var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, blame: FailureCause(of: error))
+        var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, cause: FailureCause(of: error))
         execution.leftovers?.add(to: &failure, holder: dialer.selfID)
         if await disk.isOutOfSpace(error) {
             failure.message += "; without what it wrote, \(await disk.diskUsageSummary)"
         }
-        guard failure.blame != .work, !failure.blame.isOfSpecialNeed else { return failure }
+        guard failure.cause != .work, !failure.cause.isOfSpecialNeed else { return failure }
         let lack = await fitness.check()
-        guard failure.blame == .unclear, case .exec(let step) = execution.operation.op else { return failure }
+        guard failure.cause == .unclear, case .exec(let step) = execution.operation.op else { return failure }
         if let lack {
-            failure.blame = .node(lack.fault)
+            failure.cause = .node(lack.fault)
         } else if case OperationError.notStarted = error, execution.resources == nil, step.network == .unset,
             step.security == .sandbox
         {
             // The same container runs with another program in it.
-            failure.blame = .work
+            failure.cause = .work
         }
         return failure
     }

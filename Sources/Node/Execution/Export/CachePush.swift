@@ -159,7 +159,7 @@ package struct CachePushService: Sendable {
                 }
             }
         } catch {
-            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", blame: FailureCause(of: error))) }
+            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", cause: FailureCause(of: error))) }
         }
     }
 

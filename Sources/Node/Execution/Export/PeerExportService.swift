@@ -38,7 +38,7 @@ package struct PeerExportService: Sendable {
                 PeerMessage.set(outcome.moved, in: &$0.done)
             }
         } catch {
-            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", blame: FailureCause(of: error))) }
+            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", cause: FailureCause(of: error))) }
         }
     }
 
@@ -100,7 +100,7 @@ package struct PeerExportService: Sendable {
                 switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
                 case .progress(let status): progress(PeerMessage.progress(status))
                 case .done(let done): return (done.response, PeerMessage.moved(done))
-                case .failed(let failure) where failure.blame == FailureCause.work.code: throw BuildError(failure.message)
+                case .failed(let failure) where failure.cause == FailureCause.work.code: throw BuildError(failure.message)
                 case .failed(let failure): throw PeerMessage.failure(failure)
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }

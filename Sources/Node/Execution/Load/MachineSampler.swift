@@ -141,8 +141,8 @@ extension LoadRecord {
 
 extension Member {
     /// What it, or who probes it, says of how much it can do now.
-    package var standing: NodeCondition {
-        if load.fault != nil { return .unable }
-        return condition == .stalled || load.flags.contains(.stalled) || load.isDiskLow ? .strained : .well
+    package var schedulingCondition: NodeCondition {
+        if load.fault != nil { return .notReady }
+        return condition == .stalled || load.flags.contains(.stalled) || load.isDiskLow ? .degraded : .healthy
     }
 }

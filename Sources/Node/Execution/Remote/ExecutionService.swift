@@ -16,7 +16,7 @@ internal import Telemetry
 package struct ExecutionService: Sendable {
     private static let inputsMax = 4_096
     /// More than a home has reason to name; it turns down a node beyond them itself.
-    private static let shunnedMax = 256
+    private static let excludedNodesMax = 256
     /// Trees that may come early for one step.
     static let prefetchMax = 64
 
@@ -51,7 +51,7 @@ package struct ExecutionService: Sendable {
                     try await executor.executeInSpan(execution, $0)
                 }
             } catch is Evictions.Evicted where request.movable {
-                try await stream.send(Self.event(.givenBack(for: dialer.selfID)))
+                try await stream.send(Self.event(.requeued(for: dialer.selfID)))
                 return await stream.finish()
             }
         }
@@ -136,9 +136,9 @@ package struct ExecutionService: Sendable {
         execution.constraints = try PeerMessage.constraints(request.constraints)
         execution.resetMounts = Set(request.resetMounts)
         if request.movable {
-            execution.shunned = request.shunned.prefix(shunnedMax).map { PeerID(rawValue: $0) }
+            execution.excludedNodes = request.excludedNodes.prefix(excludedNodesMax).map { PeerID(rawValue: $0) }
         }
-        if request.hasOutlook { execution.outlook = PeerMessage.outlook(request.outlook) }
+        if request.hasEstimate { execution.estimate = PeerMessage.estimate(request.estimate) }
         if !request.keyInBuild.isEmpty {
             execution.keyInBuild = CacheKey(try PeerMessage.digest(request.keyInBuild))
         }
@@ -155,7 +155,7 @@ package struct ExecutionService: Sendable {
                 $0.finished.seconds = seconds
             case .failed(let failure): $0.failed = PeerMessage.failure(failure)
             case .inputLost(let index): $0.inputLost = UInt32(index)
-            case .givenBack(let node): $0.requeuedFor = node.rawValue
+            case .requeued(let node): $0.requeuedFor = node.rawValue
             case .rejected(let capabilities): $0.rejected = capabilities.rawValue
             }
         }

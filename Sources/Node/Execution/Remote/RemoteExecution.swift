@@ -70,7 +70,7 @@ package struct RemoteExecution: Sendable {
                         moved: PeerMessage.moved(finished), seconds: finished.seconds)
                 case .failed(let failure): return .failed(PeerMessage.failure(failure))
                 case .inputLost(let index): return .inputLost(Int(index))
-                case .requeuedFor(let node): return .givenBack(for: PeerID(rawValue: node))
+                case .requeuedFor(let node): return .requeued(for: PeerID(rawValue: node))
                 case .rejected(let bits): return .rejected(NodeCapabilities(rawValue: bits))
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }
@@ -108,11 +108,11 @@ package struct RemoteExecution: Sendable {
             ($0.refreshes, $0.generation) = (execution.refreshes, execution.generation)
             ($0.lineage, $0.reads) = (Data(execution.lineage.encoded), Data(execution.reads.encoded))
             if let key = execution.keyInBuild { $0.keyInBuild = Data(key.digest.bytes) }
-            if let outlook = execution.outlook { $0.outlook = PeerMessage.outlook(outlook) }
+            if let estimate = execution.estimate { $0.estimate = PeerMessage.estimate(estimate) }
             $0.debuggable = execution.leftovers != nil
             $0.resetMounts = execution.resetMounts.sorted()
-            $0.movable = execution.shunned != nil
-            $0.shunned = execution.shunned?.map(\.rawValue) ?? []
+            $0.movable = execution.excludedNodes != nil
+            $0.excludedNodes = execution.excludedNodes?.map(\.rawValue) ?? []
             $0.constraints = PeerMessage.constraints(execution.constraints)
             $0.hasSession_p = execution.session != nil
             $0.prefetch = execution.prefetch.prefix(ExecutionService.prefetchMax).map(PeerMessage.prefetch)

@@ -74,7 +74,7 @@ package actor Slots {
     }
 
     /// Whether a step that came now would start at once in a spare slot.
-    package func wouldLend(to request: SlotRequest) -> Bool { queue.wouldLend(to: request, at: now) }
+    package func wouldGrantSpareSlot(to request: SlotRequest) -> Bool { queue.wouldGrantSpareSlot(to: request, at: now) }
 
     /// As `SlotQueue` expects it, in seconds.
     func expectedWait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool) -> Double {

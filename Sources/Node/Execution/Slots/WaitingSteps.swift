@@ -10,7 +10,7 @@ internal import Tasks
 /// The steps on this node that have no slot yet: they fetch their inputs, or stand in the queue.
 package final class WaitingSteps: Sendable {
     /// A step left the queue, as that node has a free slot.
-    struct GivenBack: Error {
+    struct Requeued: Error {
         var node: PeerID
     }
 
@@ -48,7 +48,7 @@ package final class WaitingSteps: Sendable {
     package var hasMovable: Bool { state.withLock { !$0.movable.isEmpty } }
 
     /// Whether one of them would take any free slot.
-    package var seeksSlots: Bool { state.withLock { [now] in $0.movable.contains { $0.step.goesAnywhere(at: now) } } }
+    package var isRebalancing: Bool { state.withLock { [now] in $0.movable.contains { $0.step.canMoveAnywhere(at: now) } } }
 
     /// The load for an offer: steps that fetch their inputs will want a slot before the one that is offered for.
     package func load(of slots: Slots) -> (running: Int, queued: Int) {
@@ -62,7 +62,7 @@ package final class WaitingSteps: Sendable {
     }
 
     /// Takes a step out of the queue for the sake of that node; nothing happens when it has begun, or is gone.
-    package func giveBack(_ number: Int, to node: PeerID) {
+    package func requeue(_ number: Int, to node: PeerID) {
         // Under the lock: a step that finds its entry gone has to see why.
         state.withLock { _ = $0.take(number)?.fulfil(node) }
     }
@@ -70,10 +70,10 @@ package final class WaitingSteps: Sendable {
     /// Counts a step as load while `body` fetches its inputs.
     func arriving<Value>(_ execution: StepRequest, _ body: () async throws -> Value) async rethrows -> Value {
         guard case .exec = execution.operation.op else { return try await body() }
-        let outlook = execution.outlook
-        state.withLock { $0.arriving.append(outlook) }
+        let estimate = execution.estimate
+        state.withLock { $0.arriving.append(estimate) }
         defer {
-            state.withLock { state in _ = state.arriving.firstIndex(of: outlook).map { state.arriving.remove(at: $0) } }
+            state.withLock { state in _ = state.arriving.firstIndex(of: estimate).map { state.arriving.remove(at: $0) } }
         }
         return try await body()
     }
@@ -84,31 +84,31 @@ package final class WaitingSteps: Sendable {
     func queueing<Value: Sendable>(
         _ execution: StepRequest, _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
     ) async throws -> Value {
-        guard let shunned = execution.shunned, case .exec = execution.operation.op else { return try await body {} }
+        guard let excludedNodes = execution.excludedNodes, case .exec = execution.operation.op else { return try await body {} }
         let taker = Promise<PeerID>()
-        let number = add(execution, shunned, taker)
+        let number = add(execution, excludedNodes, taker)
         defer { remove(number) }
         return try await withThrowingTaskGroup(of: Value?.self) { group in
             defer { group.cancelAll() }
             group.addTask {
                 try await body { [self] in
                     remove(number)
-                    if case .success(let node) = taker.outcome { throw GivenBack(node: node) }
+                    if case .success(let node) = taker.outcome { throw Requeued(node: node) }
                 }
             }
             group.addTask {
                 guard let node = try? await taker.value else { return nil }
-                throw GivenBack(node: node)
+                throw Requeued(node: node)
             }
             for try await case let value? in group { return value }
             throw CancellationError()
         }
     }
 
-    private func add(_ execution: StepRequest, _ shunned: [PeerID], _ taker: Promise<PeerID>) -> Int {
+    private func add(_ execution: StepRequest, _ excludedNodes: [PeerID], _ taker: Promise<PeerID>) -> Int {
         var step = RebalancePolicy.Step(
             number: 0, since: .zero, constraints: execution.constraints, inputs: execution.inputs,
-            shunned: shunned, outlook: execution.outlook)
+            excludedNodes: excludedNodes, estimate: execution.estimate)
         defer { signal.yield() }
         return state.withLock { state in
             state.count += 1

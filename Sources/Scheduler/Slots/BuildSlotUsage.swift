@@ -1,7 +1,7 @@
 internal import ClusterModel
 
 /// One build's steps in a `SlotQueue`, and the slot time that they have used.
-struct SlotAccount: Sendable {
+struct BuildSlotUsage: Sendable {
     /// The waiting steps in start order.
     var waiting: [SlotQueue.Ticket] = []
     var running = 0

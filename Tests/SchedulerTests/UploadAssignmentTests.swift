@@ -4,11 +4,11 @@ import Scheduler
 import Solver
 import Testing
 
-@Suite struct HolderSharesTests {
+@Suite struct UploadAssignmentTests {
     private static let coordinator = PeerID(rawValue: 1)
 
-    private func layer(_ number: UInt8, bytes: Int64 = 1, _ holders: UInt64...) -> HolderShares.Layer {
-        HolderShares.Layer(id: Digest.of([number]), bytes: bytes, holders: holders.map(PeerID.init(rawValue:)))
+    private func layer(_ number: UInt8, bytes: Int64 = 1, _ holders: UInt64...) -> UploadAssignment.Layer {
+        UploadAssignment.Layer(id: Digest.of([number]), bytes: bytes, holders: holders.map(PeerID.init(rawValue:)))
     }
 
     @Test func `each layer goes once, from the home if that has it, and from the least burdened holder else`() {
@@ -17,7 +17,7 @@ import Testing
             layer(5, 3),
             layer(6),
         ]
-        let shares = HolderShares.shares(of: layers, coordinator: Self.coordinator)
+        let shares = UploadAssignment.assign(of: layers, coordinator: Self.coordinator)
         #expect(shares[Self.coordinator] == [layers[0].id, layers[5].id])
         #expect(shares[PeerID(rawValue: 2)] == [layers[1].id])
         #expect(shares[PeerID(rawValue: 3)] == [layers[2].id, layers[3].id, layers[4].id])

@@ -2,7 +2,7 @@ package import ClusterModel
 package import OCI
 
 /// Assigns each layer of an export to one node that has it and uploads it.
-package enum HolderShares {
+package enum UploadAssignment {
     /// A layer to upload.
     package struct Layer: Hashable, Sendable {
         package var id: Digest
@@ -21,7 +21,7 @@ package enum HolderShares {
     ///
     /// The coordinator uploads the layers that it has, and those without a holder, which it must fetch first. Each
     /// other layer goes to the holder with the fewest bytes assigned so far.
-    package static func shares(of layers: [Layer], coordinator: PeerID) -> [PeerID: [Digest]] {
+    package static func assign(of layers: [Layer], coordinator: PeerID) -> [PeerID: [Digest]] {
         var shares: [PeerID: [Digest]] = [:]
         var bytes: [PeerID: Int64] = [:]
         for layer in layers {

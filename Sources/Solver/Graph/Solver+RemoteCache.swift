@@ -10,17 +10,17 @@ package import OCI
 extension Solver {
     /// Handles a remote cache hit, or (nil) a skipped vertex, which has nothing to load and runs if its result is
     /// wanted after all.
-    mutating func offered(_ id: VertexID, _ key: CacheKey, _ offer: RemoteCacheHit?, reads: Lineage) {
+    mutating func remoteCacheHit(_ id: VertexID, _ key: CacheKey, _ hit: RemoteCacheHit?, reads: Lineage) {
         guard var vertex = live[id], vertex.state == .lookingUp(key) else { return }
-        guard !vertex.refusesOffers else { return lookedUp(id, key, nil) }
+        guard !vertex.ignoresRemoteCache else { return lookedUp(id, key, nil) }
         vertex.postponeSpeculation()
         live[id] = vertex
         guard !vertex.isResultWanted || vertex.mayHaveContentKey(in: live) else {
-            guard let offer else { return lookedUp(id, key, nil) }
-            effects.append(.weighed(id, offer))
-            if offer.isRunSooner, vertex.mayRun(insteadOf: offer, in: live) {
-                live[id]?.refusesOffers = true
-                live[id]?.fallback = .offered(seconds: offer.fetchSeconds)
+            guard let hit else { return lookedUp(id, key, nil) }
+            effects.append(.compared(id, hit))
+            if hit.isRunFaster, vertex.mayRun(insteadOf: hit, in: live) {
+                live[id]?.ignoresRemoteCache = true
+                live[id]?.fallback = .available(seconds: hit.fetchSeconds)
                 return lookedUp(id, key, nil)
             }
             // The state stays `lookingUp` until `.lookedUp` reports the outcome of the load.
@@ -35,15 +35,15 @@ extension Solver {
         live[id]?.state = .keyed
         guard vertex.key == nil else { return }
         live[id]?.key = key
-        AssumedRuns(of: reads, for: id, in: self)?.note(in: &live)
+        AssumedRuns(of: reads, for: id, in: self)?.apply(in: &live)
         wakeConsumers(of: id)
     }
 
     /// Loads the remote cache hit after the run that replaced it has failed.
     ///
     /// - Returns: false if there is no such hit.
-    mutating func fallsBack(_ id: VertexID, after failure: VertexFailure) -> Bool {
-        guard let vertex = live[id], case .offered = vertex.fallback, !failure.isCancelled, let key = vertex.key else {
+    mutating func fallBack(_ id: VertexID, after failure: VertexFailure) -> Bool {
+        guard let vertex = live[id], case .available = vertex.fallback, !failure.isCancelled, let key = vertex.key else {
             return false
         }
         effects.append(.fellBack(id, failure))
@@ -56,7 +56,7 @@ extension Solver {
     /// Estimates are keyed by a step's name, which says little about its inputs. This limits the cost of a wrong
     /// estimate to that of the download.
     mutating func overdue(_ id: VertexID) {
-        guard let vertex = live[id], case .running = vertex.state, case .offered = vertex.fallback, let key = vertex.key
+        guard let vertex = live[id], case .running = vertex.state, case .available = vertex.fallback, let key = vertex.key
         else { return }
         effects.append(.cancel(id))
         loadInstead(id, key, .loading(after: nil))
@@ -65,7 +65,7 @@ extension Solver {
     private mutating func loadInstead(_ id: VertexID, _ key: CacheKey, _ fallback: LiveVertex.Fallback) {
         live[id]?.fallback = fallback
         // The loaded result may lack an output that is wanted later.
-        live[id]?.refusesOffers = false
+        live[id]?.ignoresRemoteCache = false
         live[id]?.state = .lookingUp(key)
         effects.append(.load(id, key: key))
     }
@@ -75,14 +75,14 @@ extension Solver {
     /// Remote caches store each output separately, so a loaded result may be incomplete.
     ///
     /// - Returns: false if the operation has no such output.
-    mutating func remakes(_ edge: LiveEdge) -> Bool {
-        guard let vertex = live[edge.vertex], !vertex.refusesOffers, let result = vertex.result,
-            result.tree(of: edge) == nil, vertex.vertex.madeOutputs.contains(edge.output)
+    mutating func rerunIfOutputMissing(_ edge: LiveEdge) -> Bool {
+        guard let vertex = live[edge.vertex], !vertex.ignoresRemoteCache, let result = vertex.result,
+            result.tree(of: edge) == nil, vertex.vertex.producedOutputs.contains(edge.output)
         else { return false }
-        live[edge.vertex]?.refusesOffers = true
+        live[edge.vertex]?.ignoresRemoteCache = true
         forgetResult(of: edge.vertex)
         // The discarded result must not be inferred again.
-        live[edge.vertex]?.traced = nil
+        live[edge.vertex]?.inferredResult = nil
         return true
     }
 
@@ -124,27 +124,27 @@ extension LiveVertex {
     fileprivate func mayHaveContentKey(in live: [VertexID: LiveVertex]) -> Bool {
         guard key == nil, dependsOnContent else { return false }
         return zip(inputs, dependencies).allSatisfy { edge, dependency in
-            if case .content = dependency { edge.isThere(in: live) } else { live[edge.vertex]?.key != nil }
+            if case .content = dependency { edge.isAvailable(in: live) } else { live[edge.vertex]?.key != nil }
         }
     }
 
     /// Whether the step can run without extra work: the inputs that it reads are available, and its base would have to
     /// be fetched for the hit too.
-    fileprivate func mayRun(insteadOf offer: RemoteCacheHit, in live: [VertexID: LiveVertex]) -> Bool {
+    fileprivate func mayRun(insteadOf hit: RemoteCacheHit, in live: [VertexID: LiveVertex]) -> Bool {
         switch vertex.operation.op {
         case .exec, .file: break
         default: return false
         }
         return inputs.allSatisfy { edge in
-            if edge.isThere(in: live) { return true }
+            if edge.isAvailable(in: live) { return true }
             guard edge == primaryInput else { return false }
-            return offer.offeredInputs.contains(edge) || live[edge.vertex]?.isSource == true
+            return hit.availableInputs.contains(edge) || live[edge.vertex]?.isSource == true
         }
     }
 }
 
 extension LiveEdge {
-    fileprivate func isThere(in live: [VertexID: LiveVertex]) -> Bool {
+    fileprivate func isAvailable(in live: [VertexID: LiveVertex]) -> Bool {
         live[vertex]?.result?.tree(of: self) != nil
     }
 }
@@ -170,7 +170,7 @@ extension Solver.View {
 
     /// Whether a cache hit would skip other steps: the vertex is a target, starts a branch early, or looks up its
     /// definition key and reads their files.
-    package static func mightSpareSteps(_ id: VertexID, in solver: Solver) -> Bool {
+    package static func mightSkipSteps(_ id: VertexID, in solver: Solver) -> Bool {
         guard let vertex = solver.live[id], !vertex.isSource else { return false }
         return vertex.isTarget || vertex.isSpeculative
             || vertex.key == nil
@@ -181,13 +181,13 @@ extension Solver.View {
 
     /// Returns the lineage of a build's vertex; empty if the build has no vertex with this digest.
     package static func lineage(of digest: Digest, for build: BuildID, in solver: Solver) -> [Solver.View] {
-        solver.held[build]?.last { $0.digest == digest }.map { lineage(of: $0, in: solver) } ?? []
+        solver.verticesByBuild[build]?.last { $0.digest == digest }.map { lineage(of: $0, in: solver) } ?? []
     }
 
     /// Returns all vertices of the builds that contain this one, in topological order.
-    package static func surroundings(of id: VertexID, in solver: Solver) -> [Solver.View] {
-        let held = Set((solver.live[id]?.builds ?? []).flatMap { solver.held[$0] ?? [] })
-        return held.compactMap { solver.live[$0] }.sorted { $0.serial < $1.serial }.map { Self($0, in: solver) }
+    package static func buildVertices(of id: VertexID, in solver: Solver) -> [Solver.View] {
+        let ids = Set((solver.live[id]?.builds ?? []).flatMap { solver.verticesByBuild[$0] ?? [] })
+        return ids.compactMap { solver.live[$0] }.sorted { $0.serial < $1.serial }.map { Self($0, in: solver) }
     }
 
     private init(_ vertex: LiveVertex, in solver: Solver) {
@@ -208,7 +208,7 @@ extension Solver.View {
 
 extension Vertex {
     /// The indices of the outputs that the operation produces.
-    package var madeOutputs: Set<Int> {
+    package var producedOutputs: Set<Int> {
         switch operation.op {
         case .exec(let exec):
             Set(exec.mounts.filter { $0.mountType == .bind && $0.output >= 0 }.map { Int($0.output) })
@@ -221,7 +221,7 @@ extension Vertex {
     /// Whether the result has all the operation's outputs.
     ///
     /// Only such a result may be recorded.
-    package func isWhole(_ result: VertexResult) -> Bool {
-        madeOutputs.allSatisfy { result.outputs.indices.contains($0) && result.outputs[$0] != nil }
+    package func isComplete(_ result: VertexResult) -> Bool {
+        producedOutputs.allSatisfy { result.outputs.indices.contains($0) && result.outputs[$0] != nil }
     }
 }

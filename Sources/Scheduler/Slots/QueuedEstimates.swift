@@ -4,19 +4,19 @@ internal import Solver
 /// The priorities and estimates of the steps waiting in a `SlotQueue`, the longest step first.
 ///
 /// Peers query a busy node's expected wait several times per second, so the list is kept sorted.
-struct WaitingOutlooks: Sendable {
+struct QueuedEstimates: Sendable {
     struct Step: Sendable {
         var ticket: SlotQueue.Ticket
         var priority: BuildPriority
-        var outlook: DurationEstimate?
+        var estimate: DurationEstimate?
     }
 
     private(set) var steps: [Step] = []
 
     mutating func add(_ ticket: SlotQueue.Ticket, _ request: SlotRequest) {
-        let seconds = Self.seconds(request.outlook)
-        let place = steps.lastIndex { Self.seconds($0.outlook) >= seconds }.map { $0 + 1 } ?? 0
-        steps.insert(Step(ticket: ticket, priority: request.priority, outlook: request.outlook), at: place)
+        let seconds = Self.seconds(request.estimate)
+        let place = steps.lastIndex { Self.seconds($0.estimate) >= seconds }.map { $0 + 1 } ?? 0
+        steps.insert(Step(ticket: ticket, priority: request.priority, estimate: request.estimate), at: place)
     }
 
     mutating func remove(_ ticket: SlotQueue.Ticket) {
@@ -28,18 +28,18 @@ struct WaitingOutlooks: Sendable {
     ///
     /// All steps that are at least as urgent start first, including the `arriving` ones. `isWaiting` means that `step`
     /// is in this list.
-    func wait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool, rests: [Double]) -> Double {
-        var (rests, own) = (rests, isWaiting ? step : nil)
-        func seat(_ other: DurationEstimate?) {
+    func wait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool, remaining: [Double]) -> Double {
+        var (remaining, own) = (remaining, isWaiting ? step : nil)
+        func schedule(_ other: DurationEstimate?) {
             guard other?.urgency ?? .infinity >= step.urgency else { return }
             guard own == nil || other != own else { return own = nil }
-            rests[0] += Self.seconds(other)
-            for place in 1..<rests.count where rests[place] < rests[place - 1] { rests.swapAt(place, place - 1) }
+            remaining[0] += Self.seconds(other)
+            for place in 1..<remaining.count where remaining[place] < remaining[place - 1] { remaining.swapAt(place, place - 1) }
         }
-        for other in steps { seat(other.outlook) }
-        for other in arriving { seat(other) }
-        return rests[0]
+        for other in steps { schedule(other.estimate) }
+        for other in arriving { schedule(other) }
+        return remaining[0]
     }
 
-    private static func seconds(_ outlook: DurationEstimate?) -> Double { outlook?.seconds ?? DurationEstimate.defaultSeconds }
+    private static func seconds(_ estimate: DurationEstimate?) -> Double { estimate?.seconds ?? DurationEstimate.defaultSeconds }
 }

@@ -28,7 +28,7 @@ extension Solver {
         segmentNodes = segmentNodes.filter { $0.value != node }
         // Fast path: in a large cluster most losses affect no vertex here.
         let isTouched = live.values.indices.contains {
-            live.values[$0].state == .running(on: node) || live.values[$0].traced?.holders.contains(node) == true
+            live.values[$0].state == .running(on: node) || live.values[$0].inferredResult?.holders.contains(node) == true
                 || live.values[$0].result?.holders.contains(node) == true
         }
         for id in isTouched ? order : [] {
@@ -36,7 +36,7 @@ extension Solver {
                 effects.append(.cancel(id))
                 lost(id, on: node)
             }
-            live[id]?.traced?.holders.removeAll { $0 == node }
+            live[id]?.inferredResult?.holders.removeAll { $0 == node }
             guard live[id]?.result?.holders.contains(node) == true else { continue }
             live[id]?.result?.holders.removeAll { $0 == node }
             if live[id]?.result?.holders.isEmpty == true { forgetResult(of: id) }
@@ -52,7 +52,7 @@ extension Solver {
         case .digesting: live[id]?.state = .awaitingContent
         default: return
         }
-        if vertex.resultsRead.indices.contains(input), vertex.resultsRead[input] == live[edge.vertex]?.resultsMade {
+        if vertex.inputVersions.indices.contains(input), vertex.inputVersions[input] == live[edge.vertex]?.resultVersion {
             loseResult(of: edge.vertex)
         }
         queue.append(id)
@@ -69,7 +69,7 @@ extension Solver {
         guard let vertex = live[id], vertex.state == .done else { return }
         precondition(
             vertex.resultsLost <= Self.resultsLostMax, "\(id.digest) is made again after \(vertex.resultsLost) losses")
-        live[id]?.distrusted += (vertex.result?.holders ?? []).filter { !vertex.distrusted.contains($0) }
+        live[id]?.failedHolders += (vertex.result?.holders ?? []).filter { !vertex.failedHolders.contains($0) }
         live[id]?.resultsLost += 1
         guard vertex.resultsLost < Self.resultsLostMax else {
             live[id]?.result = nil
@@ -100,10 +100,10 @@ extension Solver {
             case .running, .lookingUp, .digesting: effects.append(.cancel(next))
             default: break
             }
-            wakeTwins(of: next)
+            wakeDuplicates(of: next)
             if let key = vertex.key, uncachedRuns[key] == next { uncachedRuns[key] = nil }
-            live[next] = vertex.unbegun
-            live[next]?.shunsDefinitionKey = vertex.dependsOnContent
+            live[next] = vertex.reset
+            live[next]?.ignoresDefinitionKey = vertex.dependsOnContent
             if targets.contains(where: { $0.edge.vertex == next }) { demandResult(next) }
         }
     }
@@ -124,7 +124,7 @@ extension Solver {
                 continue
             }
             forgetResult(of: id)
-            live[id]?.traced = nil
+            live[id]?.inferredResult = nil
             live[id]?.assumedRun = nil
             // A step that ignores the cache must not find its old run under its per-build key.
             live[id]?.resultsLost = max(1, vertex.resultsLost)
@@ -138,7 +138,7 @@ extension Solver {
         let isOver = if case .failed = vertex.state { true } else { vertex.state == .done }
         precondition(isOver, "\(id.digest) begins again while it is \(vertex.state)")
         if let result = vertex.result, !vertex.isSource {
-            live[id]?.traced = VertexResult(outputs: result.outputs, holders: [], lineage: result.lineage)
+            live[id]?.inferredResult = VertexResult(outputs: result.outputs, holders: [], lineage: result.lineage)
         }
         live[id]?.result = nil
         live[id]?.isResultWanted = false
@@ -153,10 +153,10 @@ extension Solver {
 
 extension FoundRecord {
     /// Returns the record without the given holders; nil if no holder is left.
-    func without(_ distrusted: [PeerID]) -> FoundRecord? {
-        guard !distrusted.isEmpty else { return self }
+    func without(_ failedHolders: [PeerID]) -> FoundRecord? {
+        guard !failedHolders.isEmpty else { return self }
         var rest = self
-        rest.result.holders.removeAll(where: distrusted.contains)
+        rest.result.holders.removeAll(where: failedHolders.contains)
         return rest.result.holders.isEmpty ? nil : rest
     }
 }

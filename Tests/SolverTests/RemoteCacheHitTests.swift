@@ -7,7 +7,7 @@ import SwiftProtobuf
 import Testing
 
 /// Results that a cache outside the cluster has.
-@Suite struct OfferTests {
+@Suite struct RemoteCacheHitTests {
     private static func result(_ name: String) -> VertexResult { SolverHarness.result(name, on: SolverHarness.coordinator) }
 
     /// base → a → b, and a file of b on scratch's stand-in.
@@ -76,7 +76,7 @@ import Testing
     @Test(arguments: [true, false])
     func `a spared step runs only if somebody wants its result all the same`(isNextThere: Bool) throws {
         var world = SolverHarness(seed: 1)
-        world.spared = ["copy /out /"]
+        world.skipped = ["copy /out /"]
         if isNextThere { world.offered = ["c": Self.result("c")] }
         var builder = GraphBuilder()
         let b = builder.run("b", on: builder.source("docker-image://base@1"))
@@ -101,9 +101,9 @@ import Testing
 
         var world = SolverHarness(seed: seed)
         for (run, command) in zip(first.runs, first.ran) {
-            let isWhole = command == "b" && isLastThere
+            let isComplete = command == "b" && isLastThere
             world.records[run.key] =
-                isWhole ? first.records[run.key] : FoundRecord(keyOnly: run.key, lineage: Lineage())
+                isComplete ? first.records[run.key] : FoundRecord(keyOnly: run.key, lineage: Lineage())
         }
         try world.request("b2", graph)
         world.settle()
@@ -162,7 +162,7 @@ import Testing
         let world = try offering(["b": 0.5], bytes: 20_000_000)
         #expect(world.ran == ["b"])
         #expect(world.loaded == ["a"])
-        #expect(world.weighed["b"]?.fetchSeconds == 20 && world.weighed["b"]?.runSeconds == 0.5)
+        #expect(world.compared["b"]?.fetchSeconds == 20 && world.compared["b"]?.runSeconds == 0.5)
         #expect(world.fulfilled["b1"]?.count == 1)
     }
 

@@ -3,7 +3,7 @@ internal import Solver
 
 /// The coordinator's side of `RebalancePolicy`: decides where a requeued step goes, and when a step is pinned to its
 /// queue.
-package struct StepMoves: Sendable {
+package struct RequeueState: Sendable {
     /// The number of times that a step may be requeued before it is pinned.
     package static let movesMax = 32
     /// A step that has failed on this many nodes is pinned, so that moves do not use up its remaining attempts.
@@ -11,15 +11,15 @@ package struct StepMoves: Sendable {
 
     /// The request for the next placement.
     package private(set) var request: PlacementRequest
-    private var shunned: [PeerID]
+    private var excludedNodes: [PeerID]
     private var count = 0
 
     /// Starts with a step's first placement.
     ///
     /// The `antiAffinity` nodes get the step only if no other node takes it.
-    package init(_ request: PlacementRequest, avoiding avoided: [PeerID] = []) {
+    package init(_ request: PlacementRequest, avoiding antiAffinity: [PeerID] = []) {
         self.request = request
-        shunned = request.assignment.excluded + avoided
+        excludedNodes = request.assignment.excluded + antiAffinity
     }
 
     /// Records a placement on `node`.
@@ -27,11 +27,11 @@ package struct StepMoves: Sendable {
     /// Returns the nodes to which the step must not be rebalanced; nil if it is pinned.
     package mutating func placed(on node: PeerID) -> [PeerID]? {
         // The suggested node was not chosen: this coordinator does not see it, or has ruled it out.
-        if count > 0, let named = request.assignment.node, named != node { shunned.append(named) }
+        if count > 0, let named = request.assignment.node, named != node { excludedNodes.append(named) }
         let stays =
             request.constraints.coordinator != nil || count >= Self.movesMax
             || request.assignment.excluded.count >= Self.failuresMax
-        return stays ? nil : shunned
+        return stays ? nil : excludedNodes
     }
 
     /// Records that the step was requeued because `node` has a free slot.
@@ -39,7 +39,7 @@ package struct StepMoves: Sendable {
     /// The rest of its segment follows it.
     ///
     /// Returns false if the step has moved too often.
-    package mutating func givenBack(for node: PeerID) -> Bool {
+    package mutating func requeued(for node: PeerID) -> Bool {
         count += 1
         request.assignment.node = node
         return count <= Self.movesMax
@@ -48,7 +48,7 @@ package struct StepMoves: Sendable {
     /// Rules a node out for all further placements of the step.
     package mutating func exclude(_ node: PeerID) {
         request.constraints.excludedNodes.append(node)
-        shunned.append(node)
+        excludedNodes.append(node)
     }
 
     /// Records that a draining `node` evicted the step, which may then go to any other node.
@@ -57,7 +57,7 @@ package struct StepMoves: Sendable {
     package mutating func evicted(from node: PeerID) -> Bool {
         count += 1
         request.assignment.node = nil
-        shunned.append(node)
+        excludedNodes.append(node)
         return count <= Self.movesMax
     }
 }

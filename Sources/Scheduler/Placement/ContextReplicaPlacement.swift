@@ -5,12 +5,12 @@ package import OCI
 ///
 /// The coordinator replicates a context to the first other node in rendezvous order. The next coordinator queries the
 /// first few nodes, because the order may still include the dead node, or include a node that joined since.
-package enum ContextPlaces {
+package enum ContextReplicaPlacement {
     /// The number of nodes that are queried for a replica.
-    package static let askedMax = 3
+    package static let queriedMax = 3
 
     /// Returns the node that receives the coordinator's replica; nil if there is no other node.
-    package static func keeper(of directory: Digest, coordinator: PeerID, among members: [PeerID]) -> PeerID? {
+    package static func owner(of directory: Digest, coordinator: PeerID, among members: [PeerID]) -> PeerID? {
         RendezvousHash.ranked(members.filter { $0 != coordinator }, for: directory).first
     }
 
@@ -18,6 +18,6 @@ package enum ContextPlaces {
     ///
     /// They may include the caller.
     package static func candidates(for directory: Digest, among members: [PeerID]) -> [PeerID] {
-        Array(RendezvousHash.ranked(members, for: directory).prefix(askedMax))
+        Array(RendezvousHash.ranked(members, for: directory).prefix(queriedMax))
     }
 }

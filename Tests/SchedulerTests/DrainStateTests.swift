@@ -1,4 +1,4 @@
-import Solver
+import Scheduler
 import Testing
 
 struct DrainStateTests {

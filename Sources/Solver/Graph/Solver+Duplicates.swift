@@ -8,27 +8,27 @@ internal import ClusterModel
 /// that ignore the cache use neither.
 extension Solver {
     /// Merges the vertex with a duplicate that has run or is running; returns false if there is none.
-    mutating func takesResultOfTwin(_ vertex: LiveVertex, _ key: CacheKey) -> Bool {
+    mutating func mergeWithDuplicate(_ vertex: LiveVertex, _ key: CacheKey) -> Bool {
         guard vertex.ignoresCache else { return false }
         if let id = uncachedRuns[key] { precondition(live[id] != nil, "\(id.digest) is gone and stands for \(key)") }
-        guard let id = uncachedRuns[key], id != vertex.id, let twin = live[id],
-            twin.inputLineages(in: live).inherited.agrees(with: vertex.inputLineages(in: live).inherited)
+        guard let id = uncachedRuns[key], id != vertex.id, let duplicate = live[id],
+            duplicate.inputLineages(in: live).inherited.agrees(with: vertex.inputLineages(in: live).inherited)
         else {
             uncachedRuns[key] = vertex.id
             return false
         }
-        if let result = twin.result, !result.holders.allSatisfy(vertex.distrusted.contains) {
+        if let result = duplicate.result, !result.holders.allSatisfy(vertex.failedHolders.contains) {
             settle(vertex.id, result, result.holders.first.map { .merged(with: $0) })
             return true
         }
-        guard case .running = twin.state else {
+        guard case .running = duplicate.state else {
             uncachedRuns[key] = vertex.id
             return false
         }
-        live[vertex.id]?.state = .awaitingTwin
-        live[id]?.twins.append(vertex.id)
+        live[vertex.id]?.state = .awaitingDuplicate
+        live[id]?.duplicates.append(vertex.id)
         for build in vertex.builds { hold(id, for: build) }
-        effects.append(.follows(vertex.id, twin: id))
+        effects.append(.follows(vertex.id, duplicate: id))
         return true
     }
 
@@ -38,24 +38,24 @@ extension Solver {
         while let next = stack.popLast() {
             guard live[next]?.builds.contains(build) == false else { continue }
             live[next]?.builds.append(build)
-            held[build, default: []].append(next)
+            verticesByBuild[build, default: []].append(next)
             stack += live[next]?.inputs.map(\.vertex) ?? []
         }
     }
 
     /// Wakes the duplicates that wait for this vertex's result.
-    mutating func wakeTwins(of id: VertexID) {
-        for twin in live[id]?.twins ?? [] where live[twin]?.state == .awaitingTwin {
-            live[twin]?.state = .awaitingInputs
-            queue.append(twin)
+    mutating func wakeDuplicates(of id: VertexID) {
+        for duplicate in live[id]?.duplicates ?? [] where live[duplicate]?.state == .awaitingDuplicate {
+            live[duplicate]?.state = .awaitingInputs
+            queue.append(duplicate)
         }
-        live[id]?.twins = []
+        live[id]?.duplicates = []
     }
 
     /// Fails the duplicates that wait for this vertex, because they would fail in the same way.
-    mutating func failTwins(of id: VertexID, _ failure: VertexFailure) {
-        let twins = live[id]?.twins ?? []
-        live[id]?.twins = []
-        for twin in twins where live[twin]?.state == .awaitingTwin { fail(twin, failure) }
+    mutating func failDuplicates(of id: VertexID, _ failure: VertexFailure) {
+        let duplicates = live[id]?.duplicates ?? []
+        live[id]?.duplicates = []
+        for duplicate in duplicates where live[duplicate]?.state == .awaitingDuplicate { fail(duplicate, failure) }
     }
 }
