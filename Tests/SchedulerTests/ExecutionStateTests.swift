@@ -41,9 +41,9 @@ import Testing
         var arbiter = ClaimArbiter()
         let ids = (0..<3).map { ClaimID(number: $0) }
         #expect(arbiter.claim(key, by: ids[0], from: peers[0]) == [.grant(ids[0])])
-        #expect(arbiter.claim(key, by: ids[1], from: peers[1]) == [.tell(ids[1], holder: peers[0])])
-        #expect(arbiter.claim(key, by: ids[2], from: peers[2]) == [.tell(ids[2], holder: peers[0])])
-        #expect(arbiter.release(ids[0]) == [.grant(ids[1]), .tell(ids[2], holder: peers[1])])
+        #expect(arbiter.claim(key, by: ids[1], from: peers[1]) == [.notify(ids[1], holder: peers[0])])
+        #expect(arbiter.claim(key, by: ids[2], from: peers[2]) == [.notify(ids[2], holder: peers[0])])
+        #expect(arbiter.release(ids[0]) == [.grant(ids[1]), .notify(ids[2], holder: peers[1])])
     }
 
     // MARK: Steps
@@ -83,7 +83,7 @@ import Testing
         var search = RecordSearch()
         #expect(search.handle(.hinted(peers)) == .ask(Array(peers.prefix(RecordSearch.queriedMax))))
         let answers: [PeerID: RecordSearch.Answer] = [
-            peers[0]: .silent, peers[1]: .held(load: 4), peers[2]: .held(load: 1),
+            peers[0]: .timedOut, peers[1]: .held(load: 4), peers[2]: .held(load: 1),
         ]
         #expect(search.handle(.answered(answers)) == .confirm(at: peers[2]))
         #expect(search.handle(.confirmed(nil)) == .confirm(at: peers[1]))
@@ -95,7 +95,7 @@ import Testing
         var search = RecordSearch()
         #expect(search.handle(.hinted([])) == .missed)
         #expect(search.handle(.hinted([peers[0], peers[1]])) == .ask([peers[0], peers[1]]))
-        #expect(search.handle(.answered([peers[0]: .denied, peers[1]: .silent])) == .confirm(at: peers[1]))
+        #expect(search.handle(.answered([peers[0]: .denied, peers[1]: .timedOut])) == .confirm(at: peers[1]))
         #expect(search.handle(.confirmed(nil)) == .missed)
     }
 }

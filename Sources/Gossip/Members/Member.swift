@@ -43,6 +43,13 @@ package struct Member: Hashable, Sendable {
     package func loadAge(at now: MonotonicInstant) -> Duration? { loadAt.map { now - $0 } }
 }
 
+extension Member {
+    /// Creates a live member without running the protocol, for simulations that model membership.
+    package init(id: PeerID, metadata: MemberMetadata, load: LoadRecord) {
+        self.init(id: id, bootID: 0, incarnation: 0, state: .alive, metadata: metadata, load: load)
+    }
+}
+
 /// What is kept across restarts of a member, to rejoin when no seed answers.
 package struct MemberSnapshot: Hashable, Sendable, Codable {
     package var id: PeerID

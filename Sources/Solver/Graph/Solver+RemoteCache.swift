@@ -138,7 +138,7 @@ extension LiveVertex {
         return inputs.allSatisfy { edge in
             if edge.isAvailable(in: live) { return true }
             guard edge == primaryInput else { return false }
-            return hit.availableInputs.contains(edge) || live[edge.vertex]?.isSource == true
+            return hit.cachedInputs.contains(edge) || live[edge.vertex]?.isSource == true
         }
     }
 }

@@ -116,7 +116,7 @@ final class SimulatedCoordinator {
         case .fulfilled(let build, _, let tree): end(build, .success(tree))
         case .buildFailed(let build, _, let failure): end(build, .failure(failure))
         // No cache outside the cluster offers anything here, and nobody watches.
-        case .load, .sampled, .limit, .fellBack, .joined, .follows, .vertexFailed: break
+        case .load, .compared, .startTimeout, .fellBack, .joined, .follows, .vertexFailed: break
         }
     }
 
@@ -164,7 +164,7 @@ final class SimulatedCoordinator {
                 let load = peer.load
                 return (peer.id, peer.store.promise(key) == nil ? .denied : .held(load: load.running + load.queued))
             } then: { came in
-                let answers = Dictionary(came + peers.map { ($0, .silent) }) { first, _ in first }
+                let answers = Dictionary(came + peers.map { ($0, .timedOut) }) { first, _ in first }
                 self.follow(search, .answered(answers), for: key, then: then)
             }
         case .confirm(let peer):

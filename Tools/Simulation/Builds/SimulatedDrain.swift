@@ -12,10 +12,10 @@ final class SimulatedDrain {
 
     private unowned let node: SimulatedNode
     private let began: MonotonicInstant
-    private var state = DrainState(limit: limit)
+    private var state = DrainState(timeout: limit)
     private var plan = ReplicationPlan([], copies: 1, among: [])
     private var keepers: [CacheKey: PeerID] = [:]
-    private var isCopying = false
+    private var isReplicating = false
     private var world: BuildWorld { node.world }
     private var takers: [PeerID] { node.known.filter { $0.condition != .draining }.map(\.peer) }
 
@@ -27,20 +27,20 @@ final class SimulatedDrain {
     }
 
     private func look() {
-        var sight = DrainState.Sight()
-        (sight.builds, sight.steps) = (node.coordinator.builds.count, node.executor.stepCount)
-        (sight.made, sight.hasTakers, sight.isCopying) = (node.store.made, !takers.isEmpty, isCopying)
-        for order in state.orders(for: sight, after: world.now - began) {
-            switch order {
-            case .copy: pass()
+        var status = DrainState.Status()
+        (status.builds, status.steps) = (node.coordinator.builds.count, node.executor.stepCount)
+        (status.resultCount, status.hasTargets, status.isReplicating) = (node.store.made, !takers.isEmpty, isReplicating)
+        for action in state.actions(for: status, after: world.now - began) {
+            switch action {
+            case .replicate: pass()
             // Simulated clients move only when their home has stopped, as stock clients do.
-            case .handOver: break
-            case .moveSteps:
+            case .migrateBuilds: break
+            case .evictSteps:
                 // Runs that begin again elsewhere may overlap with these for a moment.
                 node.disturb(for: nil)
                 world.network.breakStreams(atOnce: true) { $0.server === node && $0.carriesStep }
-            case .end(let isLate):
-                world.audit.note(drainOf: node, isLate: isLate)
+            case .end(let timedOut):
+                world.audit.note(drainOf: node, isLate: timedOut)
                 return world.stop(node)
             }
         }
@@ -57,14 +57,14 @@ final class SimulatedDrain {
                 hinted: world.announced[record.canonicalKey]?.map(\.node) ?? [])
         }
         plan = ReplicationPlan(wanted, copies: 1, among: takers)
-        isCopying = true
+        isReplicating = true
         giveRound(of: results)
     }
 
     private func giveRound(of results: [FoundRecord]) {
         let offers = plan.nextRound().flatMap { taker, indices in indices.map { (world[taker], $0) } }
         var open = offers.count
-        isCopying = open > 0
+        isReplicating = open > 0
         for (taker, index) in offers {
             offer(results[index], to: taker) { [self] isKept in
                 if isKept {

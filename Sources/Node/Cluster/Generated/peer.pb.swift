@@ -508,20 +508,20 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   package var priority: Int32 = 0
 
   /// If absent, the response has no `wait_seconds`.
-  package var outlook: Peerbuild_Peer_V1_DurationEstimate {
-    get {_outlook ?? Peerbuild_Peer_V1_DurationEstimate()}
-    set {_outlook = newValue}
+  package var estimate: Peerbuild_Peer_V1_DurationEstimate {
+    get {_estimate ?? Peerbuild_Peer_V1_DurationEstimate()}
+    set {_estimate = newValue}
   }
-  /// Returns true if `outlook` has been explicitly set.
-  package var hasOutlook: Bool {self._outlook != nil}
-  /// Clears the value of `outlook`. Subsequent reads from it will return its default value.
-  package mutating func clearOutlook() {self._outlook = nil}
+  /// Returns true if `estimate` has been explicitly set.
+  package var hasEstimate: Bool {self._estimate != nil}
+  /// Clears the value of `estimate`. Subsequent reads from it will return its default value.
+  package mutating func clearEstimate() {self._estimate = nil}
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
 
-  fileprivate var _outlook: Peerbuild_Peer_V1_DurationEstimate? = nil
+  fileprivate var _estimate: Peerbuild_Peer_V1_DurationEstimate? = nil
 }
 
 package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
@@ -844,14 +844,14 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   /// Clears the value of `constraints`. Subsequent reads from it will return its default value.
   package mutating func clearConstraints() {_uniqueStorage()._constraints = nil}
 
-  package var outlook: Peerbuild_Peer_V1_DurationEstimate {
-    get {_storage._outlook ?? Peerbuild_Peer_V1_DurationEstimate()}
-    set {_uniqueStorage()._outlook = newValue}
+  package var estimate: Peerbuild_Peer_V1_DurationEstimate {
+    get {_storage._estimate ?? Peerbuild_Peer_V1_DurationEstimate()}
+    set {_uniqueStorage()._estimate = newValue}
   }
-  /// Returns true if `outlook` has been explicitly set.
-  package var hasOutlook: Bool {_storage._outlook != nil}
-  /// Clears the value of `outlook`. Subsequent reads from it will return its default value.
-  package mutating func clearOutlook() {_uniqueStorage()._outlook = nil}
+  /// Returns true if `estimate` has been explicitly set.
+  package var hasEstimate: Bool {_storage._estimate != nil}
+  /// Clears the value of `estimate`. Subsequent reads from it will return its default value.
+  package mutating func clearEstimate() {_uniqueStorage()._estimate = nil}
 
   /// For a step that ignores the cache: its key within its build, by which a later coordinator finds the run.
   package var keyInBuild: Data {
@@ -3376,7 +3376,7 @@ nonisolated extension Peerbuild_Peer_V1_ClaimFinish: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}outlook\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}estimate\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3388,7 +3388,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       case 2: try { try decoder.decodeSingularUInt32Field(value: &self.primary) }()
       case 70: try { try decoder.decodeSingularStringField(value: &self.build) }()
       case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
-      case 100: try { try decoder.decodeSingularMessageField(value: &self._outlook) }()
+      case 100: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
       default: break
       }
     }
@@ -3411,7 +3411,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if self.priority != 0 {
       try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 71)
     }
-    try { if let v = self._outlook {
+    try { if let v = self._estimate {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 100)
     } }()
     try unknownFields.traverse(visitor: &visitor)
@@ -3422,7 +3422,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if lhs.primary != rhs.primary {return false}
     if lhs.build != rhs.build {return false}
     if lhs.priority != rhs.priority {return false}
-    if lhs._outlook != rhs._outlook {return false}
+    if lhs._estimate != rhs._estimate {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -3828,7 +3828,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{2}\u{2}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{2}%outlook\0\u{4}\u{a}key_in_build\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{2}\u{2}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{2}%estimate\0\u{4}\u{a}key_in_build\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -3852,7 +3852,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _movable: Bool = false
     var _excludedNodes: [UInt64] = []
     var _constraints: Peerbuild_Peer_V1_Constraints? = nil
-    var _outlook: Peerbuild_Peer_V1_DurationEstimate? = nil
+    var _estimate: Peerbuild_Peer_V1_DurationEstimate? = nil
     var _keyInBuild: Data = Data()
 
       // This property is used as the initial default value for new instances of the type.
@@ -3885,7 +3885,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _movable = source._movable
       _excludedNodes = source._excludedNodes
       _constraints = source._constraints
-      _outlook = source._outlook
+      _estimate = source._estimate
       _keyInBuild = source._keyInBuild
     }
   }
@@ -3926,7 +3926,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._excludedNodes) }()
         case 63: try { try decoder.decodeSingularMessageField(value: &_storage._constraints) }()
-        case 100: try { try decoder.decodeSingularMessageField(value: &_storage._outlook) }()
+        case 100: try { try decoder.decodeSingularMessageField(value: &_storage._estimate) }()
         case 110: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
         default: break
         }
@@ -4003,7 +4003,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       try { if let v = _storage._constraints {
         try visitor.visitSingularMessageField(value: v, fieldNumber: 63)
       } }()
-      try { if let v = _storage._outlook {
+      try { if let v = _storage._estimate {
         try visitor.visitSingularMessageField(value: v, fieldNumber: 100)
       } }()
       if !_storage._keyInBuild.isEmpty {
@@ -4039,7 +4039,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._excludedNodes != rhs_storage._excludedNodes {return false}
         if _storage._constraints != rhs_storage._constraints {return false}
-        if _storage._outlook != rhs_storage._outlook {return false}
+        if _storage._estimate != rhs_storage._estimate {return false}
         if _storage._keyInBuild != rhs_storage._keyInBuild {return false}
         return true
       }

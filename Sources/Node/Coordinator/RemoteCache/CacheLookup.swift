@@ -44,7 +44,7 @@ struct CacheLookup: Sendable {
         match.reads = Lineage(merging: inputs.filter { dependencies[$0] != .definition }.map { lineages[$0] })
         if let key {
             let results = (match.records[0] ?? []).sorted().lazy.flatMap { [cache] in cache.results(ofRecord: $0) }
-            match.lineage[key] = view.vertex.run(of: key, endedAt: results.first?.created ?? Lineage.Run.remote)
+            match.lineage[key] = view.vertex.operation.run(of: key, endedAt: results.first?.created ?? Lineage.Run.remote)
         }
         vertices[view.id] = match
     }

@@ -67,8 +67,8 @@ final class NodeDrain: Sendable {
         let timeout = timeout ?? self.timeout
         lastMessage.withLock { $0 = nil }
         let mounts = MountReplicator(executing.mounts)
-        let (sight, isLate) = try await drive(timeout, replicator, mounts, onProgress)
-        try await onProgress(remembering(await DrainFormatter(node: name, sight, replicator, mounts).last(after: isLate ? timeout : nil)))
+        let (status, timedOut) = try await drive(timeout, replicator, mounts, onProgress)
+        try await onProgress(remembering(await DrainFormatter(node: name, status, replicator, mounts).last(after: timedOut ? timeout : nil)))
     }
 
     private func remembering(_ progress: DrainProgress) -> DrainProgress {
@@ -81,22 +81,22 @@ final class NodeDrain: Sendable {
     /// Returns the last sight, and whether the limit has ended the drain.
     private func drive(
         _ timeout: Duration, _ replicator: Replicator, _ mounts: MountReplicator, _ onProgress: Listener
-    ) async throws -> (DrainState.Sight, isLate: Bool) {
+    ) async throws -> (DrainState.Status, timedOut: Bool) {
         try await withThrowingTaskGroup(of: Wakeup.self) { group in
             defer { group.cancelAll() }
             let began = ContinuousClock.now
-            var state = DrainState(limit: timeout)
-            var (isCopying, reportedAt, wakeup) = (false, began, Wakeup.poll)
+            var state = DrainState(timeout: timeout)
+            var (isReplicating, reportedAt, wakeup) = (false, began, Wakeup.poll)
             while true {
                 guard admissionGate.refusal != nil else { throw DrainError.uncordoned(name) }
-                let sight = sight(isCopying: isCopying)
-                for order in state.orders(for: sight, after: .now - began) {
-                    switch order {
-                    case .end(let isLate): return (sight, isLate)
-                    case .moveSteps: executing.executor.evictions.evict()
-                    case .handOver: admissionGate.migratesBuilds = true
-                    case .copy:
-                        isCopying = true
+                let status = status(isReplicating: isReplicating)
+                for action in state.actions(for: status, after: .now - began) {
+                    switch action {
+                    case .end(let timedOut): return (status, timedOut)
+                    case .evictSteps: executing.executor.evictions.evict()
+                    case .migrateBuilds: admissionGate.migratesBuilds = true
+                    case .replicate:
+                        isReplicating = true
                         group.addTask {
                             await replicator.pass()
                             await mounts.pass()
@@ -106,7 +106,7 @@ final class NodeDrain: Sendable {
                 }
                 if .now - reportedAt >= Self.progressInterval {
                     reportedAt = .now
-                    try await onProgress(remembering(await DrainFormatter(node: name, sight, replicator, mounts).underWay))
+                    try await onProgress(remembering(await DrainFormatter(node: name, status, replicator, mounts).underWay))
                 }
                 if wakeup == .poll {
                     group.addTask {
@@ -116,21 +116,21 @@ final class NodeDrain: Sendable {
                 }
                 wakeup = try await group.next() ?? .poll
                 try Task.checkCancellation()
-                if wakeup == .passEnded { isCopying = false }
+                if wakeup == .passEnded { isReplicating = false }
             }
         }
     }
 
-    private func sight(isCopying: Bool) -> DrainState.Sight {
-        var sight = DrainState.Sight()
-        sight.builds = max(builds.views.count, admissionGate.activeClients(at: .now))
+    private func status(isReplicating: Bool) -> DrainState.Status {
+        var status = DrainState.Status()
+        status.builds = max(builds.views.count, admissionGate.activeClients(at: .now))
         // Steps whose home was lost have a slot and no stream.
         let slots = executing.slots.current
-        sight.steps = max(work.count, slots.running + slots.queued)
-        sight.made = executing.counters.current.verticesExecuted
-        sight.hasTakers = !peers.cluster.peersInService.isEmpty
-        sight.isCopying = isCopying
-        return sight
+        status.steps = max(work.count, slots.running + slots.queued)
+        status.resultCount = executing.counters.current.verticesExecuted
+        status.hasTargets = !peers.cluster.peersInService.isEmpty
+        status.isReplicating = isReplicating
+        return status
     }
 }
 
@@ -165,13 +165,13 @@ struct DrainFormatter {
     /// Why something has no copy.
     private let lastError: String?
 
-    init(node: String, _ sight: DrainState.Sight, _ results: Replicator, _ mounts: MountReplicator) async {
+    init(node: String, _ nodeStatus: DrainState.Status, _ results: Replicator, _ mounts: MountReplicator) async {
         self.node = node
         let (status, mountsLeft, mountError) = await (results.status, mounts.remaining, mounts.lastError)
         self.status = status
         lastError = status.left > 0 ? status.lastError : mountsLeft > 0 ? mountError : nil
         remaining = [
-            (sight.builds, "build", ""), (sight.steps, "step", ""),
+            (nodeStatus.builds, "build", ""), (nodeStatus.steps, "step", ""),
             (status.left, "result", " without a copy on a node in service"),
             (mountsLeft, "cache mount", " without a copy on a node in service"),
         ].filter { $0.0 > 0 }.map { Self.count($0.0, $0.1) + $0.2 }

@@ -13,19 +13,19 @@ package struct StepRequest: Sendable {
     /// What the home node finds the step's clients by.
     var requester: Requester
     /// The first build that requested the step, with the highest priority of all builds that share it.
-    var build: BuildIdentity
-    var coordinator: PeerID
-    var operation: Pb_Op
+    package var build: BuildIdentity
+    package var coordinator: PeerID
+    package var operation: Pb_Op
     var resources: Pb_LinuxResources?
-    var name: String
-    var key: CacheKey
+    package var name: String
+    package var key: CacheKey
     var aliases: [CacheKey]
-    var inputs: [Assignment.Input]
+    package var inputs: [Assignment.Input]
     var session: (any StepSession)?
     /// Tells whether the peer that asked was lost, or the build has moved to another home.
     package var link: RequesterConnection?
     /// Run even if a record exists: for `--no-cache`, or because the records cannot be used.
-    var ignoresCache: Bool
+    package var ignoresCache: Bool
     /// Whether the user asked for that (`--no-cache`): the result then invalidates all older ones.
     package var refreshes = false
     /// The lowest generation that the result may have (`Invalidation`).
