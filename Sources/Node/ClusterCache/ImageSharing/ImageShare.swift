@@ -1,12 +1,14 @@
 package import Cluster
-internal import ClusterModel
+package import ClusterModel
 package import ContentStore
 internal import Gossip
 package import ImageSource
+internal import Interfaces
 package import Logging
 package import OCI
 package import Registry
 internal import Synchronization
+internal import Tasks
 internal import Worker
 
 /// Blobs of registries, pulled once for the cluster and handed on among its nodes, while they arrive.
@@ -16,31 +18,31 @@ package final class ImageShare: ImageSharing {
     /// Longer than a link takes to notice that its other end is gone.
     static let ownerIdleTimeout = Duration.seconds(30)
     /// A question whether a node has a blob is answered at once.
-    static let holderTimeout = Duration.seconds(5)
-    static let keepaliveInterval = Duration.seconds(3)
+    private static let holderTimeout = Duration.seconds(5)
+    private static let keepaliveInterval = Duration.seconds(3)
     /// How long a peer waits for a node that itself waits for the blob's owner.
     ///
     /// Two nodes with other views of the cluster may wait for each other: this is the end of it.
-    static let followTimeout = Duration.seconds(6)
+    private static let followTimeout = Duration.seconds(6)
     /// Logins and tokens that an owner may request for one blob: a few for each mirror and each retry.
-    static let credentialsRequestsMax = 64
+    private static let credentialsRequestsMax = 64
     /// Blobs that are on their way at once; more are refused to peers.
-    static let inFlightMax = 256
+    private static let inFlightMax = 256
 
-    let content: ContentStore
-    let registry: RegistryClient
-    let resolutions: ResolutionCache
-    let dialer: any PeerDialer
-    let counters: RuntimeCounters
+    private let content: ContentStore
+    private let registry: RegistryClient
+    private let resolutions: ResolutionCache
+    private let dialer: any PeerDialer
+    private let counters: RuntimeCounters
     /// Which nodes have sent wrong bytes, of blobs or of layers.
-    let reputation: PeerReputation
+    private let reputation: PeerReputation
     /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
     ///
     /// Without them they get what the registry gives to everybody, and the rest comes here from the registry.
-    let hasClusterKey: Bool
-    let logger: Logger
+    private let hasClusterKey: Bool
+    private let logger: Logger
     /// Blobs that are on their way: who leads a flight here takes it out, or puts a new one in its place.
-    let transfers = Mutex<[Digest: InFlightBlob]>([:])
+    private let transfers = Mutex<[Digest: InFlightBlob]>([:])
 
     package init(
         content: ContentStore, registry: RegistryClient, resolutions: ResolutionCache, dialer: any PeerDialer,
@@ -56,7 +58,7 @@ package final class ImageShare: ImageSharing {
         self.logger = logger
     }
 
-    func transfer(of blob: Digest) -> InFlightBlob? { transfers.withLock { $0[blob] } }
+    private func transfer(of blob: Digest) -> InFlightBlob? { transfers.withLock { $0[blob] } }
 
     package func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws {
         while !content.contains(blob.digest) {
@@ -81,7 +83,7 @@ package final class ImageShare: ImageSharing {
     }
 
     /// The blob's flight, and whether the caller has to lead it.
-    func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (transfer: InFlightBlob, isLeader: Bool) {
+    private func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (transfer: InFlightBlob, isLeader: Bool) {
         let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
         if plan.leadsToRegistry { fresh.enter(.holders) }
         return transfers.withLock { transfers in
@@ -91,7 +93,7 @@ package final class ImageShare: ImageSharing {
         }
     }
 
-    var isBusy: Bool { transfers.withLock { $0.count >= Self.inFlightMax } }
+    private var isBusy: Bool { transfers.withLock { $0.count >= Self.inFlightMax } }
 
     package func resolutionFromPeers(of reference: Reference, to credentialsHashes: Set<CredentialsHash>) async -> CachedResolution? {
         for member in dialer.livePeers {
@@ -107,5 +109,360 @@ package final class ImageShare: ImageSharing {
                 descriptor: descriptor, age: .seconds(Int64(age)), node: "node " + member.metadata.name)
         }
         return nil
+    }
+
+    // MARK: Pulling
+
+    /// Takes the steps of the plan until the blob is here; no flight of it is left when this returns.
+    ///
+    /// What has come is kept when a source breaks off, and the next one gives the rest. When all of it is not the blob,
+    /// the pull begins again at the first byte, with one source at a time, so that it is known who gives wrong bytes.
+    ///
+    /// - Throws: the registry's word, if it had one.
+    private func lead(_ first: InFlightBlob, _ blob: Descriptor, _ plan: SharePlan, _ source: SharedSource) async throws {
+        var transfer = first
+        var isStored = false
+        defer {
+            transfers.withLock { $0[blob.digest] = nil }
+            transfer.writer.abort()
+            transfer.end(isStored)
+        }
+        var attempts = Attempt.all(of: plan)[...]
+        var isSingleSource = false
+        var corruptPeers: Set<PeerID> = []
+        var failure: (any Error)?
+        while let attempt = attempts.popFirst() {
+            if let peer = attempt.peer, corruptPeers.contains(peer) { continue }
+            var isSoleSource = false
+            do {
+                if isSingleSource, transfer.written > 0 { transfer = try restart(transfer, of: blob) }
+                isSoleSource = transfer.written == 0
+                transfer.enter(attempt.phase)
+                guard try await pull(blob, attempt, into: transfer, source) else { continue }
+                try transfer.writer.commit(expected: blob.digest)
+                isStored = true
+                source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: transfer.written, isDone: true))
+                return
+            } catch is BlobRestart {
+                // A mirror's bytes were wrong: the next one, or the registry itself, gives others.
+                transfer = try restart(transfer, of: blob)
+                attempts.insert(attempt, at: attempts.startIndex)
+            } catch let error as ContentStoreError where error.isWrongContent {
+                transfer = try restart(transfer, of: blob)
+                if isSoleSource, let corruptPeer = attempt.peer {
+                    corruptPeers.insert(corruptPeer)
+                    distrust(corruptPeer, for: blob)
+                    await PeerCalls(dialer: dialer).reportCorruption(of: blob.digest, to: corruptPeer, logger: logger)
+                }
+                if failure == nil { failure = error }
+                logger.debug(
+                    "the received bytes are not the blob", metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
+                guard !isSingleSource else { continue }
+                isSingleSource = true
+                attempts = Attempt.all(of: self.plan(for: blob.digest, skipsOwners: true))[...]
+            } catch let error as ContentStoreError {
+                throw error
+            } catch {
+                try Task.checkCancellation()
+                if case .registry = attempt { failure = error } else if failure == nil { failure = error }
+                logger.debug("cannot get a blob", metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
+            }
+        }
+        throw failure ?? ShareError.refused("no node has \(blob.digest)")
+    }
+
+    /// Puts an empty flight in the place of one whose bytes are not kept; who follows that one hears that it failed.
+    private func restart(_ transfer: InFlightBlob, of blob: Descriptor) throws -> InFlightBlob {
+        let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
+        fresh.enter(.holders)
+        transfers.withLock { $0[blob.digest] = fresh }
+        transfer.writer.abort()
+        transfer.end(false)
+        return fresh
+    }
+
+    /// Notes that a peer gave all bytes of a wrong blob, first to last, and said that it was done.
+    private func distrust(_ corruptPeer: PeerID, for blob: Descriptor) {
+        reputation.distrust(corruptPeer)
+        logger.warning(
+            "a node sent wrong bytes for a blob and is asked last from now on",
+            metadata: ["blob": "\(blob.digest)", "node": "\(dialer.name(of: corruptPeer))"])
+    }
+
+    /// Pulls the rest of the blob; false when the source does not have it.
+    private func pull(
+        _ blob: Descriptor, _ attempt: Attempt, into transfer: InFlightBlob, _ source: SharedSource
+    ) async throws -> Bool {
+        switch attempt {
+        case .owner(let peer): try await pull(blob, .get, from: peer, into: transfer, source)
+        case .registry: try await pullFromRegistry(blob, into: transfer, source)
+        case .holder(let peer):
+            guard dialer.isLive(peer) else { return false }
+            do {
+                try await pull(blob, .hold, from: peer, into: transfer, source)
+            } catch let error as ContentStoreError {
+                throw error
+            } catch {
+                try Task.checkCancellation()
+                return false
+            }
+        }
+        return true
+    }
+
+    // MARK: From the registry
+
+    private func pullFromRegistry(_ blob: Descriptor, into transfer: InFlightBlob, _ source: SharedSource) async throws {
+        let isDocument = Self.isManifest(blob.mediaType)
+        // What a peer gave before it failed is the same bytes, or the digest tells.
+        let skipped = Mutex(transfer.written)
+        let tally = TransferStats.current
+        let append: @Sendable ([UInt8]) throws -> Void = { [counters] bytes in
+            counters.add(\.registryBytesPulled, UInt64(bytes.count))
+            tally?.add(\.registry, Int64(bytes.count))
+            let skip = skipped.withLock { left in
+                let skip = min(left, Int64(bytes.count))
+                left -= skip
+                return Int(skip)
+            }
+            guard skip < bytes.count else { return }
+            try transfer.write(skip == 0 ? bytes : Array(bytes[skip...]))
+            source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
+        }
+        if isDocument {
+            try append(try await source.provider.document(blob, bytesMax: Int(clamping: blob.size)))
+        } else {
+            try await source.provider.read(blob) { try append($0) }
+        }
+    }
+
+    private static func isManifest(_ type: String) -> Bool {
+        [MediaType.ociIndex, MediaType.dockerIndex, MediaType.ociManifest, MediaType.dockerManifest].contains(type)
+    }
+
+    // MARK: From peers
+
+    private func pull(
+        _ blob: Descriptor, _ mode: ShareMessage.Mode, from peer: PeerID, into transfer: InFlightBlob,
+        _ source: SharedSource
+    ) async throws {
+        try await dialer.withStream(.image, to: peer) {
+            try await pull(blob, mode, on: $0, from: peer, into: transfer, source)
+        }
+    }
+
+    private func pull(
+        _ blob: Descriptor, _ mode: ShareMessage.Mode, on stream: any PeerStream, from peer: PeerID,
+        into transfer: InFlightBlob, _ source: SharedSource
+    ) async throws {
+        let fetch = ShareMessage.Fetch(
+            mode: mode, blob: blob, offset: UInt64(transfer.written), repository: source.reference.name)
+        try await stream.send(ShareMessage.fetch(fetch).proto)
+        let timeout = mode == .get ? Self.ownerIdleTimeout : Self.holderTimeout
+        var requests = 0
+        while true {
+            switch try await next(on: stream, within: timeout) {
+            case .bytes(let bytes):
+                try transfer.write(bytes)
+                counters.add(pulled: Int64(bytes.count), from: peer)
+                TransferStats.current?.add(pulled: Int64(bytes.count), from: peer)
+                source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
+            case .waiting: continue
+            case .credentialsRequest(let host):
+                requests += 1
+                guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many questions for logins") }
+                let login = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
+                try await stream.send(ShareMessage.login(login).proto)
+            case .tokenRequest(let request):
+                requests += 1
+                guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many requests for tokens") }
+                let token = hasClusterKey ? try await source.credentials.token(for: request) : nil
+                try await stream.send(ShareMessage.token(token).proto)
+            case .end: return
+            case .refused(let reason): throw ShareError.refused(reason)
+            case .fetch, .login, .token, .resolve, .resolution: throw ShareError.malformed("a message out of turn")
+            }
+        }
+    }
+
+    private func next(on stream: any PeerStream, within timeout: Duration) async throws -> ShareMessage {
+        let bytes = try await withTimeout(timeout, orThrow: ShareError.stalled) { try await stream.receive() }
+        guard let bytes else { throw ShareError.ended }
+        return try ShareMessage(decoding: bytes)
+    }
+
+    // MARK: Serving peers
+
+    /// Answers one question for a blob, or for what a reference was lately.
+    package func serve(_ stream: any PeerStream) async throws {
+        guard let first = try await stream.receive() else { return }
+        switch try ShareMessage(decoding: first) {
+        case .fetch(let fetch): try await serve(fetch, stream)
+        case .resolve(let text, let credentialsHashes): try await resolution(of: text, to: credentialsHashes, stream)
+        default: throw PeerCallError.malformed("a message out of turn")
+        }
+        await stream.finish()
+    }
+
+    private func serve(_ fetch: ShareMessage.Fetch, _ stream: any PeerStream) async throws {
+        let blob = fetch.blob
+        // `ShareMessage` bounds the blob's size, not this.
+        guard let offset = Int64(exactly: fetch.offset), offset <= blob.size else {
+            return try await refuse("byte \(fetch.offset) is behind the \(blob.size) bytes of the blob", stream)
+        }
+        if content.contains(blob.digest) { return try await send(blob.digest, from: offset, on: stream) }
+        if let transfer = transfer(of: blob.digest) {
+            guard fetch.mode == .get ? await becomesFollowable(transfer) : transfer.isFromRegistry else {
+                return try await refuse("it waits for the blob itself", stream)
+            }
+            return try await follow(transfer, blob.digest, from: offset, stream)
+        }
+        guard fetch.mode == .get else { return try await refuse("it does not have the blob", stream) }
+        guard !isBusy else { return try await refuse("it is busy", stream) }
+        let plan = plan(for: blob.digest, skipsOwners: true)
+        let (transfer, isLeader) = try begin(blob, plan)
+        guard isLeader else { return try await serve(fetch, stream) }
+        let reference = try Reference(parsing: "\(fetch.repository)@\(blob.digest)")
+        let credentials = RequesterCredentials(stream: stream)
+        let source = SharedSource(
+            reference: reference,
+            provider: RegistryBlobs(registry.repository(of: reference, credentials: credentials)),
+            credentials: credentials)
+        // The pull goes on when this requester goes away: others may follow it.
+        async let led: Void = lead(transfer, blob, plan, source)
+        async let followed: Void = follow(transfer, blob.digest, from: offset, stream)
+        do { try await led } catch { logger.debug("cannot get a blob for a peer", metadata: ["error": "\(error)"]) }
+        try await followed
+    }
+
+    /// Whether a flight can be followed within the limit.
+    private func becomesFollowable(_ transfer: InFlightBlob) async -> Bool {
+        do {
+            try await withTimeout(Self.followTimeout, orThrow: ShareError.stalled) {
+                try await transfer.waitUntilFollowable()
+            }
+            return true
+        } catch {
+            return false
+        }
+    }
+
+    private func refuse(_ reason: String, _ stream: any PeerStream) async throws {
+        try await stream.send(ShareMessage.refused(reason).proto)
+    }
+
+    /// Sends the rest of a blob that is here.
+    private func send(_ digest: Digest, from offset: Int64, on stream: any PeerStream) async throws {
+        let reader = try content.reader(of: digest)
+        var position = offset
+        while position < reader.size {
+            let bytes = try reader.bytes(at: position, count: ShareMessage.payloadBytesMax)
+            position += Int64(bytes.count)
+            try await send(bytes, on: stream)
+        }
+        try await stream.send(ShareMessage.end.proto)
+    }
+
+    private func send(_ bytes: [UInt8], on stream: any PeerStream) async throws {
+        try await stream.send(ShareMessage.bytes(bytes).proto)
+        counters.add(\.layerBytesServed, UInt64(bytes.count))
+    }
+
+    /// Sends a blob while it arrives.
+    private func follow(
+        _ transfer: InFlightBlob, _ blob: Digest, from offset: Int64, _ stream: any PeerStream
+    ) async throws {
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask {
+                while true {
+                    try await stream.send(ShareMessage.waiting.proto)
+                    try await Task.sleep(for: Self.keepaliveInterval)
+                }
+            }
+            defer { group.cancelAll() }
+            var position = offset
+            while true {
+                let outcome = await transfer.progress(beyond: position)
+                try Task.checkCancellation()
+                if outcome == false { return try await refuse("it could not get the blob", stream) }
+                if outcome == true { return try await send(blob, from: position, on: stream) }
+                guard let bytes = try transfer.writer.bytes(at: position, count: ShareMessage.payloadBytesMax),
+                    !bytes.isEmpty
+                else { continue }
+                position += Int64(bytes.count)
+                try await send(bytes, on: stream)
+            }
+        }
+    }
+
+    private func resolution(of text: String, to credentialsHashes: [Digest], _ stream: any PeerStream) async throws {
+        let reference = try Reference(parsing: text)
+        guard let recent = await resolutions.recent(reference, to: Set(credentialsHashes.map(CredentialsHash.init(digest:)))) else {
+            return try await refuse("it has not resolved the reference for these logins", stream)
+        }
+        let age = UInt32(clamping: recent.age.components.seconds)
+        try await stream.send(ShareMessage.resolution(recent.descriptor, ageSeconds: age).proto)
+    }
+}
+
+/// One source of a blob that is tried.
+private enum Attempt {
+    case owner(PeerID)
+    case holder(PeerID)
+    case registry
+
+    static func all(of plan: SharePlan) -> [Attempt] {
+        plan.steps.flatMap { step -> [Attempt] in
+            switch step {
+            case .owner(let peer): [.owner(peer)]
+            case .holders(let peers): peers.map(Attempt.holder)
+            case .registry: [.registry]
+            }
+        }
+    }
+
+    /// What a flight does meanwhile.
+    var phase: InFlightBlob.Phase {
+        switch self {
+        case .owner: .owner
+        case .holder: .holders
+        case .registry: .registry
+        }
+    }
+
+    var peer: PeerID? {
+        switch self {
+        case .owner(let peer), .holder(let peer): peer
+        case .registry: nil
+        }
+    }
+}
+
+extension ContentStoreError {
+    fileprivate var isWrongContent: Bool { if case .digestMismatch = self { true } else { false } }
+}
+
+/// The logins of the build that a peer asks for, asked of that peer when the registry wants one.
+private struct RequesterCredentials: CredentialSource {
+    let stream: any PeerStream
+
+    func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        guard case .login(let login) = try await reply(to: .credentialsRequest(host: host)) else {
+            throw ShareError.malformed("no login when it was asked for one")
+        }
+        return login
+    }
+
+    func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        guard case .token(let token) = try await reply(to: .tokenRequest(request)) else {
+            throw ShareError.malformed("no token when it was asked for one")
+        }
+        return token
+    }
+
+    private func reply(to message: ShareMessage) async throws -> ShareMessage {
+        try await stream.send(message.proto)
+        guard let bytes = try await stream.receive() else { throw ShareError.ended }
+        return try ShareMessage(decoding: bytes)
     }
 }
