@@ -153,7 +153,7 @@ struct FlushTests {
         }
         let grown = size(65, 2, at: start)
         let due = try #require(grown.wakes.first)
-        #expect(due == start + .seconds(5) + exchange.spread(PeerID(rawValue: id), within: .seconds(10)))
+        #expect(due == start + .seconds(5) + exchange.jitter(PeerID(rawValue: id), within: .seconds(10)))
         #expect(due >= start + .seconds(5) && due < start + .seconds(15))
         // It fits again for a moment: the wait begins anew.
         _ = size(64, 4, at: start + .seconds(2))

@@ -111,7 +111,7 @@ struct DrainTests {
             let giver = coordinator.replicator
             var others = Array(cluster.nodes[1...])
             for _ in 0...1 {
-                await giver.pass()
+                await giver.runPass()
                 let keeper = try #require(others.first { $0.records.local(costly.key) != nil })
                 #expect(records.map { keeper.records.local($0.key) != nil } == [true, true, false])
                 others.removeAll { $0 === keeper }
@@ -127,7 +127,7 @@ struct DrainTests {
             await Replicator(
                 copies: 1, costMin: 0, stores: cluster.nodes[0].stores, records: cluster.nodes[0].records,
                 digests: cluster.nodes[0].peers.digests, dialer: cluster.nodes[0].cluster
-            ).pass()
+            ).runPass()
             let records = try cluster.nodes[0].store.leastRecentlyUsed(1)
             let layer = records.flatMap(\.outputs).compactMap(\.self).flatMap(\.layers).last?.id.hex
             var spare: [Bool] = []

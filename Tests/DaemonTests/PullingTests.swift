@@ -33,7 +33,7 @@ struct PullingTests {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         return LayerFetcher(
             snapshots: node.parts.snapshots, blobs: node.parts.blobs, dialer: dialer, counters: RuntimeCounters(),
-            leases: LeaseRenewal(dialer: dialer, period: period, logger: logger),
+            leases: LeaseRenewal(dialer: dialer, interval: period, logger: logger),
             integrity: node.executing.integrity, disk: node.executing.disk, logger: logger)
     }
 
@@ -43,7 +43,7 @@ struct PullingTests {
 
     @Test func `leases are renewed in time, with one question to spare`() {
         #expect(LeaseRenewal.defaultInterval * 3 < RecordIndex.leaseTTL)
-        #expect(LeaseRenewal.defaultInterval * 3 < .nanoseconds(Int64(LeaseTable.lifetime.nanoseconds)))
+        #expect(LeaseRenewal.defaultInterval * 3 < .nanoseconds(Int64(LeaseTable.ttl.nanoseconds)))
     }
 
     @Test func `a pull that takes long renews the leases on what it has not come to`() async throws {
@@ -163,7 +163,7 @@ struct PullingTests {
             prefetcher.add([SnapshotSelection(tree: input, selections: nil)])
             var moved = MovedBytes()
             try await TestCluster.wait("it has come") {
-                moved = prefetcher.claim(chain)
+                moved = prefetcher.takeStats(chain)
                 return moved.pulled > 0
             }
             #expect(moved.pulled == 300_000 && moved.prefetched == 300_000, "\(moved)")

@@ -95,7 +95,7 @@ import Testing
         .login(RegistryCredentials(username: "ann", secret: "s3cr3t\n")), .waiting, .bytes([]), .bytes([1, 2, 3]), .end,
         .tokenRequest(RegistryTokenRequest(host: "h", realm: "https://h/token", service: "", scopes: ["a:b:c", "d:e:f"])),
         .token(nil), .token(RegistryToken(text: "jwt", lifetimeSeconds: 300)),
-        .resolve("a/b:1", logins: [Digest.of([1]), Digest.of([2])]),
+        .resolve("a/b:1", credentialsHashes: [Digest.of([1]), Digest.of([2])]),
         .resolution(Descriptor(mediaType: "t", digest: Digest.of([2]), size: 3), ageSeconds: 9),
     ]
 

@@ -31,7 +31,7 @@ struct WrongBlobTests {
             try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.asked == [bench.first.selfID, bench.second.selfID])
-            #expect(bench.share.standing.distrustedPeers == [bench.first.selfID])
+            #expect(bench.share.reputation.distrustedPeers == [bench.first.selfID])
             // The holder was told, and has deleted its copy.
             #expect(!bench.first.parts.blobs.contains(blob.digest))
             #expect(bench.first.executing.integrity.counts.found == [.blob: 1])
@@ -54,7 +54,7 @@ struct WrongBlobTests {
             try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.asked.last == bench.second.selfID)
-            #expect(bench.share.standing.distrustedPeers.isEmpty)
+            #expect(bench.share.reputation.distrustedPeers.isEmpty)
         }
     }
 

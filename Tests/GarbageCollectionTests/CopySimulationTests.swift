@@ -63,12 +63,12 @@ private struct SimulatedCopies {
     private mutating func advance(_ disk: inout Disk, of node: PeerID) throws {
         switch disk.stage {
         case .idle:
-            disk.stage = .searching(search(for: disk, of: node), asked: [], leasedUntil: now + LeaseTable.lifetime)
+            disk.stage = .searching(search(for: disk, of: node), asked: [], leasedUntil: now + LeaseTable.ttl)
         case .searching(var search, let asked, let leasedUntil):
-            if !asked.isEmpty { search.answered(asked, promised: promises(of: asked)) }
+            if !asked.isEmpty { search.confirmed(asked, leased: promises(of: asked)) }
             switch try search.next() {
-            case .ask(let things): disk.stage = .searching(search, asked: things, leasedUntil: leasedUntil)
-            case .found(let plan, _):
+            case .confirm(let things): disk.stage = .searching(search, asked: things, leasedUntil: leasedUntil)
+            case .done(let plan, _):
                 let condemned = disk.leases.beginEviction(plan.removals.compactMap { Digest(hex: $0.id) }, at: now)
                 disk.stage = .removing(plan.removals, condemned: condemned, leasedUntil: leasedUntil)
             }

@@ -50,7 +50,7 @@ struct DiskLimitsTests {
         change(&limits)
         let things = (Int64(0)..<10).map { CacheUsage(id: "\($0)", kind: "regular", size: 10, created: $0) }
         var plan = GCPlan(DiskUsageReport(records: things, freeBytes: 0, diskBytes: 1_000), now: 40)
-        let hasSpace = try plan.follow(limits, on: 1_000, for: space, isUrgent: isUrgent)
+        let hasSpace = try plan.enforce(limits, on: 1_000, for: space, isUrgent: isUrgent)
         return (plan.removals.map(\.id), hasSpace)
     }
 
@@ -82,7 +82,7 @@ struct DiskLimitsTests {
         }
         let thing = CacheUsage(id: "a", kind: "regular", size: 10, created: 0)
         var plan = GCPlan(DiskUsageReport(records: [thing], freeBytes: 0), now: 40)
-        #expect(try plan.follow(DiskLimits(), on: 0, for: 0) && plan.removals.isEmpty)
+        #expect(try plan.enforce(DiskLimits(), on: 0, for: 0) && plan.removals.isEmpty)
     }
 
     @Test func `no more is reserved than the cache may have`() throws {

@@ -77,7 +77,7 @@ private struct SimulatedDisk {
         }
         let report = DiskUsageReport(records: things, freeBytes: free, diskBytes: Self.capacity)
         var plan = GCPlan(report, now: now)
-        let hasSpace = try plan.follow(limits, on: Self.capacity, for: 0)
+        let hasSpace = try plan.enforce(limits, on: Self.capacity, for: 0)
         for thing in plan.removals {
             things.removeAll { $0.id == thing.id }
             let hasChild = things.contains { $0.parents == [thing.id] }

@@ -9,7 +9,7 @@ internal import OCI
 /// apart. A result only ever gives way to one of lower rank, so all end with the least.
 package struct Reconciliation: Sendable {
     /// A member may be out of reach this long before it is suspected: probes and questions have their time-outs.
-    package static let clockMarginSeconds: Int64 = 60
+    package static let detectionMarginSeconds: Int64 = 60
     /// Comparisons with one peer that may fail in a row.
     package static let attemptsMax = 20
     /// Members whose absence is remembered; beyond it, the longest absence is forgotten.
@@ -60,7 +60,7 @@ package struct Reconciliation: Sendable {
         case .up(let peer, let began, let now):
             // Of a member that was never seen: both were there, apart, since the later of their starts.
             let since = unreachable.removeValue(forKey: peer) ?? min(max(started, began), now)
-            return begin(peer, since: since - Self.clockMarginSeconds)
+            return begin(peer, since: since - Self.detectionMarginSeconds)
         case .requested(let peer, let since): return begin(peer, since: since)
         case .compared(let peer, let number): if open[peer]?.number == number { open[peer] = nil }
         case .failed(let peer, let number):
@@ -70,7 +70,7 @@ package struct Reconciliation: Sendable {
             guard failures + 1 < Self.attemptsMax else {
                 // It may come back in a better state.
                 if let since = open.removeValue(forKey: peer)?.since {
-                    remember(peer, since: since + Self.clockMarginSeconds)
+                    remember(peer, since: since + Self.detectionMarginSeconds)
                 }
                 return []
             }
@@ -93,7 +93,7 @@ package struct Reconciliation: Sendable {
 
     private mutating func leave(_ peer: PeerID, at now: Int64) {
         // What could not be compared yet still has to be.
-        let since = open.removeValue(forKey: peer).map { $0.since + Self.clockMarginSeconds } ?? now
+        let since = open.removeValue(forKey: peer).map { $0.since + Self.detectionMarginSeconds } ?? now
         remember(peer, since: min(since, unreachable[peer] ?? .max))
     }
 

@@ -97,7 +97,7 @@ final class NodeDrain: Sendable {
                     case .copy:
                         isCopying = true
                         group.addTask {
-                            await replicator.pass()
+                            await replicator.runPass()
                             await mounts.pass()
                             return .passEnded
                         }
@@ -168,10 +168,10 @@ struct DrainFormatter {
         self.node = node
         let (status, mountsLeft, mountError) = await (results.status, mounts.remaining, mounts.lastError)
         self.status = status
-        lastError = status.left > 0 ? status.lastError : mountsLeft > 0 ? mountError : nil
+        lastError = status.remaining > 0 ? status.lastError : mountsLeft > 0 ? mountError : nil
         remaining = [
             (sight.builds, "build", ""), (sight.steps, "step", ""),
-            (status.left, "result", " without a copy on a node in service"),
+            (status.remaining, "result", " without a copy on a node in service"),
             (mountsLeft, "cache mount", " without a copy on a node in service"),
         ].filter { $0.0 > 0 }.map { Self.count($0.0, $0.1) + $0.2 }
     }
