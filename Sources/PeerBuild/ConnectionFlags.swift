@@ -49,7 +49,7 @@ struct ConnectionFlags: ParsableArguments {
 
     mutating func validate() throws {
         if (certificate == nil) != (key == nil) {
-            throw ValidationError("--tlscert and --tlskey belong together: give both or none")
+            throw ValidationError("--tlscert and --tlskey must be used together")
         }
     }
 

@@ -34,18 +34,18 @@ struct UsageHint {
         let names = command.configuration.subcommands.compactMap { $0.configuration.commandName }
         guard !names.isEmpty, let word = rest.first, !word.hasPrefix("-"), word != "help" else { return nil }
         let meant = Self.synonyms[word].flatMap { names.contains($0) ? $0 : nil } ?? Self.nearest(to: word, in: names)
-        return "`\(word)` is no command of `\(path)`" + (meant.map { "; did you mean `\(path) \($0)`?" } ?? "")
+        return "`\(word)` is not a command of `\(path)`" + (meant.map { "; did you mean `\(path) \($0)`?" } ?? "")
             + "\n`\(path) --help` lists the commands."
     }
 
     /// `message` is the parser's.
     func text(for message: String) -> String {
-        unknownCommand ?? (improved(message) + "\n`\(path) --help` tells more.")
+        unknownCommand ?? (improved(message) + "\n`\(path) --help` shows the usage.")
     }
 
     private func improved(_ message: String) -> String {
         if let word = rest.first(where: { subcommand($0) != nil }) {
-            return "options follow the command: `\(path) \(word) \(rest.filter { $0 != word }.joined(separator: " "))`"
+            return "options must follow the command: `\(path) \(word) \(rest.filter { $0 != word }.joined(separator: " "))`"
         }
         if message.hasPrefix("Missing expected argument '<context>'") {
             return "the directory to build is missing; `\(path) .` builds the current one"
@@ -54,7 +54,7 @@ struct UsageHint {
         let options = help.filter { $0.hasPrefix("--") }.map(String.init)
         // The parser takes `-tag` for `-t -a -g`, and names an option that nobody wrote.
         for word in rest.map({ $0.prefix { $0 != "=" } }) where word.count > 2 && options.contains("-" + word) {
-            return "`\(word)` is no option; did you mean `-\(word)`?"
+            return "`\(word)` is not an option; did you mean `-\(word)`?"
         }
         return message.prefix(1).lowercased() + message.dropFirst()
     }

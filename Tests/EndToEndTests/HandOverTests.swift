@@ -18,7 +18,7 @@ extension EndToEnd {
                 try await eventually("the step runs", state: { build.errors }) { build.errors.contains(" begun\n") }
                 _ = try await b.command(["drain", "a"])
                 try await eventually("the build moves", state: { build.errors + a.log }) {
-                    build.errors.contains("drains; the build goes on at \(b.address)")
+                    build.errors.contains("is draining; the build fails over to \(b.address)")
                 }
                 #expect(try await a.stop() == 0)
                 let mounts = b.root + "/cache-mounts/"

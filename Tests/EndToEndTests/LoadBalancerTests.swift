@@ -56,7 +56,7 @@ extension EndToEnd {
                 }
                 try await fault(try #require(coordinator))
                 let result = try await build.end(within: 120)
-                try #require(result.status == 0 && result.errors.contains("is gone"), "\(result.errors)")
+                try #require(result.status == 0 && result.errors.contains("is unreachable"), "\(result.errors)")
                 #expect(try workspace.text(of: context + "-out/out") == word)
                 return result.errors
             }

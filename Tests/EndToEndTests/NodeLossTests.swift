@@ -64,7 +64,7 @@ extension EndToEnd {
                 try await coordinator.crash()
                 let result = try await build.end()
                 #expect(result.status == 0, "\(result.errors)")
-                #expect(result.errors.contains("the build goes on at the next one"), "\(result.errors)")
+                #expect(result.errors.contains("failing over to the next node"), "\(result.errors)")
                 #expect(try workspace.text(of: tree + "/both") == "left\nright\n")
                 let again = try await next.explain().vertices ?? []
                 #expect(again.contains { $0.name == name && $0.outcome != "executed" }, "\(again)")

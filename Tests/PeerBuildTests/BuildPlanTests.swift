@@ -176,7 +176,7 @@ internal import Testing
         let error = #expect(throws: BuildPlanError.self) { try Self.plan(flags + ["/tmp"]) }
         let text = try #require(error?.description)
         let path = try #require(flags[1].split(separator: "=").last)
-        #expect(text.contains("\(path): can't be written: "))
+        #expect(text.contains("\(path): cannot be written: "))
         #expect(["No such file", "Is a directory", "Not a directory"].contains { text.contains($0) }, "\(text)")
     }
 

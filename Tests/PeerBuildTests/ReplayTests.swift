@@ -88,7 +88,7 @@ internal import Testing
         #expect {
             try Self.plan(other, ["--context", "/tmp"])
         } throws: {
-            "\($0)".contains("leave out --context")
+            "\($0)".contains("omit --context")
         }
         let recorded = try Self.recorded(
             source: "git://host/x.git#main", configSource: #"{"uri":"\#(address)","path":"a/b"}"#)
@@ -141,7 +141,7 @@ internal import Testing
         #expect(
             good.text == """
                 app reproduces: all files are the same, only times differ, in 1 layer
-                  1 command ran again at n1; 1 of them where it ran the first time, as no other node took it
+                  1 command ran again at n1; 1 of them on the original node, because no other node was available
                 """)
     }
 }

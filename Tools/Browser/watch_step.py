@@ -1,4 +1,4 @@
-"""The browser's part of LivePageTests: watch_step.py LINK MARK
+"""The browser's part of DashboardTests: watch_step.py LINK MARK
 
 The build of LINK has a step that waits for the slot of `sleep MARK1`, and then runs `sleep MARK2`.
 """
@@ -35,7 +35,7 @@ with Browser() as page:
     page.open(link.split("#")[0])
     page.see("#link", "live from b")
     page.see("#health", "b is cordoned")
-    page.see("#health", "a is well, and runs 1 step")
+    page.see("#health", "a is healthy and runs 1 step")
     page.click("#queue a", "RUN echo '<img>'")
     page.see(".vertex[data-state=queued][aria-current]", "queued at a")
     page.until(lambda: end_sleep(1), "the first step's process")
@@ -47,8 +47,8 @@ with Browser() as page:
     page.see("#step .reasons li")
     print("recorded", flush=True)
 
-    # The test kills the home now.
-    page.until(lambda: page.value("import('./model.js').then(({model}) => !model.builds.size)"), "lost the home")
+    # The test kills the coordinator now.
+    page.until(lambda: page.value("import('./model.js').then(({model}) => !model.builds.size)"), "lost the coordinator")
     page.open(link)
     page.click(".vertex[data-state=ran]", "RUN echo")
     page.see("#step pre", "<img> 42")

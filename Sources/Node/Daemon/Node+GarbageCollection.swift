@@ -198,7 +198,7 @@ extension Node: LocalCache {
                 id: Self.pullPrefix + layer.hex, kind: "regular", size: TreeDiskUsage(of: path).bytes,
                 created: facts.created * Self.second)
             usage.lastUsed = facts.lastUsed * Self.second
-            usage.text = "part of a layer of another node"
+            usage.text = "partially fetched layer"
             usage.isInUse = isInUse
             return usage
         }
@@ -213,7 +213,7 @@ extension Node: LocalCache {
         guard bytes >= Self.internalBytesMin else { return [] }
         let created = PersistentDirectory(path: settings.root + "/history").usage?.created ?? 0
         var usage = CacheUsage(id: "node", kind: "internal", size: bytes, created: created * Self.second)
-        usage.text = "records of builds and of the cache"
+        usage.text = "build history and cache records"
         usage.isInUse = true
         return [usage]
     }
@@ -365,7 +365,7 @@ extension Node {
         while !Task.isCancelled {
             if count % Self.flushesPerReconciliation == 0 {
                 do { try await reconcileLayerSizes() } catch is CancellationError { return } catch {
-                    logger.warning("layers cannot be counted", metadata: ["error": "\(error)"])
+                    logger.warning("cannot determine the sizes of layers", metadata: ["error": "\(error)"])
                 }
             }
             count += 1
@@ -376,7 +376,7 @@ extension Node {
 
     func flushUsageTimes() {
         do { try root.stores.records.flush() } catch {
-            logger.warning("cannot write times of use", metadata: ["error": "\(error)"])
+            logger.warning("cannot write last-used times", metadata: ["error": "\(error)"])
         }
     }
 

@@ -93,7 +93,7 @@ package final class Node: Sendable {
             settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
         server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
-            live: peers.dashboardService(root.stores, jobs),
+            dashboard: peers.dashboardService(root.stores, jobs),
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
             spans: settings.process.spans, logger: logger)
@@ -160,9 +160,9 @@ package final class Node: Sendable {
         await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
         await executing.records.invalidations.start { [weak solver = coordinator.solver] in await solver?.invalidated($0) }
-        live.show(self)
+        dashboard.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
-        builds.audience.fulfil(live)
+        builds.audience.fulfil(dashboard)
         await startGarbageCollector()
         await closePorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.closePorts() } }
@@ -187,7 +187,7 @@ package final class Node: Sendable {
             }
         }
         jobs.start { [executing] in await executing.runner.capabilities.watchNetwork() }
-        jobs.start { [live] in await live.run() }
+        jobs.start { [dashboard] in await dashboard.run() }
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
         jobs.start { await scrubber.run() }

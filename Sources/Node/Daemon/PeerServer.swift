@@ -44,7 +44,7 @@ struct PeerServer: Sendable {
     let times: StepTimes
     let scheduler: SchedulerShell
     let history: HistoryServer
-    let live: DashboardService
+    let dashboard: DashboardService
     let doctor: Doctor
     let logger: Logger
     private let spans: SpanQueue?
@@ -53,7 +53,7 @@ struct PeerServer: Sendable {
 
     init(
         stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, coordinator: Coordinator, history: HistoryServer,
-        live: DashboardService, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
+        dashboard: DashboardService, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         stalls = peers.stalls
@@ -70,7 +70,7 @@ struct PeerServer: Sendable {
         (copies, times, scheduler) = (coordinator.copies, coordinator.times, coordinator.placer)
         self.history = history
         self.spans = spans
-        self.live = live
+        self.dashboard = dashboard
         self.doctor = doctor
         self.logger = logger
         services = registry()
@@ -112,7 +112,7 @@ struct PeerServer: Sendable {
             try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)
         }
         services.register(.history) { stream, _ in try await history.serve(stream) }
-        services.register(.live) { stream, _ in try await live.serve(stream) }
+        services.register(.live) { stream, _ in try await dashboard.serve(stream) }
         services.register(.doctor) { try await doctor.serve($0, from: $1) }
         return services
     }

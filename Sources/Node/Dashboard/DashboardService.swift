@@ -34,7 +34,7 @@ package final class DashboardService: BuildObserver {
     package func show(_ node: any DashboardSource) { own.source.fulfil { [weak node] in node } }
 
     /// Says once where people reach this node's page; a shared address leads to other nodes too.
-    package func setURL(at address: String, isShared: Bool) { links.own.fulfil((address, isShared)) }
+    package func setURL(_ address: String, isShared: Bool) { links.own.fulfil((address, isShared)) }
 
     /// Forgets old builds and writes the savings, again and again until the task is cancelled.
     package func run() async {

@@ -7,7 +7,7 @@ final class SubscriberCount: Sendable {
     struct LimitReached: Error, CustomStringConvertible {
         let limit: Int
 
-        var description: String { "\(limit) watch this node already; close a page, or look at another node" }
+        var description: String { "this node already has \(limit) viewers; close a dashboard, or use another node" }
     }
 
     private let limit: Int

@@ -19,8 +19,8 @@ static const unsigned char main_js[] = {
 static const unsigned char model_js[] = {
 #embed "site/model.js"
 };
-static const unsigned char words_js[] = {
-#embed "site/words.js"
+static const unsigned char format_js[] = {
+#embed "site/format.js"
 };
 static const unsigned char lanes_js[] = {
 #embed "site/lanes.js"
@@ -48,7 +48,7 @@ static const struct {
     {"icon.svg", icon_svg, sizeof icon_svg},
     {"main.js", main_js, sizeof main_js},
     {"model.js", model_js, sizeof model_js},
-    {"words.js", words_js, sizeof words_js},
+    {"format.js", format_js, sizeof format_js},
     {"lanes.js", lanes_js, sizeof lanes_js},
     {"cluster.js", cluster_js, sizeof cluster_js},
     {"build.js", build_js, sizeof build_js},
@@ -56,7 +56,7 @@ static const struct {
     {"step.js", step_js, sizeof step_js},
 };
 
-const unsigned char *peerbuild_page_file(const char *name, size_t *count) {
+const unsigned char *peerbuild_dashboard_file(const char *name, size_t *count) {
     for (size_t index = 0; index < sizeof files / sizeof files[0]; index++) {
         if (strcmp(files[index].name, name) != 0) continue;
         *count = files[index].count;

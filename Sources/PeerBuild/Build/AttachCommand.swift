@@ -29,7 +29,7 @@ struct AttachCommand: AsyncParsableCommand {
         do {
             for image in try result.get() { Terminal.printResult(image) }
         } catch is CancellationError {
-            Terminal.printError("peerbuild: the build goes on; `peerbuild cancel \(build)` ends it")
+            Terminal.printError("peerbuild: detached; the build continues until it finishes or you run `peerbuild cancel \(build)`")
             throw ExitCode(ExitStatus.cancelled)
         }
     }

@@ -25,12 +25,12 @@ enum BackgroundClient {
         ]
         if let (flag, _) = late.first(where: \.1) {
             throw ValidationError(
-                "--detach returns before there is a result for \(flag); leave one of them out "
+                "--detach cannot be used with \(flag), which needs the build's result "
                     + "(`peerbuild attach` prints the digest of an image)")
         }
         let streams = [.standardOutput] + paths(of: STDOUT_FILENO).map(SolveOptions.Target.file)
         if try OutputFlags(options).exporters.contains(where: { streams.contains($0.target) }) {
-            throw ValidationError("--detach cannot write an --output to standard output; name a file with dest=FILE")
+            throw ValidationError("--detach cannot write an --output to standard output; add dest=FILE")
         }
     }
 
@@ -98,7 +98,7 @@ enum BackgroundClient {
         let program = try FileManager.default.destinationOfSymbolicLink(atPath: "/proc/self/exe")
         let code = posix_spawn(&process, program, &actions, &attributes, arguments + [nil], variables + [nil])
         guard code == 0 else {
-            throw BuildPlanError("--detach: \(program) does not start: \(String(cString: strerror(code)))")
+            throw BuildPlanError("--detach: \(program) cannot be started: \(String(cString: strerror(code)))")
         }
         return process
     }

@@ -43,8 +43,8 @@ struct BuildCommand: AsyncParsableCommand {
         let reference = try BackgroundClient.start()
         if !options.quiet {
             Terminal.printError(
-                "peerbuild: the build goes on while this machine runs its client in the background; "
-                    + "`peerbuild attach \(reference)` shows it")
+                "peerbuild: the build continues while its client runs in the background on this machine; "
+                    + "follow it with `peerbuild attach \(reference)`")
         }
         Terminal.printResult(reference)
     }

@@ -48,7 +48,7 @@ struct BuildRunner {
                 if error is BuildMigrated { return Terminal.printError("peerbuild: \(error)") }
                 let reason = (error as? SolveError)?.message ?? "\(error)"
                 Terminal.printError(
-                    "peerbuild: the node at \(address) is gone (\(reason)); the build goes on at the next one")
+                    "peerbuild: the node at \(address) is unreachable (\(reason)); failing over to the next node")
             } report: {
                 await display.show($0)
             }

@@ -12,6 +12,6 @@ struct CancelCommand: AsyncParsableCommand {
 
     func run() async throws {
         try await node.withNode { [build] in try await AttachedBuild(reference: build).cancel(on: $0) }
-        Terminal.printError("peerbuild: build \(build) is cancelled")
+        Terminal.printError("peerbuild: cancelled build \(build)")
     }
 }

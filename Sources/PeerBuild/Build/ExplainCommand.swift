@@ -46,7 +46,7 @@ struct ExplainCommand: AsyncParsableCommand {
             executed \(response.executed), cached \(response.cached), \
             moved \(ByteSize.format(Int64(clamping: response.bytesPulled)))\
             \(served.isEmpty ? "" : " (served by \(served))"), \
-            early \(ByteSize.format(Int64(clamping: response.bytesPrefetched))), \
+            prefetched \(ByteSize.format(Int64(clamping: response.bytesPrefetched))), \
             saved \(ByteSize.format(saved)) (\(kinds)), \
             registries \(ByteSize.format(Int64(clamping: response.registryBytes))), \
             amplification \(String(format: "%.2f", amplification))
@@ -55,7 +55,7 @@ struct ExplainCommand: AsyncParsableCommand {
         let table = TextTable.format(
             ["NODE", "OUTCOME", "TIME", "PULLED", "ATTEMPTS", "STEP", "CANDIDATES"], rows,
             overflowing: [.below("CANDIDATES"), attemptsOverflow], columns: columns)
-        return ["build \(response.ref), home \(response.coordinator)", sums]
+        return ["build \(response.ref), coordinator \(response.coordinator)", sums]
             .map { TextTable.paragraph($0, columns: columns) + "\n" }.joined() + table
     }
 

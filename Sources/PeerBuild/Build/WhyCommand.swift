@@ -53,7 +53,7 @@ struct WhyCommand: AsyncParsableCommand {
                 add(reason.text, indent: step.reasons.allSatisfy(\.origin.isEmpty) ? 4 : 6)
             }
         }
-        if response.stepsLeftOut > 0 { lines += ["", "and \(response.stepsLeftOut) more steps; name one to see it"] }
+        if response.stepsLeftOut > 0 { lines += ["", "and \(response.stepsLeftOut) more steps; pass a step's name to see it"] }
         return lines.joined(separator: "\n")
     }
 
@@ -61,11 +61,11 @@ struct WhyCommand: AsyncParsableCommand {
         let place = step.node.isEmpty ? "" : " at \(step.node)"
         return switch step.outcome {
         case "cached": "was cached" + place
-        case "read": "is read anew in each build; ask about a step that uses it"
-        case "shared" where step.reasons.isEmpty: "was cached\(place): another build had just made it"
+        case "read": "is read again in every build; query a step that uses it"
+        case "shared" where step.reasons.isEmpty: "was cached\(place): another build had just run it"
         case "shared": "ran\(place), once for several builds"
         case "failed": "ran\(place) and failed; it was not cached"
-        case "unfinished": "did not end before the build did; it was not cached"
+        case "unfinished": "was still running when the build ended; it was not cached"
         default: "ran" + place
         }
     }

@@ -16,7 +16,7 @@ struct DoctorCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "doctor", abstract: "Diagnose problems of this machine and its cluster",
         discussion: """
-            If a node answers, every member of its cluster checks itself. Otherwise this machine is checked with the \
+            If a node answers, every node of its cluster runs the checks. Otherwise this machine is checked with the \
             settings that `peerbuild node` would have. Exits with 1 if a check finds an error.
             """)
 

@@ -8,7 +8,7 @@ struct KeysCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "keys", abstract: "Manage cluster keys",
         discussion: """
-            A command returns when all live members have the change. `keys rotate` replaces all keys in one command; \
+            A command returns when all live nodes have the change. `keys rotate` replaces all keys in one command; \
             install, use and remove are its steps.
             """,
         subcommands: [List.self, Install.self, Use.self, Remove.self, Rotate.self], defaultSubcommand: List.self)
@@ -46,14 +46,14 @@ struct KeysCommand: AsyncParsableCommand {
             } else if let opened = FileHandle(forReadingAtPath: file) {
                 handle = opened
             } else {
-                throw ValidationError("\(file) can't be read")
+                throw ValidationError("\(file) cannot be read")
             }
             let data = try handle.read(upToCount: bytesMax) ?? Data()
             let lines = String(decoding: data, as: UTF8.self).split(whereSeparator: \.isNewline).map {
                 $0.trimmingCharacters(in: .whitespaces)
             }.filter { !$0.isEmpty && !$0.hasPrefix("#") }
             guard lines.count == 1 else {
-                throw ValidationError("\(file) holds \(lines.count) keys; give one, as `peerbuild keygen` prints it")
+                throw ValidationError("\(file) holds \(lines.count) keys; expected one key from `peerbuild keygen`")
             }
             return lines[0]
         }
@@ -100,7 +100,7 @@ struct KeysCommand: AsyncParsableCommand {
         case .json: Terminal.printResult(try keys.json())
         case .table:
             let rows = keys.map { [$0.fingerprint, $0.state, "\($0.generation)", $0.retiredUntil] }
-            Terminal.printResult(TextTable.format(["KEY", "STATE", "GENERATION", "OPENS UNTIL"], rows))
+            Terminal.printResult(TextTable.format(["KEY", "STATE", "GENERATION", "ACCEPTED UNTIL"], rows))
         }
     }
 }

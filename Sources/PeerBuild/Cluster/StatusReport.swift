@@ -144,9 +144,9 @@ struct StatusReport: Encodable, Hashable {
                 build.started,
             ]
         }
-        let header = ["BUILD", "HOME", "DONE", "CACHED", "RUNNING", "STARTED"]
+        let header = ["BUILD", "COORDINATOR", "DONE", "CACHED", "RUNNING", "STARTED"]
         return text + "\n\n"
-            + TextTable.format(header, buildRows, overflowing: [.below("STARTED"), .below("HOME")], columns: columns)
+            + TextTable.format(header, buildRows, overflowing: [.below("STARTED"), .below("COORDINATOR")], columns: columns)
     }
 }
 

@@ -68,7 +68,7 @@ struct TopView {
         let members = items("m/").sorted { $0.item.name ?? "" < $1.item.name ?? "" }
         let tables = [
             (["NODE", "SLOTS", "QUEUE", "PULLS", "FREE", "STATE"], members.map { row(of: $0, running, queued) }),
-            (["BUILD", "HOME", "TIME", "STEPS", "REFERENCE"], builds.map(row(ofBuild:))),
+            (["BUILD", "COORDINATOR", "TIME", "STEPS", "REFERENCE"], builds.map(row(ofBuild:))),
             (["RUNS ON", "TIME", "LEFT", "STEP"], running.map(row(ofRunning:))),
             (["WAITS AT", "TIME", "FOR", "STEP"], queued.map(row(ofQueued:))),
         ].filter { !$0.1.isEmpty }

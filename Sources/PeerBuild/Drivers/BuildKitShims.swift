@@ -60,7 +60,7 @@ private struct BuildctlCommand: ParsableCommand {
 
         func run() async throws {
             guard case .unix(let path) = try await listeningAddress() else {
-                throw CallError("dial-stdio needs the node's Unix socket; name it with --addr unix:///PATH")
+                throw CallError("dial-stdio needs the node's Unix socket; select it with --addr unix:///PATH")
             }
             try await StdioProxy.run(to: path)
         }

@@ -97,7 +97,7 @@ struct BuildkitdArguments {
             guard let flag = Self.renamed[name], let setting = NodeConfiguration.settings.first(where: { $0.flag == flag })
             else {
                 problems.append(
-                    "\(origin)\(text.isEmpty ? "" : " " + text): PeerBuild cannot do this; leave the flag out")
+                    "\(origin)\(text.isEmpty ? "" : " " + text): not supported by PeerBuild; remove the flag")
                 break
             }
             let texts = setting.syntax.isList ? text.split(separator: ",").map(String.init) : [text]

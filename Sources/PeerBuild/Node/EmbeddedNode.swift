@@ -39,14 +39,14 @@ struct EmbeddedNode {
                 guard start.duration(to: .now) < (isCommand ? lockTimeout : nameFileTimeout) else {
                     throw NodeServiceError(
                         BuildPlanError(
-                            "another \(isCommand ? "build still" : "node") uses \(root); end it, name a node with --addr, "
+                            "another \(isCommand ? "build still" : "node") uses \(root); stop it, select a node with --addr, "
                                 + "or set XDG_STATE_HOME to another directory"))
                 }
                 if isCommand, !hasWarned {
                     hasWarned = true
                     Terminal.printError(
                         "peerbuild: waiting for another build that uses \(root); with `peerbuild node` running, "
-                            + "builds go side by side")
+                            + "builds run concurrently")
                 }
                 try await Task.sleep(for: lockPollInterval)
             } catch {

@@ -38,7 +38,7 @@ struct HTTPPort {
             guard case .inUse = error else { throw ConfigurationError(problems: ["--http: \(error)"]) }
             if mayMove { return try open(PeerAddress(host: wanted.host, port: 0), mayMove: false) }
             throw ConfigurationError(problems: [
-                "--http: \(wanted) is in use by another process; stop that one, choose another port, or give --http off"
+                "--http: \(wanted) is in use by another process; stop it, choose another port, or use --http off"
             ])
         }
     }
@@ -47,7 +47,7 @@ struct HTTPPort {
         guard let authority = files.authority else { return .everybody }
         func text(_ path: String, _ option: String) throws -> String {
             guard let data = FileManager.default.contents(atPath: path) else {
-                throw ConfigurationError(problems: ["\(option): \"\(path)\" can't be read"])
+                throw ConfigurationError(problems: ["\(option): \"\(path)\" cannot be read"])
             }
             return String(decoding: data, as: UTF8.self)
         }
@@ -61,13 +61,13 @@ struct HTTPPort {
     /// Begins to answer requests.
     func serve(_ running: RunningNode, logger: Logger) throws -> HTTPServer {
         let node = running.node
-        if let page = sharedURL ?? node.dashboardURL { node.live.setURL(at: page, isShared: sharedURL != nil) }
+        if let url = sharedURL ?? node.dashboardURL { node.dashboard.setURL(url, isShared: sharedURL != nil) }
         let routes = Routes(node: node, records: running.server.records) { running.server.certificateExpiry }
         let server = try HTTPServer(listening: socket.descriptor, access: access, openPaths: Routes.openPaths) {
             await routes.respond($0)
         }
-        let moved = takenPort.map { "; port \($0) is taken, and --http chooses another" } ?? ""
-        logger.notice("page and metrics are at \(node.dashboardURL ?? "\(address)")\(moved)")
+        let moved = takenPort.map { "; port \($0) is in use; set another one with --http" } ?? ""
+        logger.notice("the dashboard and metrics are at \(node.dashboardURL ?? "\(address)")\(moved)")
         return server
     }
 }

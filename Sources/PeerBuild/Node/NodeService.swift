@@ -57,7 +57,7 @@ extension NodeCommand {
         for case .unix(let path) in api.serverAddresses.filter({ !except.contains($0) })
         where lchown(path, api.socketUID ?? .max, api.socketGID ?? .max) != 0 {
             let reason = String(cString: strerror(errno))
-            logger.warning("cannot give \(path) the owner that grpc.uid and grpc.gid name: \(reason)")
+            logger.warning("cannot change the owner of \(path) to grpc.uid and grpc.gid: \(reason)")
         }
     }
 }
@@ -90,7 +90,7 @@ final class RunningNode: Sendable {
             let server = try APIServer(
                 addresses: configuration.api.serverAddresses, inherited: inherited, tls: configuration.api.tls,
                 backend: node.builds, cache: node,
-                history: node.history, cluster: node, running: node.history, live: node.live.cluster, door: node.door,
+                history: node.history, cluster: node, running: node.history, live: node.dashboard.cluster, door: node.door,
                 telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),
                 isJoining: { node.isJoining }, logger: logger)
             let running = RunningNode(node: node, server: server, tracing: tracing)
@@ -99,8 +99,8 @@ final class RunningNode: Sendable {
             if !configuration.process.hasClusterKey {
                 logger.notice(
                     """
-                    without --cluster-key-file any program on this machine can join. So secrets, SSH agents and registry \
-                    logins of clients stay at this node, with all steps, pulls and pushes that need them
+                    without --cluster-key-file any program on this machine can join, so secrets, SSH agents and registry \
+                    credentials of clients stay on this node, with all steps, pulls and pushes that need them
                     """)
             }
             return running
@@ -130,7 +130,7 @@ final class RunningNode: Sendable {
             requestStop.yield()
         }
         Task { [serving] in
-            if case .failure(let error) = await serving.result { logger.error("the client API ended: \(error)") }
+            if case .failure(let error) = await serving.result { logger.error("the client API failed: \(error)") }
             requestStop.yield()
         }
         for await _ in stopEvents { break }

@@ -27,7 +27,7 @@ enum SystemdNotification {
         let failure = Self.send(text, to: name)
         guard failure != 0 else { return }
         logger.warning(
-            "the service manager at NOTIFY_SOCKET=\(name) hears nothing: \(String(cString: strerror(failure)))")
+            "cannot notify the service manager at NOTIFY_SOCKET=\(name): \(String(cString: strerror(failure)))")
     }
 
     /// Gives 0 or the number of the error; a name that begins with `@` is an abstract one.

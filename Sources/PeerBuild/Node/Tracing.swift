@@ -21,7 +21,7 @@ struct Tracing: Sendable {
             "peerbuild.node": name,
         ]
         guard let exporter = SpanExporter(settings, resource: resource, logger: logger) else { return nil }
-        logger.notice("traces go to \(settings.collector?.name ?? "")")
+        logger.notice("exporting traces to \(settings.collector?.name ?? "")")
         return Tracing(exporter: exporter, sending: Task { await exporter.run() })
     }
 

@@ -23,7 +23,7 @@ struct ReplayCommand: AsyncParsableCommand {
             let text: String
             switch error {
             case is RecordedBuildError, is StoredImageError: text = "\(options.image): \(error)"
-            case is RegistryError: text = "\(options.image) can't be read: \(error)"
+            case is RegistryError: text = "\(options.image) cannot be read: \(error)"
             default: throw error
             }
             throw BuildPlanError(ReplayReport.line(text))
@@ -118,7 +118,7 @@ struct ReplayCommand: AsyncParsableCommand {
     private func hosts() throws -> [String: RegistryHostConfiguration] {
         guard let file = options.config else { return [:] }
         guard let text = try? String(contentsOfFile: file, encoding: .utf8) else {
-            throw BuildPlanError("--config \(file) can't be read")
+            throw BuildPlanError("--config \(file) cannot be read")
         }
         return try ConfigurationFile.parse(text, path: file).registries
     }

@@ -33,7 +33,7 @@ struct ReplayFlags: ParsableArguments {
 
     mutating func validate() throws {
         if verify, push || load || !outputs.isEmpty || !tags.isEmpty || metadataFile != nil {
-            throw ValidationError("--verify only compares: leave out outputs, tags and --metadata-file")
+            throw ValidationError("--verify cannot be used with outputs, tags or --metadata-file")
         }
     }
 

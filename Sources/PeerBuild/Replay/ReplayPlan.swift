@@ -61,23 +61,23 @@ struct ReplayPlan {
         guard missing.isEmpty else {
             let flags = missing.map { $0 == "context" ? "--context DIR" : "--build-context \($0)=DIR" }
             throw BuildPlanError(
-                "it was built from what only its client had (\(missing.joined(separator: ", "))), and a provenance "
-                    + "has no copy of that: give it again with \(flags.joined(separator: " and "))")
+                "it was built from local contexts (\(missing.joined(separator: ", "))), which the provenance "
+                    + "does not contain; supply them with \(flags.joined(separator: " and "))")
         }
         if let address = recorded.context {
             // Nothing that a stranger's provenance names is read from this machine.
             guard BuildPlan.isURL(address) else {
-                throw BuildPlanError("its provenance names the context \(address), which is no address")
+                throw BuildPlanError("its provenance names the context \(address), which is not a URL")
             }
             guard options.context == nil else {
-                throw BuildPlanError("it was built from \(address), which is read again: leave out --context")
+                throw BuildPlanError("it was built from \(address), which will be fetched again; omit --context")
             }
             return (address, options.file ?? recorded.filename)
         }
         let context = try options.context ?? system.temporaryDirectory()
         if let file = options.file { return (context, file) }
         guard let text = recorded.dockerfile else {
-            throw BuildPlanError("its provenance has no Dockerfile: give it with --file")
+            throw BuildPlanError("its provenance has no Dockerfile; supply it with --file")
         }
         return (context, try write(text, recorded, beside: options.context, system))
     }

@@ -26,7 +26,7 @@ struct ReplayReport {
         if then != again { lines.append("  it had \(then) layers, and has \(again) now") }
         for layer in difference.layers where layer.differsBeyondTimestamps { lines += description(of: layer) }
         if !difference.settings.isEmpty {
-            lines.append("  other settings: " + Self.shown(difference.settings.joined(separator: ", ")))
+            lines.append("  changed configuration: " + Self.shown(difference.settings.joined(separator: ", ")))
         }
         // Names of nodes and steps are strangers' as well.
         return lines.map(Self.line).joined(separator: "\n")
@@ -51,7 +51,7 @@ struct ReplayReport {
         let nodes = Set(commands.compactMap(\.node)).sorted().joined(separator: ", ")
         let ran = "  \(Self.count(commands.count, "command")) ran again" + (nodes.isEmpty ? "" : " at \(nodes)")
         guard !again.isEmpty else { return ran }
-        return ran + "; \(again.count) of them where it ran the first time, as no other node took it"
+        return ran + "; \(again.count) of them on the original node, because no other node was available"
     }
 
     private func description(of layer: ImageDifference.Layer) -> [String] {

@@ -22,7 +22,7 @@ package struct AttachedBuild: Sendable {
     ) async throws -> [String] {
         let wasRunning = Atomic(false)
         let end = try await ClientBuild.withFailover(at: addresses, tls: tls) { address, _ in
-            notice("the node at \(address) is gone; the next one shows the build")
+            notice("the node at \(address) is unreachable; failing over to the next node")
         } _: { connection in
             let request = Peerbuild_V1_AttachRequest.with {
                 $0.ref = reference
@@ -61,7 +61,7 @@ package struct AttachedBuild: Sendable {
                     if case .end(let end) = event.event { return end }
                     await show(event)
                 }
-                throw RPCError(code: .unavailable, message: "the node did not say how the build ended")
+                throw RPCError(code: .unavailable, message: "the node closed the stream without the build's result")
             }
         } catch let error as RPCError where error.code == .unavailable {
             throw UnreachableError(failures: [.init(address: connection.address, reason: error.message)])

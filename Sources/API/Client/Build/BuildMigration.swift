@@ -8,7 +8,7 @@ package struct BuildMigrated: Error, Sendable, CustomStringConvertible {
     let from: NodeAddress
     let to: NodeAddress
 
-    package var description: String { "the node at \(from) drains; the build goes on at \(to)" }
+    package var description: String { "the node at \(from) is draining; the build fails over to \(to)" }
 }
 
 /// Takes a build away from a home that drains, once another node has been seen to take builds from this client.

@@ -74,10 +74,10 @@ extension ClientBuild {
             }
         } catch var failure as SolveError where failure.isConnectionLost {
             failure.message +=
-                "; give the command again with a live node in --addr, which reuses the steps of the other nodes"
-                + " (those that still run wait 2 minutes for it, and begin anew later)"
+                "; rerun the command with a live node in --addr to reuse the steps of the other nodes"
+                + " (running steps are kept for 2 minutes)"
             if addresses.count == 1, case .unix = addresses[0] {
-                failure.message += ". With several addresses a build goes on by itself"
+                failure.message += ". With several addresses in --addr, a build fails over automatically"
             }
             throw failure
         }

@@ -27,7 +27,7 @@ package final class Detachment: Sendable {
         let references = [result.ref] + result.refs.refs.values + attested
         guard references.allSatisfy({ $0.id.isEmpty || $0.hasDef }) else {
             throw RPCError(
-                code: .unknown, message: "the build's graph is too large to find its files in it; leave out --detach")
+                code: .unknown, message: "the build's graph is too large to find its local sources; build without --detach")
         }
         for graph in references.map(\.def) {
             for bytes in graph.def {
@@ -65,8 +65,8 @@ package final class Detachment: Sendable {
             guard first != hash else { return }
             throw RPCError(
                 code: .unknown,
-                message: "files in \(directory) have changed since the detached build began, and the node that had "
-                    + "them is gone; give the command again")
+                message: "files in \(directory) have changed since the detached build started, and the node that had "
+                    + "them is unreachable; rerun the build")
         }
     }
 

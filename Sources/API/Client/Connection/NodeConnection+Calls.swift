@@ -137,7 +137,7 @@ extension NodeConnection {
         if ["unknown ca", "bad certificate", "certificate required", "certificate expired"].contains(where: {
             message.contains($0)
         }) {
-            return "the node wants a valid client certificate from its own CA; check --tlscert and --tlskey"
+            return "the node requires a valid client certificate from its own CA; check --tlscert and --tlskey"
         }
         return "check that this is a node's --addr, not its --bind, and whether it needs --tlscacert"
     }

@@ -146,13 +146,13 @@ package struct UnreachableError: Error, Sendable, CustomStringConvertible {
             let group = (try? FileManager.default.attributesOfItem(atPath: path))?[.groupOwnerAccountName] as? String
             let remedy =
                 group.flatMap {
-                    $0 == "root" ? nil : "join its group with `sudo usermod -aG \($0) $USER` and log in anew"
+                    $0 == "root" ? nil : "join its group with `sudo usermod -aG \($0) $USER` and log in again"
                 }
-                ?? "have the socket and its directory given to a group of yours (chgrp)"
+                ?? "change the group of the socket and its directory to one of yours (chgrp)"
             return "you have no permission to use the node's socket \(path); run the command with sudo, or \(remedy)"
         }
         return "no node reachable: " + failures.map { "\($0.address) (\($0.reason))" }.joined(separator: ", ")
-            + "; start one with `peerbuild node`, or name another with --addr or PEERBUILD_HOST"
+            + "; start one with `peerbuild node`, or select another with --addr or PEERBUILD_HOST"
     }
 }
 

@@ -25,7 +25,7 @@ package struct ProgressStyle: Sendable, Hashable {
             if let count = Int(text), count > 0 {
                 logLines = min(count, Self.logLinesMax)
             } else {
-                warnings.append("BUILDKIT_TTY_LOG_LINES=\(text) is ignored; give a number of lines, 1 or more")
+                warnings.append("BUILDKIT_TTY_LOG_LINES=\(text) is ignored; it must be 1 or more")
             }
         }
         guard environment["NO_COLOR", default: ""].isEmpty else { return }

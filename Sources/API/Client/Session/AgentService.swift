@@ -14,7 +14,7 @@ struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
     private func socket(_ id: String) throws -> String {
         let name = id.isEmpty ? "default" : id
         guard let path = agents[name] else {
-            throw RPCError(code: .notFound, message: "no SSH agent \(name); give one with --ssh \(name)")
+            throw RPCError(code: .notFound, message: "no SSH agent \(name); add --ssh \(name)")
         }
         return path
     }

@@ -39,6 +39,6 @@ struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
     ) async throws -> Moby_Filesync_V1_VerifyTokenAuthorityResponse { throw Self.unimplemented }
 
     private static var unimplemented: RPCError {
-        RPCError(code: .unimplemented, message: "this client hands out credentials, not tokens")
+        RPCError(code: .unimplemented, message: "this client provides credentials, not tokens")
     }
 }

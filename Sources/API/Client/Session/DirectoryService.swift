@@ -36,7 +36,7 @@ struct DirectoryService: Moby_Filesync_V1_FileSync.ServiceProtocol {
     func tarStream(
         request: StreamingServerRequest<Fsutil_Types_Packet>, context: ServerContext
     ) async throws -> StreamingServerResponse<Fsutil_Types_Packet> {
-        throw RPCError(code: .unimplemented, message: "TarStream is not offered; use DiffCopy")
+        throw RPCError(code: .unimplemented, message: "TarStream is not supported; use DiffCopy")
     }
 }
 

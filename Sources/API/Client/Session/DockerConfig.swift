@@ -124,7 +124,7 @@ package struct DockerConfig: Sendable, Hashable {
             throw .helperFailed(program, reason: text.trimmingCharacters(in: .whitespacesAndNewlines))
         }
         guard let answer = try? JSONDecoder().decode(HelperResponse.self, from: Data(output.bytes)) else {
-            throw .helperFailed(program, reason: "its answer is not JSON with Username and Secret")
+            throw .helperFailed(program, reason: "its output is not JSON with Username and Secret")
         }
         return Credentials(username: answer.Username == tokenUser ? "" : answer.Username, secret: answer.Secret)
     }

@@ -105,7 +105,7 @@ enum OutputError: Error, Hashable, CustomStringConvertible {
 
     var description: String {
         switch self {
-        case .cannotWrite(let path, let reason): "can't write the build's result to \(path): \(reason)"
+        case .cannotWrite(let path, let reason): "cannot write the build's result to \(path): \(reason)"
         case .dockerLoad:
             "`docker load` failed; is Docker running here? To write the image to a file, use -o type=docker,dest=FILE"
         }

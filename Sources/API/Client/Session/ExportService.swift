@@ -44,7 +44,7 @@ struct ExportService: RegistrableRPCService {
     ) async throws {
         switch exporter.target {
         case .none, .layout:
-            throw RPCError(code: .notFound, message: "exporter \(exporter.type) has no destination here")
+            throw RPCError(code: .notFound, message: "exporter \(exporter.type) has no destination on the client")
         case .directory(let path):
             try OutputError.makeDirectory(path)
             // Never by time and size: with SOURCE_DATE_EPOCH all files have one time.

@@ -55,7 +55,7 @@ extension Node {
         logger.warning(
             """
             steps of other nodes can reach this node's ports at \(named): gossip has \
-            no room for more addresses; bind the node and its client API to one address each, or give it fewer labels
+            no room for more addresses; bind the node and its client API to one address each, or use fewer labels
             """)
     }
 

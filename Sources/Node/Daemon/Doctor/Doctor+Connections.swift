@@ -28,7 +28,7 @@ extension Doctor {
         if let other = members.first(where: { $0.loadAt != nil && $0.load.keySet != keySet }) {
             findings.append(
                 Finding(
-                    .warning, .key, "has other cluster keys than \(other.name)",
+                    .warning, .key, "has different cluster keys than \(other.name)",
                     remedy: "compare `peerbuild keys list` on both; this is normal for some seconds during a rotation"))
         } else if !findings.contains(where: { $0.check == .key }) {
             let message =
@@ -68,7 +68,7 @@ extension Doctor {
                 && (address.isLoopback || peers.announcedAddresses.contains(address.host))
             guard !isOwn else { return nil }
             return Finding(
-                .error, .key, "seed \(address) takes the connection but refuses this node",
+                .error, .key, "seed \(address) accepts the connection but refuses this node",
                 remedy: "give both the same --cluster-key-file and --cluster-name, and --join the seed's --bind address"
             )
         case .refused, .silent, .unreachable:
@@ -118,7 +118,7 @@ extension Doctor {
             Finding(
                 .error, .mtu, "UDP to \(member.name): small datagrams arrive, large ones do not",
                 remedy:
-                    "correct the MTU of the interfaces on the way, or lower --packet-limit from \(settings.cluster.packetLimit)"
+                    "correct the MTU of the interfaces on the path, or lower --packet-limit from \(settings.cluster.packetLimit)"
             )
         ]
     }

@@ -92,7 +92,7 @@ final class Doctor: Sendable {
         let message = "\(disk.free / 1_000_000) MB are free"
         guard disk.free < DiskWatermark.lowBytes else { return Finding(.ok, .disk, message) }
         return Finding(
-            .warning, .disk, message + ", so steps go to other nodes",
+            .warning, .disk, message + ", so steps are scheduled on other nodes",
             remedy: "free space, run `peerbuild prune`, or move --root to a larger disk")
     }
 

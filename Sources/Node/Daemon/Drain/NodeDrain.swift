@@ -57,8 +57,8 @@ final class NodeDrain: Sendable {
         if beforeStop { isStopping.store(true, ordering: .releasing) }
         door.refusal =
             isStopping.load(ordering: .acquiring)
-            ? "node \(name) is stopping and begins no more builds; use another node of its cluster"
-            : "node \(name) is drained and begins no builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
+            ? "node \(name) is stopping and accepts no new builds; use another node of its cluster"
+            : "node \(name) is drained and accepts no new builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
         await peers.cluster.setDraining(true)
         let replicator = Replicator(
             copies: 1, costMin: 0, stores: stores, records: executing.records, digests: peers.digests,
@@ -143,10 +143,10 @@ enum DrainError: Error, CustomStringConvertible {
 
     var description: String {
         switch self {
-        case .stopping(let node): "node \(node) is stopping; it is in service again after its next start"
-        case .uncordoned(let node): "node \(node) was uncordoned before its drain was over"
+        case .stopping(let node): "node \(node) is stopping; it returns to service when it is restarted"
+        case .uncordoned(let node): "node \(node) was uncordoned before its drain finished"
         case .ambiguous(let node, let ids):
-            "several members are called \"\(node)\"; name one by its id: \(ids.map { "\($0)" }.joined(separator: ", "))"
+            "several nodes are named \"\(node)\"; select one by its ID: \(ids.map { "\($0)" }.joined(separator: ", "))"
         case .unanswered(let node, let cause):
             "node \(node) has stopped or is unreachable (\(cause)); "
                 + "see `peerbuild status`, or address it with --addr"
@@ -171,15 +171,15 @@ struct DrainFormatter {
         lastError = status.left > 0 ? status.lastError : mountsLeft > 0 ? mountError : nil
         remaining = [
             (sight.builds, "build", ""), (sight.steps, "step", ""),
-            (status.left, "result", " without a copy on a node in service"),
-            (mountsLeft, "cache mount", " without a copy on a node in service"),
+            (status.left, "result", " without a replica on a node in service"),
+            (mountsLeft, "cache mount", " without a replica on a node in service"),
         ].filter { $0.0 > 0 }.map { Self.count($0.0, $0.1) + $0.2 }
     }
 
     private static func count(_ count: Int, _ noun: String) -> String { "\(count) \(noun)\(count == 1 ? "" : "s")" }
 
     var underWay: DrainProgress {
-        let state = remaining.isEmpty ? "looks for results to hand over" : "has " + remaining.joined(separator: ", ")
+        let state = remaining.isEmpty ? "is looking for results to replicate" : "has " + remaining.joined(separator: ", ")
         return DrainProgress(.underWay, "node \(node) is draining: it \(state)")
     }
 
@@ -187,11 +187,11 @@ struct DrainFormatter {
     func last(after timeout: Duration?) -> DrainProgress {
         guard timeout != nil || !remaining.isEmpty else {
             let moved = status.bytes < 10_000_000 ? "\(status.bytes / 1_000) kB" : "\(status.bytes / 1_000_000) MB"
-            let results = "other nodes have its \(Self.count(status.kept, "result")), for which \(moved) moved"
+            let results = "other nodes have its \(Self.count(status.kept, "result")) (\(moved) transferred)"
             return DrainProgress(.complete, "node \(node) is drained: \(status.kept == 0 ? "it has no results" : results)")
         }
         var text = "node \(node) is not drained" + (timeout.map { " after \($0.components.seconds) s" } ?? "")
-        text += remaining.isEmpty ? ": it may have only copies of results" : ": it has " + remaining.joined(separator: ", ")
+        text += remaining.isEmpty ? ": some results may not be replicated" : ": it has " + remaining.joined(separator: ", ")
         if let lastError { text += " (\(lastError))" }
         return DrainProgress(.incomplete, text)
     }

@@ -27,7 +27,7 @@ struct DashboardRoutes: Sendable {
         guard request.path.hasPrefix("/live/") else { return Self.file(at: request.path) }
         // Other sites could not read the answers, but could take up all streams.
         guard request.headers["sec-fetch-site"] != "cross-site" else {
-            return .text("only the node's own page may ask for this", status: 403)
+            return .text("cross-site requests are not allowed", status: 403)
         }
         let (build, step) = (request.query["build"] ?? "", request.query["step"] ?? "")
         switch request.path {
@@ -50,7 +50,7 @@ struct DashboardRoutes: Sendable {
         let name = path == "/" ? "index.html" : String(path.dropFirst())
         var count = 0
         guard let type = name.split(separator: ".").last.flatMap({ types[String($0)] }),
-            let bytes = peerbuild_page_file(name, &count)
+            let bytes = peerbuild_dashboard_file(name, &count)
         else { return nil }
         return HTTPServerResponse(
             type: type + "; charset=utf-8", headers: headers,

@@ -57,7 +57,7 @@ extension Node {
 /// The node as the live page shows it.
 extension Node: DashboardSource {
     /// Its share of the live page.
-    package var live: DashboardService { server.live }
+    package var dashboard: DashboardService { server.dashboard }
 
     package var timelines: [BuildTimeline] { builds.timelines }
 
@@ -69,7 +69,7 @@ extension Node: DashboardSource {
         snapshot.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
         snapshot.drain = door.refusal == nil ? nil : server.drains.own.lastProgress
         snapshot.warnings = await peers.cluster.warnings
-        if let lack = executing.fitness.lack { snapshot.warnings.insert("gets no steps: \(lack)", at: 0) }
+        if let lack = executing.fitness.lack { snapshot.warnings.insert("cannot run steps: \(lack)", at: 0) }
         return snapshot
     }
 }

@@ -31,7 +31,7 @@ struct NodeMetrics: Sendable {
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
         text.add(
-            "peerbuild_trace_dropped_bytes_total", "Bytes of spans that no collector got.",
+            "peerbuild_trace_dropped_bytes_total", "Bytes of spans that were dropped before they reached the collector.",
             node.spans?.droppedBytes ?? 0)
         return HTTPServerResponse(type: MetricsText.contentType, body: .bytes(Array(text.text.utf8)))
     }
@@ -39,12 +39,12 @@ struct NodeMetrics: Sendable {
     /// With buildkitd's names and labels, so that its dashboards and alerts go on working.
     private static func addBuildKitMetrics(_ meters: MetricCounters.Readings, to text: inout MetricsText) {
         let builds = "buildkit_builds_total"
-        text.family(builds, "counter", "Builds that this node led to their end.")
+        text.family(builds, "counter", "Finished builds that this node coordinated.")
         text.sample(builds, ["status": "success"], "\(meters.succeeded.count)")
         for (code, count) in meters.failures.sorted(by: { $0.key < $1.key }) {
             text.sample(builds, ["status": "failure", "error_code": code], "\(count)")
         }
-        text.add("buildkit_builds_steps_total", "Steps and warnings of ended builds.", by: "kind", meters.steps)
+        text.add("buildkit_builds_steps_total", "Steps and warnings of finished builds.", by: "kind", meters.steps)
         text.add(
             "buildkit_build_duration_seconds", "Time from the request of a build to its end.",
             [(["status": "failure"], meters.failed), (["status": "success"], meters.succeeded)])
@@ -54,8 +54,8 @@ struct NodeMetrics: Sendable {
         var states: [String: UInt64] = ["alive": 0, "suspect": 0, "dead": 0, "left": 0]
         for member in members { states[member.state, default: 0] += 1 }
         text.add(
-            "peerbuild_members", "Members of the cluster as this node sees them, with itself.", by: "state", states)
-        text.add("peerbuild_builds_running", "Builds that this node leads now.", builds)
+            "peerbuild_members", "Members of the cluster as seen by this node, including itself.", by: "state", states)
+        text.add("peerbuild_builds_running", "Running builds that this node coordinates.", builds)
         text.add(
             "peerbuild_queue_wait_seconds", "Time for which steps waited for a slot of this node.",
             [([:], meters.queueWaits)])
@@ -66,7 +66,7 @@ struct NodeMetrics: Sendable {
         text.add("peerbuild_steps_running", "Steps that run at this node.", own.running)
         text.add("peerbuild_steps_queued", "Steps that wait for a slot of this node.", own.queued)
         text.add(
-            "peerbuild_draining", "1 while this node is cordoned or drains.",
+            "peerbuild_draining", "1 while this node is cordoned or draining.",
             own.conditions.contains("draining") ? 1 : 0)
         text.add("peerbuild_unable", "1 while this node cannot run steps.", own.conditions.contains("unable") ? 1 : 0)
     }
@@ -79,26 +79,26 @@ struct NodeMetrics: Sendable {
             "peerbuild_cluster_steps_running", "Steps that run in the cluster.", by: "platform",
             load.platforms.mapValues { UInt64($0.running) })
         text.add(
-            "peerbuild_cluster_slots", "Slots of the nodes that take new steps.", by: "platform",
+            "peerbuild_cluster_slots", "Slots of the nodes that accept new steps.", by: "platform",
             load.platforms.mapValues { UInt64($0.slots) })
     }
 
     private static func addSavings(_ meters: MetricCounters.Readings, _ counters: NodeCounters, to text: inout MetricsText) {
-        text.add("peerbuild_executions_total", "Steps that this node ran to a result.", counters.verticesExecuted)
+        text.add("peerbuild_executions_total", "Steps that this node executed successfully.", counters.verticesExecuted)
         text.add(
-            "peerbuild_executions_saved_total", "Steps of this node's builds that needed no run of their own.",
+            "peerbuild_executions_saved_total", "Steps of this node's builds that were cache hits or shared with another build.",
             by: "reason", ["cached": meters.stepsSavedByCache, "shared": meters.stepsSavedByDeduplication])
         text.add(
-            "peerbuild_cache_answers_total", "Look-ups of cache keys by the place of the result.", by: "answer",
+            "peerbuild_cache_answers_total", "Cache lookups by result: local hit, peer hit or miss.", by: "answer",
             ["local": meters.localCacheHits, "peer": meters.peerCacheHits, "miss": meters.cacheMisses])
         text.add(
-            "peerbuild_transfer_bytes_total", "Bytes of layers and blobs that moved.", by: "direction",
+            "peerbuild_transfer_bytes_total", "Transferred bytes of layers and blobs.", by: "direction",
             [
                 "from_peers": counters.layerBytesPulled, "to_peers": counters.layerBytesServed,
                 "from_registries": counters.registryBytesPulled,
             ])
         text.add(
-            "peerbuild_transfer_saved_bytes_total", "Bytes of pulled layers that did not have to move.", by: "reason",
+            "peerbuild_transfer_saved_bytes_total", "Bytes of pulled layers that did not have to be transferred.", by: "reason",
             [
                 "deduplicated": counters.layerBytesDeduplicated, "resumed": counters.layerBytesResumed,
                 "not_read": counters.layerBytesLeftOut,
@@ -108,12 +108,12 @@ struct NodeMetrics: Sendable {
     private func addDisk(_ sizes: [String: UInt64], _ meters: MetricCounters.Readings, to text: inout MetricsText) {
         text.add("peerbuild_store_bytes", "Bytes that this node keeps between builds.", by: "kind", sizes)
         if let disk = node.diskSizes {
-            text.add("peerbuild_store_limit_bytes", "Size of the store above which it is collected.", disk.limit)
+            text.add("peerbuild_store_limit_bytes", "Size of the store above which garbage collection evicts.", disk.limit)
             text.add("peerbuild_disk_free_bytes", "Free bytes of the file system of the root directory.", disk.free)
             text.add("peerbuild_disk_size_bytes", "Size of the file system of the root directory.", disk.total)
         }
-        text.add("peerbuild_collection_seconds", "Time that collections of the disk took.", [([:], meters.gcDurations)])
-        text.add("peerbuild_collection_freed_bytes_total", "Bytes that collections freed.", meters.gcFreedBytes)
+        text.add("peerbuild_collection_seconds", "Duration of garbage collections.", [([:], meters.gcDurations)])
+        text.add("peerbuild_collection_freed_bytes_total", "Bytes that garbage collection freed.", meters.gcFreedBytes)
         let integrity = node.integrityCounts
         text.add(
             "peerbuild_corruptions_total", "Corrupt items that this node quarantined.", by: "kind", integrity.found)

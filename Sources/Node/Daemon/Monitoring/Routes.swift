@@ -19,7 +19,7 @@ package struct Routes: Sendable {
     package init(node: Node, records: any RecordedBuilds, certificateExpiry: @escaping @Sendable () -> Int?) {
         self.node = node
         metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
-        dashboard = DashboardRoutes(cluster: node.live.cluster, records: records)
+        dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records)
     }
 
     /// The response to a request that the server has let in.
@@ -30,7 +30,7 @@ package struct Routes: Sendable {
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
         case "/api/v1/load": return LoadReport.response(await node.clusterLoad(), platform: request.query["platform"])
         case "/metrics": return await metrics.response()
-        default: return await dashboard.respond(request) ?? .text("this node has nothing at this path", status: 404)
+        default: return await dashboard.respond(request) ?? .text("not found", status: 404)
         }
     }
 }

@@ -71,7 +71,7 @@ struct FileSystemCheck {
         let free = UInt64(status.f_bavail) * UInt64(status.f_frsize)
         guard free < DiskWatermark.lowBytes else { return }
         logger.warning(
-            "the disk of \(root) has \(free) bytes free: until it has \(DiskWatermark.recoveredBytes), steps go to other nodes; free space or run `peerbuild prune --node NODE`"
+            "the disk of \(root) has \(free) bytes free: until it has \(DiskWatermark.recoveredBytes), steps are scheduled on other nodes; free space or run `peerbuild prune --node NODE`"
         )
     }
 
@@ -88,7 +88,7 @@ struct FileSystemCheck {
         }
         // The deepest mount wins, and of two at one mount point the later one.
         let type = mounts.reversed().max { $0.mountPoint.utf8.count < $1.mountPoint.utf8.count }?.fileSystemType
-        return type == "overlay" ? "overlay, which a container's own files are on," : type ?? "its file system"
+        return type == "overlay" ? "overlay (a container's root file system)" : type ?? "its file system"
     }
 
     private var isOverlay: Bool { fileSystem.hasPrefix("overlay") }

@@ -10,7 +10,7 @@ final class RootLock: Sendable {
         do {
             try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
         } catch {
-            throw NodeError.root(root, "it cannot be made: \(error.localizedDescription)")
+            throw NodeError.root(root, "it cannot be created: \(error.localizedDescription)")
         }
         // New directories, those of layers too, would inherit a set-group-ID bit, as Kubernetes' fsGroup sets it.
         var status = stat()

@@ -25,14 +25,14 @@ struct RootMetadata {
             guard !layers.isEmpty else { return }
             throw .root(
                 root,
-                "\(path) is damaged; if this version made the layers, mend it with `echo \(known) >\(path)` and run "
-                    + "`peerbuild store verify --repair`, else delete it and the node drops them")
+                "\(path) is damaged; if this version wrote the layers, repair it with `echo \(known) >\(path)` and run "
+                    + "`peerbuild store verify --repair`, or delete it to drop the layers")
         }
         guard found > known else { return }
         throw .root(
             root,
             "its layers have format \(found), and this version knows \(known); use the newer peerbuild or another --root, "
-                + "or delete \(path) and the node drops them")
+                + "or delete \(path) to drop them")
     }
 
     /// Writes this node's name down, and logs it when the directory was another node's.

@@ -18,7 +18,7 @@ struct RootOwnership {
         let isRootless = UserNamespace.current != nil
         guard let names = DirectoryListing.names(path) else {
             guard isRootless, DirectoryListing.names(root + "/snapshots/layers")?.isEmpty == false else { return }
-            throw .root(root, "its layers are those of a node that ran as root; run as root, or use another --root")
+            throw .root(root, "its layers were written by a node that ran as root; run as root, or use another --root")
         }
         guard isRootless else {
             throw .root(root, "it belongs to a rootless node; run the command as that user, or use another --root")
@@ -30,8 +30,8 @@ struct RootOwnership {
             else { continue }
             throw .root(
                 root,
-                "its files were written when the id \(id) stood for another one; restore the ranges in /etc/subuid and "
-                    + "/etc/subgid and put new ones behind them, or use another --root (XDG_STATE_HOME for a build "
+                "its files were written when ID \(id) had another mapping; restore the ranges in /etc/subuid and "
+                    + "/etc/subgid and append new ones after them, or use another --root (XDG_STATE_HOME for a build "
                     + "without a node)")
         }
     }

@@ -93,8 +93,8 @@ package enum StoreVerificationError: Error, CustomStringConvertible {
         switch self {
         case .noStore(let root): "\(root) has no store; pass the --root directory of a node"
         case .nodeRuns(let root):
-            "a node runs on \(root): stop it before --repair; "
-                + "without --repair the check works while it runs"
+            "a node is running on \(root); stop it before --repair. "
+                + "Without --repair, verification also works while it runs"
         }
     }
 }

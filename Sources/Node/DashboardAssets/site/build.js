@@ -1,8 +1,8 @@
-// The head of one build, and two builds side by side.
+// The header of a build's view, and the comparison of two builds.
 
 import {criticalPath, ordered, took, words} from './graph.js';
 import {allBuilds, find, now} from './model.js';
-import {badge, buildLink, buildState, count, duration, h, meter, moment, parts, size, sum, tile, title} from './words.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, parts, size, sum, tile, title} from './format.js';
 
 const lasted = build => (build.end ?? build.isLost ?? now()) - build.start;
 const operations = build => ordered(build).filter(step => step.kind === 'run' || step.kind === 'files');
@@ -12,8 +12,8 @@ const back = h('a.back', {href: '#'}, '← Cluster');
 
 export function missing(ref, build) {
   if (build === undefined) return [back, h('h1', 'Looking for the build…')];
-  return [back, h('h1', 'No live node knows this build'), h('p', h('code', ref), ' may not have begun yet. Or its home died while it ran, and its client has not '
-    + 'gone on at another node. Or its record is too old. This page keeps looking.')];
+  return [back, h('h1', 'No live node knows this build'), h('p', h('code', ref), ' may not have started yet, its coordinator may have failed before its client failed over, '
+    + 'or its record may have expired. This page keeps looking.')];
 }
 
 export function head(build) {
@@ -26,18 +26,18 @@ export function head(build) {
       h('select', {'data-action': 'compare', 'aria-label': 'Compare with another build', 'disabled': !others.length}, h('option', {value: ''}, 'Compare with…'),
         others.slice(0, 50).map(other => h('option', {value: other.ref}, `${title(other)}, ${moment(other.start, now())}, ${duration(lasted(other))}`))),
       h('button', {'data-action': 'trace'}, '↓ Chrome trace'))),
-    h('p', `Began at ${moment(build.start, now())}${build.home ? ` at node ${build.home}` : ''} · `, h('code', build.ref)),
-    h('p.error', build.isLost && !build.end ? `Node ${build.home} is gone. If the client goes on at another node, so does this page.` : build.error),
+    h('p', `Started at ${moment(build.start, now())}${build.home ? ` at node ${build.home}` : ''} · `, h('code', build.ref)),
+    h('p.error', build.isLost && !build.end ? `Node ${build.home} is unreachable. If the client fails over to another node, this page follows it.` : build.error),
     h('div.tiles',
       tile(duration(lasted(build)), build.end ? `for ${duration(sum(ran, step => took(step, build)))} of work on ${count(new Set(ran.map(step => step.node)).size, 'node')}`
         : `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')} done`),
       tile(duration(sum(path, step => took(step, build))), `on the critical path${waited >= 100 ? `, and ${duration(waited)} waiting` : ''}`),
       tile(`${steps.filter(isSaved).length} of ${steps.length}`, 'steps cached or shared'),
-      tile(size(moved(build)), 'moved between nodes')),
+      tile(size(moved(build)), 'transferred between nodes')),
   ];
 }
 
-// Steps are the same if their stages and commands are, whatever their numbers.
+// Steps match if they have the same stage and command, regardless of their numbers.
 function byName(build) {
   const steps = new Map();
   for (const step of operations(build)) {
@@ -66,7 +66,7 @@ export function comparison(...refs) {
     back, h('h1', Math.abs(gain) < 100 ? 'Both builds took the same time' : `The later build was ${duration(Math.abs(gain))} ${gain > 0 ? 'faster' : 'slower'}`),
     h('div.tiles', builds.map((build, side) => tile(duration(lasted(build)),
       [`${side ? 'later' : 'earlier'}: `, h('a', {href: buildLink(build.ref)}, title(build)), `, ${moment(build.start, now())}, ${buildState(build)[1]} · `
-        + `${operations(build).filter(isSaved).length} of ${operations(build).length} steps cached or shared · ${size(moved(build))} moved`]))),
+        + `${operations(build).filter(isSaved).length} of ${operations(build).length} steps cached or shared · ${size(moved(build))} transferred`]))),
     h('section.card', h('div.pair.hint', ['step', 'earlier', 'later', 'change'].map(name => h('span', name))),
       pairs.map(pair => h('div.pair', h('code', (pair[1] ?? pair[0]).name), pair.map(cell), change(pair)))),
   ];

@@ -1,9 +1,9 @@
-// The cluster in words: what it does, what waits, what it has saved, and how its nodes are.
+// The text panels of the cluster view: summary, queue, savings, builds and node health.
 
 import {allBuilds, hue, model, now} from './model.js';
-import {badge, buildLink, buildState, count, duration, h, meter, moment, parts, size, sum, tile, title} from './words.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, parts, size, sum, tile, title} from './format.js';
 
-// Lists that the reader has opened beyond their first rows.
+// The lists that the user has expanded.
 export const opened = new Set();
 
 function firstOf(name, things, limit, row) {
@@ -36,11 +36,11 @@ export function headline() {
   const slots = `${count(nodes.length, 'node')} with ${count(sum(nodes, node => node.slots), 'slot')}`;
   if (builds) {
     const more = [queued.length && `${queued.length} in the queue`, following && `${following} shared between builds`];
-    return [h('h1', `${count(builds, 'build')} under way`), h('p', [`${count(running.length, 'step')} running on ${slots}`, ...more].filter(Boolean).join(' · '))];
+    return [h('h1', `${count(builds, 'build')} running`), h('p', [`${count(running.length, 'step')} running on ${slots}`, ...more].filter(Boolean).join(' · '))];
   }
   return [
     h('h1', 'Nothing to build'),
-    h('p', `${slots}. Begin with `, h('code', 'peerbuild build .'),
+    h('p', `${slots}. Start with `, h('code', 'peerbuild build .'),
       model.members.length === 1 && [' or add a node with ', h('code', 'peerbuild node --join')]),
   ];
 }
@@ -62,7 +62,7 @@ export function saved() {
   ];
 }
 
-// Plays each node's queue through with the times that such steps took before, else those of the node's last steps.
+// Simulates each node's queue with the steps' estimated durations, or else with the mean of the node's recent steps.
 function forecast(running, queued) {
   const time = now(), past = new Map(), free = new Map();
   for (const build of model.builds.values()) {
@@ -75,7 +75,7 @@ function forecast(running, queued) {
   }
   const expected = step => step.expected ?? (past.has(step.node) ? past.get(step.node).time / past.get(step.node).steps : Infinity);
   for (const member of model.members) free.set(member.name, {slots: member.slots ?? 1, ends: []});
-  // A step that is overdue may well take half as long again.
+  // An overdue step is assumed to need another half of its overrun.
   for (const {step} of running) free.get(step.node)?.ends.push(Math.max(expected(step) - (time - step.start), (time - step.start - expected(step)) / 2));
   for (const entry of queued) {
     const node = free.get(entry.step.node);
@@ -113,22 +113,22 @@ export function builds() {
 }
 
 const conditions = {
-  'stalled': 'answers late', 'udp-blocked': 'gets no UDP packets', 'address-doubtful': 'may have a wrong --advertise address',
-  'disk-low': 'is short of disk', 'unable': 'cannot run steps', 'key-set-differs': 'has other cluster keys',
+  'stalled': 'responds slowly', 'udp-blocked': 'gets no UDP packets', 'address-doubtful': 'may have a wrong --advertise address',
+  'disk-low': 'is low on disk space', 'unable': 'cannot run steps', 'key-set-differs': 'has different cluster keys',
 };
 
-// A sentence about a node, and whether it needs a look: 0 no, 1 perhaps, 2 yes.
+// Returns a severity (0 healthy, 1 warning, 2 error) and a sentence about a node.
 function condition(member, node, running) {
   const {name, state} = member, flags = member.conditions ?? [];
   if (state === 'left') return [0, `${name} has left the cluster`];
-  if (state === 'dead') return [2, `${name} is gone: it has stopped answering`];
-  if (state !== 'alive') return [2, `${name} does not answer, and may be gone`];
+  if (state === 'dead') return [2, `${name} is dead: it has stopped responding`];
+  if (state !== 'alive') return [2, `${name} is not responding and may be dead`];
   if (node?.drain) return [1, node.drain.replace(/^node /, '')];
   const faults = flags.filter(flag => flag in conditions).map(flag => conditions[flag]);
   if (faults.length) return [2, `${name} ${faults.join(', and ')}`];
   if (flags.includes('draining')) return [1, `${name} is cordoned: it gets no new steps${running ? `, and has ${count(running, 'step')} left` : ''}`];
-  if (!node) return now() - model.since < 3e3 ? [0, `${name} is being asked…`] : [1, `${name} tells nothing of its work; it has version ${member.version}`];
-  return [node.warnings ? 1 : 0, `${name} is ${node.warnings ? 'up' : 'well'}, and ${running ? `runs ${count(running, 'step')}` : 'idle'}`];
+  if (!node) return now() - model.since < 3e3 ? [0, `${name} is connecting…`] : [1, `${name} sends no dashboard data; it has version ${member.version}`];
+  return [node.warnings ? 1 : 0, `${name} is ${node.warnings ? 'up' : 'healthy'} and ${running ? `runs ${count(running, 'step')}` : 'is idle'}`];
 }
 
 export function health() {
@@ -143,6 +143,6 @@ export function health() {
     h('span.main', h('span', words), node && h('small', `${size(node.cache)} of layers${node.disk ? ` · ${size(node.free)} of ${size(node.disk)} free` : ''}`),
       node?.warnings?.map(warning => h('small', warning))),
     node?.disk && h('span.side', h('small', `disk ${Math.round(100 - 100 * node.free / node.disk)} % full`), meter(1 - node.free / node.disk)));
-  const unwell = nodes.filter(node => node.level).length;
-  return [heading('Disks and health', unwell ? `${unwell} of ${nodes.length} to look at` : 'all is well'), firstOf('health', nodes, 6, row)];
+  const unhealthy = nodes.filter(node => node.level).length;
+  return [heading('Disks and health', unhealthy ? `${unhealthy} of ${nodes.length} need attention` : 'all healthy'), firstOf('health', nodes, 6, row)];
 }

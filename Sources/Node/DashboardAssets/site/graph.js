@@ -1,24 +1,24 @@
-// A build's steps as a graph and on a time line, with the path that its time has taken.
+// A build's steps as a graph and as a timeline, with the critical path.
 
 import {now, partner} from './model.js';
-import {badge, buildLink, count, duration, h, parts, signs, stateWords} from './words.js';
+import {badge, buildLink, count, duration, h, parts, signs, stateLabel} from './format.js';
 
-// More steps fit no screen; the trace has them all.
+// More steps do not fit on a screen. The trace has all of them.
 const shownMax = 200, rowHeight = 86, cardHeight = 62;
 
 export const ordered = build => [...build.steps.values()].sort((a, b) => a.place - b.place);
 export const took = (step, build) => step.start ? (step.end ?? build.end ?? build.isLost ?? now()) - step.start : 0;
-export const words = (step, build) => stateWords(step, build, partner(step, build));
+export const words = (step, build) => stateLabel(step, build, partner(step, build));
 const inputsOf = (step, build) => (step.inputs ?? []).map(id => build.steps.get(id)).filter(input => input?.place < step.place);
 
-// From the step that ends last back to the beginning, each time by the input that came last.
+// Walks back from the step that finished last, always to the input that finished last.
 export function criticalPath(build) {
   const begun = ordered(build).filter(step => step.start || step.queued), end = step => step.end ?? Infinity;
   const last = steps => steps.reduce((a, b) => !a || end(b) >= end(a) ? b : a, undefined);
   const path = new Set();
   for (let step = last(begun); step && !path.has(step);) {
     path.add(step);
-    // An export has no inputs: it waits for all that came before it.
+    // An export has no inputs: it waits for all earlier steps.
     step = last(step.kind === 'other' ? begun.filter(other => !path.has(other) && other.end <= step.start) : inputsOf(step, build).filter(input => input.end));
   }
   return path;
@@ -31,7 +31,7 @@ function chosen(build, path) {
   return steps.sort((a, b) => weight(b) - weight(a)).slice(0, shownMax).sort((a, b) => a.place - b.place);
 }
 
-// Rows by depth; a step goes on in the column of its input.
+// Assigns rows by depth. A step continues the column of its input.
 function place(steps, build) {
   const cells = new Map(steps.map(step => [step, {step, inputs: [], readers: [], row: 0}]));
   for (const cell of cells.values()) {
@@ -41,7 +41,7 @@ function place(steps, build) {
   const linked = [...cells.values()].filter(cell => cell.inputs.length || cell.readers.length || cell.step.kind === 'run' || cell.step.kind === 'files');
   for (const cell of linked) if (!cell.inputs.length && cell.readers.length) cell.row = Math.min(...cell.readers.map(reader => reader.row)) - 1;
   const taken = new Set(), isFree = (row, column) => !taken.has(`${row} ${column}`);
-  // The longest chain that grows from a step stays in its column.
+  // The longest chain that starts at a step stays in its column.
   for (const cell of [...linked].reverse()) cell.length = 1 + Math.max(0, ...cell.readers.filter(reader => reader.inputs[0] === cell).map(reader => reader.length));
   for (const cell of linked.sort((a, b) => a.row - b.row || b.length - a.length)) {
     cell.column = cell.inputs.map(input => input.column).find(column => isFree(cell.row, column));
@@ -59,7 +59,7 @@ export function graph(build, selected) {
   const edge = (from, to) => {
     const x0 = from.column + 0.5, x1 = to.column + 0.5, y0 = from.row * rowHeight + cardHeight;
     let x = x0;
-    // An edge that would cross a step goes down beside the column, each on a rail of its own.
+    // An edge that would cross a step runs beside the column, at its own offset.
     for (let row = from.row + 1; row < to.row && x === x0; row++) {
       if (isFree(row, from.column)) continue;
       const side = from.column + (to.column > from.column ? 1 : 0);
@@ -80,7 +80,7 @@ export function graph(build, selected) {
     cells.length ? h('div.scroll', h('div.graph', {'--columns': columns, '--height': `${height}px`},
       h('svg', {'viewBox': `0 0 ${columns} ${height}`, 'preserveAspectRatio': 'none', 'aria-hidden': true},
         cells.flatMap(cell => cell.inputs.map(input => edge(input, cell)))),
-      cells.map(card))) : h('p.empty', build.end ? 'This build has left no graph.' : 'The graph is not made yet.'),
+      cells.map(card))) : h('p.empty', build.end ? 'This build has no graph.' : 'The graph is not available yet.'),
   ];
 }
 
@@ -94,12 +94,12 @@ export function timeline(build, selected) {
       step.start && h(`i.${step.state in signs ? step.state : 'pending'}`, {'--from': share(step.start), '--to': share(step.end ?? end)})),
     h('b', step.start && duration(took(step, build))));
   return [
-    h('div.title', h('h2', 'Time line'), h('span.hint', h('i.key.waited'), 'waiting')),
+    h('div.title', h('h2', 'Timeline'), h('span.hint', h('i.key.waited'), 'waiting')),
     h('div.rows', chosen(build, path).sort((a, b) => begin(a) - begin(b) || 0).map(row)),
   ];
 }
 
-// The build in the format of chrome://tracing and Perfetto: a process for each node, a thread for steps that do not overlap.
+// Exports the build for chrome://tracing and Perfetto: a process per node, and a thread per set of non-overlapping steps.
 export function trace(build) {
   const path = criticalPath(build), nodes = new Map(), traceEvents = [];
   for (const step of ordered(build).filter(step => step.start).sort((a, b) => (a.queued ?? a.start) - (b.queued ?? b.start))) {

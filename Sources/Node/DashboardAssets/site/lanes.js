@@ -1,14 +1,14 @@
-// The lanes: a row for each slot of each node, on a canvas that draws only the part in sight.
+// The lanes: a row for each slot of each node, on a canvas that draws only the visible part.
 
 import {hue, model, now} from './model.js';
-import {buildLink, duration, parts, size, title} from './words.js';
+import {buildLink, duration, parts, size, title} from './format.js';
 
 const scroller = document.getElementById('lanes-scroll'), canvas = scroller.querySelector('canvas');
 const pen = canvas.getContext('2d');
 const axis = 26, thin = 7, padding = 7, heightMax = 560, arrowsMax = 24;
-// A home hears of a step's end a moment after its slot has gone to the next one.
+// A coordinator learns that a step has finished shortly after the next step has taken its slot.
 const overlap = 1500;
-const usualHint = 'A box is a step in a slot, a thin line is work on files and images, an arrow is layers that move.';
+const usualHint = 'A box is a step in a slot, a thin line is work on files and images, an arrow is a layer transfer.';
 
 const spanMax = 600e3, busySpanMax = () => Math.max(30e3, width * 60);
 
@@ -27,7 +27,7 @@ export function readColours() {
   colours.font = style.fontFamily;
 }
 
-// Puts steps into rows; a step keeps its row while that is free.
+// Assigns steps to rows. A step keeps its row as long as that is free.
 export function arrange() {
   const byName = new Map(), byID = new Map(), seen = new Map(), before = rows;
   const fresh = model.members.filter(member => member.state !== 'left').map(member => ({member, boxes: [], others: [], running: 0, queued: 0}));
@@ -47,7 +47,7 @@ export function arrange() {
         if (!isOthers && (step.end ?? Infinity) - step.start > 50) lane.others.push({step, build});
         continue;
       }
-      // Builds of one home share a run; it is drawn for the first one, unless that has left.
+      // Builds of one coordinator can share an execution. It is drawn for the first build that was not cancelled.
       const id = step.run ??= `${step.key}/${step.start}`, twin = seen.get(id);
       if (!twin) lane.boxes.push(seen.set(id, {id, step, build}).get(id));
       else if (twin.step.state === 'cancelled' || (!isOthers && step.state !== 'cancelled')) Object.assign(twin, {step, build});
@@ -69,7 +69,7 @@ export function arrange() {
       rows.set(box.id, box.row = row);
       if (!box.step.end) lane.running++;
     }
-    // Slots that nothing has used take no room beyond the first few.
+    // Unused slots get no row, except for the first few.
     lane.rows = Math.max(ends.length, Math.min(slots, 4), 1);
     lane.y = y;
     y += lane.height = Math.max(44, lane.rows * slot + thin + 2 * padding);
@@ -85,7 +85,7 @@ export function arrange() {
   height = Math.min(y, heightMax);
 }
 
-// Milliseconds in which the lanes move by a pixel.
+// The time in milliseconds in which the lanes scroll by one pixel.
 export const pixelTime = () => span / Math.max(1, width);
 export const isMoving = () => lanes.some(lane => lane.running);
 
@@ -99,13 +99,13 @@ export function draw() {
   const wanted = view.span || Math.min(isMoving() ? busySpanMax() : spanMax, Math.max(15e3, (time - earliest) * 1.04));
   span = Math.abs(wanted - span) < span / 50 || !isMoving() || !span ? wanted : span + (wanted - span) / 4;
   const x = moment => right - (time - moment) / span * (right - left);
-  const inSight = lane => lane.y + lane.height > top + axis && lane.y < top + height;
+  const isVisible = lane => lane.y + lane.height > top + axis && lane.y < top + height;
   pen.setTransform(scale, 0, 0, scale, 0, -top * scale);
   pen.clearRect(0, top, width, height);
   pen.textBaseline = 'middle';
   pen.textAlign = 'left';
   hits = [];
-  const shown = lanes.filter(inSight);
+  const shown = lanes.filter(isVisible);
   for (const lane of shown) drawLabel(lane, left, right);
   pen.save();
   pen.beginPath();
@@ -113,8 +113,8 @@ export function draw() {
   pen.clip();
   pen.font = `500 ${slot > 20 ? 12 : 11}px ${colours.font}`;
   for (const lane of shown) drawSteps(lane, x, left, time);
-  const visible = arrows.filter(({pull, from, to}) => x(pull.end) > left && inSight(to) && from !== to).slice(0, arrowsMax);
-  visible.forEach((arrow, rank) => drawArrow(arrow, x, rank < (width < 500 ? 1 : 4) && inSight(arrow.from), inSight(arrow.from)));
+  const visible = arrows.filter(({pull, from, to}) => x(pull.end) > left && isVisible(to) && from !== to).slice(0, arrowsMax);
+  visible.forEach((arrow, rank) => drawArrow(arrow, x, rank < (width < 500 ? 1 : 4) && isVisible(arrow.from), isVisible(arrow.from)));
   pen.restore();
   drawAxis(x, left, right, time);
 }
@@ -134,7 +134,7 @@ function drawLabel(lane, left, right) {
   pen.fillText(!isUp ? member.state : member.conditions?.includes('draining') ? 'draining' : load, 16, lane.y + 33, left - 20);
 }
 
-// By an average width of letters: measuring each text would cost more than drawing it.
+// Uses an average letter width, because measuring each text would cost more than drawing it.
 function cut(text, room, letter) {
   const fits = Math.floor(room / letter);
   return text.length <= fits ? text : fits < 4 ? '' : text.slice(0, fits - 1) + '…';
@@ -173,10 +173,10 @@ function drawSteps(lane, x, left, time) {
 }
 
 function drawArrow({pull, from, to}, x, hasLabel, isWhole) {
-  // Its area grows with the bytes: 1 px for nothing, 10 px for 100 MB.
+  // The thickness grows with the square root of the size: 1 px for 0 bytes, 10 px for 100 MB.
   const thickness = Math.min(14, 1 + Math.sqrt(pull.bytes / 1.2e6)), head = 4 + thickness, down = Math.sign(to.y - from.y);
   const y1 = to.y + to.height / 2 - down * (to.height / 2 - padding - 6);
-  // One from a node out of sight is a stub.
+  // An arrow from a node that is scrolled out of view is a stub.
   const y0 = isWhole ? from.y + from.height / 2 + down * (from.height / 2 - padding - 2) : y1 - down * (head + 12);
   const x1 = x(pull.end), x0 = isWhole ? Math.min(x(pull.start), x1 - 10) : x1, neck = y1 - down * head, middle = (y0 + neck) / 2;
   pen.strokeStyle = pen.fillStyle = colours.ink;

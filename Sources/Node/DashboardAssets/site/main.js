@@ -1,4 +1,4 @@
-// Chooses the view by the address, and draws it one part a frame, so that no frame is long.
+// Selects the view from the URL, and renders one part per frame to keep frames short.
 
 import {comparison, head, missing} from './build.js';
 import * as cluster from './cluster.js';
@@ -6,19 +6,19 @@ import {graph, timeline, trace} from './graph.js';
 import * as lanes from './lanes.js';
 import {find, follow, model} from './model.js';
 import {closeLog, stepPanel} from './step.js';
-import {h, show, title} from './words.js';
+import {h, show, title} from './format.js';
 
-// Milliseconds between two rounds of all parts: at least, and at most; between two pictures of lanes that move.
-const roundMin = 250, roundMax = 1000, lanesPeriod = 40;
+// In milliseconds: the minimum and maximum interval between full renders, and the interval between frames of the lanes.
+const roundMin = 250, roundMax = 1000, lanesInterval = 40;
 const element = id => document.getElementById(id);
 const part = (id, describe) => () => show(element(id), describe());
 let route = [], parts = [], todo = [], isChanged = true, roundAt = 0, drawnAt = 0, timer, frame, stream;
-// Lets the stream go on with the text that it holds; it gets every second frame at most.
+// Lets the stream process its buffered text, in at most every second frame.
 let resume, hasResumed = false;
 model.turn = () => new Promise(resolve => { resume = resolve; });
 
-function linkWords() {
-  if (model.link === 'lost') return h('span.badge.failed', `✕ ${model.trouble || 'the node does not answer'}; trying again`);
+function connectionBadge() {
+  if (model.link === 'lost') return h('span.badge.failed', `✕ ${model.error || 'the node does not answer'}; trying again`);
   const own = model.members.find(member => member.self);
   return h(`span.badge.${own ? 'ran' : 'pending'}`, own ? `● live from ${own.name}` : '○ connecting');
 }
@@ -51,7 +51,7 @@ function navigate() {
   if (before[0] !== route[0] || before[1] !== route[1]) scrollTo(0, 0);
   document.title = 'PeerBuild';
   closeLog();
-  parts = [part('link', linkWords), ...{
+  parts = [part('link', connectionBadge), ...{
     build: () => buildParts(route[1], route[2]),
     comparison: () => [part('comparison', () => comparison(route[1], route[2]))],
     cluster: () => [
@@ -73,17 +73,17 @@ function tick() {
   }
   const time = performance.now(), moves = !element('cluster').hidden && model.link === 'live' && lanes.isMoving();
   if (!todo.length && time - roundAt >= (isChanged ? roundMin : roundMax)) [todo, isChanged, roundAt] = [[...parts], false, time];
-  // Before the work: a part that fails does not end the page.
+  // Schedule the next tick first, so that an exception in one part does not stop the page.
   if (todo.length || resume) frame = requestAnimationFrame(tick);
-  else timer = setTimeout(() => { frame = requestAnimationFrame(tick); }, moves ? lanesPeriod / 2 : roundMin / 2);
-  if (moves && time - drawnAt >= Math.max(lanes.pixelTime(), (todo.length ? 2 : 1) * lanesPeriod)) {
+  else timer = setTimeout(() => { frame = requestAnimationFrame(tick); }, moves ? lanesInterval / 2 : roundMin / 2);
+  if (moves && time - drawnAt >= Math.max(lanes.pixelTime(), (todo.length ? 2 : 1) * lanesInterval)) {
     drawnAt = time;
     lanes.draw();
   } else todo.shift()?.();
 }
 
-// A page that nobody sees costs the cluster nothing.
-function attend() {
+// A hidden page closes its stream, so that it puts no load on the cluster.
+function connectIfVisible() {
   stream?.abort();
   clearTimeout(timer);
   cancelAnimationFrame(frame);
@@ -120,9 +120,9 @@ addEventListener('change', ({target}) => {
   target.value = '';
 });
 addEventListener('hashchange', navigate);
-document.addEventListener('visibilitychange', attend);
+document.addEventListener('visibilitychange', connectIfVisible);
 prefersDark.addEventListener('change', () => applyTheme());
 model.onChange = () => { isChanged = true; };
 applyTheme();
 navigate();
-attend();
+connectIfVisible();

@@ -1,16 +1,16 @@
-// The cluster as the node's stream tells it (docs/how-to/dashboard.md). It keeps what the nodes keep, so it does not grow with time.
+// The cluster's state from the node's event stream. It mirrors what the nodes keep, so it does not grow over time.
 
-const silenceLimit = 10e3, retryDelay = 2e3;
-// Builds whose home has gone stay so long, and so many records are kept.
-const lostAge = 600e3, recordsMax = 24;
+const idleTimeout = 10e3, retryDelay = 2e3;
+// The time for which builds of a lost coordinator stay visible, and the number of cached history records.
+const lostTTL = 600e3, recordsMax = 24;
 
 export const model = {
   sources: new Map(), // by node id; '-' has the members
   members: [], builds: new Map(), lost: new Map(), records: new Map(), newest: [],
-  offset: 0, link: 'connecting', trouble: '', since: 0, ends: 0, onChange() {},
-  turn: async () => {}, // ends in a frame that has no other work
+  offset: 0, link: 'connecting', error: '', since: 0, ends: 0, onChange() {},
+  turn: async () => {}, // resolves in a frame that has no other work
 };
-// The node's time; it stands still while the node says nothing, and so does the picture.
+// The node's time. It stops while the connection is lost, which freezes the view.
 export const now = () => model.link === 'lost' ? model.lostAt : Date.now() + model.offset;
 
 const newSource = () => ({builds: new Map(), pulls: new Map(), members: new Map()});
@@ -37,24 +37,24 @@ function take(source, line) {
 
 const hues = new Map();
 let huesGiven = 0;
-// Builds that begin one after the other get hues that lie far apart.
+// Consecutive builds get hues that are far apart.
 export const hue = build => hues.get(build.ref) ?? 250;
 
-function settle() {
+function rebuild() {
   model.members = [...model.sources.get('-')?.members.values() ?? []];
   for (const source of model.sources.values()) if (source !== model.sources.get('-')) model.members.push(...source.members.values());
   model.members.sort((a, b) => byName.compare(a.name, b.name));
   const all = [...model.sources.values()].flatMap(source => [...source.builds.values()]).filter(build => build.start);
-  // A build that has moved counts at its later home.
+  // After a failover, the build's latest coordinator wins.
   model.builds = new Map(all.sort((a, b) => a.start - b.start).map(build => [build.ref, build]));
-  for (const [ref, build] of model.lost) if (model.builds.has(ref) || now() - build.isLost > lostAge) model.lost.delete(ref);
+  for (const [ref, build] of model.lost) if (model.builds.has(ref) || now() - build.isLost > lostTTL) model.lost.delete(ref);
   for (const ref of hues.keys()) if (!model.builds.has(ref)) hues.delete(ref);
   for (const ref of model.builds.keys()) if (!hues.has(ref)) hues.set(ref, Math.round(255 + 137.5 * huesGiven++) % 360);
   markFollowers();
   model.onChange();
 }
 
-// A home hears only after a second that its step follows the run of another home's; until then the later one counts as such.
+// A coordinator learns only after a second that its step is shared with another coordinator. Until then, assume it of the later step.
 let followers = [];
 function markFollowers() {
   for (const step of followers) step.state = 'running';
@@ -67,23 +67,23 @@ function markFollowers() {
 }
 const byName = new Intl.Collator([], {numeric: true});
 
-// Gives the text of an answer in pieces, and gives up when the node says nothing for `silence` milliseconds.
-export async function read(path, signal, silence, takeText) {
+// Streams a response as text. Aborts if no data arrives for `timeout` milliseconds.
+export async function read(path, signal, timeout, takeText) {
   const late = new AbortController();
-  let timer = setTimeout(() => late.abort(), silence);
+  let timer = setTimeout(() => late.abort(), timeout);
   try {
     const answer = await fetch(path, {signal: AbortSignal.any([signal, late.signal])});
     if (!answer.ok) throw new RangeError((await answer.text()).trim());
     const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
     for (let piece; !(piece = await reader.read()).done;) {
       clearTimeout(timer);
-      timer = setTimeout(() => late.abort(), silence);
+      timer = setTimeout(() => late.abort(), timeout);
       await takeText(piece.value);
     }
   } finally { clearTimeout(timer); late.abort(); }
 }
 
-// Follows the stream until the signal comes, and begins anew whenever it breaks.
+// Reads the event stream until the signal aborts, and reconnects whenever it breaks.
 export async function follow(signal) {
   while (!signal.aborted) {
     let rest = '', source = newSource(), isFirst = true, arrived = 0;
@@ -93,13 +93,13 @@ export async function follow(signal) {
       if (line[0] !== '@') return take(source, line);
       const [, name, word] = line.split(' ');
       if (word === 'now') {
-        // The least delay tells the difference of the clocks best.
+        // The sample with the lowest delay is the best estimate of the clock offset.
         const offset = name - arrived;
-        if (isFirst || offset > model.offset || offset < model.offset - silenceLimit) model.offset = offset;
-        Object.assign(model, {sources, link: 'live', trouble: ''});
+        if (isFirst || offset > model.offset || offset < model.offset - idleTimeout) model.offset = offset;
+        Object.assign(model, {sources, link: 'live', error: ''});
         if (isFirst) model.since = now();
         isFirst = false;
-        return settle();
+        return rebuild();
       }
       if (word === 'gone') {
         for (const build of sources.get(name)?.builds.values() ?? []) {
@@ -112,7 +112,7 @@ export async function follow(signal) {
       source = sources.get(name);
     };
     try {
-      await read('live/events', signal, silenceLimit, async text => {
+      await read('live/events', signal, idleTimeout, async text => {
         arrived = Date.now();
         await model.turn();
         if (signal.aborted) return;
@@ -120,7 +120,7 @@ export async function follow(signal) {
         rest = lines.pop();
         lines.forEach(takeLine);
       });
-    } catch (error) { model.trouble = error instanceof RangeError ? error.message : ''; }
+    } catch (error) { model.error = error instanceof RangeError ? error.message : ''; }
     if (signal.aborted) return;
     Object.assign(model, {lostAt: now(), link: 'lost'});
     model.onChange();
@@ -134,37 +134,37 @@ async function fetchBuilds(path) {
   return [...source.builds.values()];
 }
 
-// A build from the stream, else from the history; undefined while it is sought, null when nobody has it.
+// Returns a build from the stream or the history: undefined while it is being fetched, null if no node has it.
 export function find(ref) {
   if (model.builds.has(ref)) return model.builds.get(ref);
   let record = model.records.get(ref);
   if (!record) {
-    model.records.set(ref, record = {askAt: 0});
+    model.records.set(ref, record = {fetchAt: 0});
     if (model.records.size > recordsMax) model.records.delete(model.records.keys().next().value);
   }
-  if (!record.build && Date.now() > record.askAt) {
-    record.askAt = Infinity;
+  if (!record.build && Date.now() > record.fetchAt) {
+    record.fetchAt = Infinity;
     fetchBuilds(`live/build?build=${encodeURIComponent(ref)}`).catch(() => []).then(([build]) => {
-      Object.assign(record, {build: build ?? null, askAt: Date.now() + 3e3});
+      Object.assign(record, {build: build ?? null, fetchAt: Date.now() + 3e3});
       model.onChange();
     });
   }
   return record.build ?? model.lost.get(ref) ?? record.build;
 }
 
-const list = {ends: -1, askAt: 0};
-// Builds of the stream and of the history: those that run first, then the newest.
+const list = {ends: -1, fetchAt: 0};
+// Returns the builds of the stream and the history: running builds first, then the newest.
 export function allBuilds() {
-  if (list.ends !== model.ends && Date.now() > list.askAt) {
-    list.askAt = Infinity;
+  if (list.ends !== model.ends && Date.now() > list.fetchAt) {
+    list.fetchAt = Infinity;
     fetchBuilds('live/builds').then(builds => { model.newest = builds; list.ends = model.ends; }, () => {})
-      .then(() => { list.askAt = Date.now() + 30e3; model.onChange(); });
+      .then(() => { list.fetchAt = Date.now() + 30e3; model.onChange(); });
   }
   const builds = new Map([...model.lost.values(), ...model.newest, ...model.builds.values()].map(build => [build.ref, build]));
   return [...builds.values()].sort((a, b) => !b.end - !a.end || (a.end ? b.end - a.end : a.start - b.start));
 }
 
-// The build for which a shared step has run: its home names it, or a build of that time has a step with its key.
+// Returns the build that executed a shared step: the one that the coordinator reports, or a concurrent one with the same cache key.
 export function partner(step, build) {
   if (step.state !== 'shared' && step.state !== 'following') return undefined;
   if (step.with) return model.builds.get(step.with) ?? model.newest.find(other => other.ref === step.with) ?? {ref: step.with};

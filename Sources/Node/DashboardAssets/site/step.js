@@ -1,10 +1,10 @@
-// One step: why it ran where it did, why it was not cached, and its output.
+// The panel of one step: its placement, the cause of its cache miss, and its output.
 
 import {took, words} from './graph.js';
 import {model, partner, read} from './model.js';
-import {badge, buildLink, duration, h, size, title} from './words.js';
+import {badge, buildLink, duration, h, size, title} from './format.js';
 
-// Characters of a log that the page keeps; the link beside it has all.
+// The number of log characters that the page keeps. The link beside the log has all of it.
 const logMax = 60e3;
 let log = {}, reasons = {};
 
@@ -25,32 +25,32 @@ function openLog(path, id) {
   }).catch(() => { own.retryAt = Date.now() + 3e3; }).then(() => { own.isOver = true; model.onChange(); });
 }
 
-// Without the sequences that steer a terminal; of a line that was written over, the last text.
+// Removes terminal control sequences. Of a line that was overwritten, keeps the last text.
 const plain = text => text.replace(/\x1b\[[0-?]*[ -/]*[@-~]|[\0-\x08\x0b\x0c\x0e-\x1f\x7f]/g, '').split('\n')
   .map(line => line.split('\r').findLast(Boolean) ?? '').join('\n');
 
 function whyHere(step, build) {
   const other = partner(step, build), node = step.node ?? build.home;
   if (step.state === 'shared' || step.state === 'following') {
-    return h('p', other ? h('a', {href: buildLink(other.ref)}, title(other)) : 'Another build', ' had asked for the same step first. It runs once for both.');
+    return h('p', other ? h('a', {href: buildLink(other.ref)}, title(other)) : 'Another build', ' requested the same step first. It runs once for both.');
   }
   const settled = {
-    here: `The build's home, ${node}, had the result.`, peer: `${node} had the result. Its layers move only if something reads them.`,
-    cached: 'A later step was cached, so this one needed no node.', pending: 'It is not placed before its inputs are made.',
+    here: `The build's coordinator, ${node}, had the result.`, peer: `${node} had the result. Its layers are transferred only if a step reads them.`,
+    cached: 'A later step was cached, so this one needed no node.', pending: 'It is scheduled once its inputs are ready.',
   }[step.state];
   if (settled) return h('p', settled);
-  if (!step.queued) return h('p', `${node} is the build's home, which talks to the client.`);
+  if (!step.queued) return h('p', `${node} is the build's coordinator, which has the client's session.`);
   if (!step.node) return h('p', 'It has no node yet.');
   if (!step.candidates) {
     const isBesideInput = build.steps.get(step.inputs?.[0])?.node === node;
     return h('p', isBesideInput ? `The step before it left its layers on ${node}, and a chain of steps stays with its layers.`
-      : `No nodes were compared: it left a queue for a free slot of ${node}, or no other node could take it.`);
+      : `No nodes were compared: it was rebalanced to a free slot of ${node}, or no other node could take it.`);
   }
   const ranked = [...step.candidates].sort((a, b) => a.score - b.score), own = ranked.find(candidate => candidate.node === node);
   const next = ranked.find(candidate => candidate !== own), lead = next && own ? next.score - own.score : 0;
   const sentence = !next ? `${node} was the only node that made an offer.`
-    : lead >= 50 ? `${node} promised to be done ${duration(lead)} before ${next.node}.`
-    : `No node promised to be much sooner. Then the holder of the input wins, and after it the build's home.`;
+    : lead >= 50 ? `${node} was expected to finish ${duration(lead)} before ${next.node}.`
+    : `No node was expected to finish much sooner. In a tie, the holder of the input wins, then the build's coordinator.`;
   return [h('p', sentence, step.attempts > 1 && ` It was placed ${step.attempts} times, as nodes failed.`),
     h('table', h('tr', ['node', 'queue', 'to pull', 'done in'].map(name => h('th', name))), ranked.map(candidate => h('tr',
       h('td', candidate === own ? h('b', `✓ ${candidate.node}`) : candidate.node), h('td', duration(candidate.delay)),
@@ -58,18 +58,18 @@ function whyHere(step, build) {
 }
 
 function whyNotCached(step, build) {
-  if (!build.end) return h('p.hint', 'The answer comes when the build has ended.');
+  if (!build.end) return h('p.hint', 'Available when the build has finished.');
   const path = `live/why?build=${encodeURIComponent(build.ref)}&step=${encodeURIComponent(step.digest)}`;
-  // The record comes a moment after the build's end.
+  // The history record is written shortly after the build finishes.
   if (reasons.path !== path || Date.now() > reasons.retryAt) {
     const own = reasons = {path, answer: reasons.path === path ? reasons.answer : undefined};
-    fetch(path).then(answer => answer.json()).catch(() => ({error: 'The node gives no answer.'})).then(answer => {
+    fetch(path).then(answer => answer.json()).catch(() => ({error: 'The node does not respond.'})).then(answer => {
       Object.assign(own, {answer, retryAt: answer.error ? Date.now() + 3e3 : undefined});
       model.onChange();
     });
   }
   const {answer} = reasons;
-  if (!answer?.reasons) return h('p.hint', answer ? answer.error ?? 'The history names no reason.' : 'Asking the history…');
+  if (!answer?.reasons) return h('p.hint', answer ? answer.error ?? 'The history has no reason.' : 'Loading the history…');
   return [
     h('ul.reasons', answer.reasons.map(reason => h('li', reason.text, reason.origin && h('small', `at ${reason.origin}`)))),
     answer.against && h('a', {href: `#c/${encodeURIComponent(answer.against)}/${encodeURIComponent(build.ref)}`}, 'Compare with that earlier build'),
@@ -94,8 +94,8 @@ export function stepPanel(step, build) {
     h('div.title', badge(step.state, words(step, build)), h('a.close', {'href': buildLink(build.ref), 'aria-label': 'Close'}, '✕')),
     h('div.inside',
       h('code.name', step.name), h('p.hint', facts.filter(Boolean).join(' · ')), h('p.error', step.error),
-      h('div.title', h('h3', 'Output'), h('a.hint', {href: path, target: '_blank'}, log.isCut ? 'this is its end; open all' : 'as text')),
-      h('div.log', {tabindex: 0}, h('pre', log.shown || (log.retryAt ? 'No node gives the output now.' : step.end && (log.isOver || !build.end) ? 'No output.' : '…'))),
+      h('div.title', h('h3', 'Output'), h('a.hint', {href: path, target: '_blank'}, log.isCut ? 'truncated; open the full log' : 'as text')),
+      h('div.log', {tabindex: 0}, h('pre', log.shown || (log.retryAt ? 'The output is currently unavailable.' : step.end && (log.isOver || !build.end) ? 'No output.' : '…'))),
       h('h3', 'Why here'), whyHere(step, build),
       hasRun && [h('h3', 'Why not cached'), whyNotCached(step, build)]),
   ];

@@ -56,7 +56,7 @@ struct BuildPlan {
             }
             if request.exporters.isEmpty, options.outputs.isEmpty {
                 warnings.append(
-                    "no output is given, so the result stays in the build cache; see --output, --push, --load")
+                    "no output is given, so the result stays only in the build cache; use --output, --push, --load")
             }
         }
     }
@@ -76,7 +76,7 @@ struct BuildPlan {
     private mutating func addContext(_ options: BuildFlags, _ system: ClientSystem) throws {
         let isRemote = Self.isURL(options.context)
         if options.context == "-" {
-            guard options.file != "-" else { throw BuildPlanError(usage: "context and Dockerfile can't both be -") }
+            guard options.file != "-" else { throw BuildPlanError(usage: "the context and the Dockerfile cannot both be read from standard input") }
             try addStandardInput(try system.standardInput(), options, system)
             return
         }
@@ -233,7 +233,7 @@ struct BuildPlan {
             request.secrets[id] = .environment(name)
         } else if let file {
             guard let secret = try? Self.secret(in: file) else {
-                throw BuildPlanError("--secret \(text): \(file) can't be read")
+                throw BuildPlanError("--secret \(text): \(file) cannot be read")
             }
             request.secrets[id] = secret
         } else {
@@ -260,7 +260,7 @@ struct BuildPlan {
     private mutating func addAgent(_ text: String, _ system: ClientSystem) throws {
         let pair = text.split(separator: "=", maxSplits: 1).map(String.init)
         guard let socket = pair.count == 2 ? pair[1] : system.environment["SSH_AUTH_SOCK"], let id = pair.first else {
-            throw BuildPlanError("--ssh \(text): no SSH agent; start one with ssh-agent or give ID=SOCKET")
+            throw BuildPlanError("--ssh \(text): no SSH agent; start one with ssh-agent or use ID=SOCKET")
         }
         var status = stat()
         let isSocket = stat(socket, &status) == 0 && status.st_mode & S_IFMT == S_IFSOCK
@@ -361,10 +361,10 @@ struct BuildPlan {
     private static func checkDirectory(_ path: String, _ what: String) throws(BuildPlanError) {
         var isDirectory: ObjCBool = false
         guard FileManager.default.fileExists(atPath: path, isDirectory: &isDirectory) else {
-            throw BuildPlanError("\(what) \(path) does not exist; name a directory, such as . for the current one")
+            throw BuildPlanError("\(what) \(path) does not exist; specify a directory, such as . for the current one")
         }
         guard isDirectory.boolValue else {
-            throw BuildPlanError("\(what) \(path) is not a directory; name a directory, and a Dockerfile with -f")
+            throw BuildPlanError("\(what) \(path) is not a directory; specify a directory, and the Dockerfile with -f")
         }
     }
 

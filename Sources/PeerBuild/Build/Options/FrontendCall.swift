@@ -16,7 +16,7 @@ struct FrontendCall: Hashable {
             default: throw BuildPlanError(usage: "--call \(text): must be NAME[,format=json][,ignorestatus=true]")
             }
         }
-        guard !name.isEmpty else { throw BuildPlanError(usage: "--call \(text): name check, outline or targets") }
+        guard !name.isEmpty else { throw BuildPlanError(usage: "--call \(text): must be check, outline or targets") }
         if name == "build" { return nil }
     }
 

@@ -31,7 +31,7 @@ struct ImageLayout {
         let file = path + "/index.json"
         guard let data = FileManager.default.contents(atPath: file),
             let index = try? JSONDecoder().decode(Index.self, from: data)
-        else { throw BuildPlanError("\(path) is not an OCI layout: \(file) can't be read") }
+        else { throw BuildPlanError("\(path) is not an OCI layout: \(file) cannot be read") }
         let entry = index.manifests.first { wanted == nil || $0.annotations?[Self.nameKey] == wanted }
         guard let entry, let digest = Digest(entry.digest) else {
             throw BuildPlanError("OCI layout \(path) has no image\(wanted.map { " " + $0 } ?? "")")

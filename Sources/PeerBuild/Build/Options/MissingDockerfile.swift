@@ -25,6 +25,6 @@ struct MissingDockerfile: Error, CustomStringConvertible, UserFacing {
         let found = alike ?? below.first { files.fileExists(atPath: start + $0) }
         description =
             "there is no Dockerfile in \(directory == "." ? "the current directory" : directory); "
-            + (found.map { "did you mean `-f \(start)\($0)`?" } ?? "write one, or name another file with -f")
+            + (found.map { "did you mean `-f \(start)\($0)`?" } ?? "create one, or select another file with -f")
     }
 }

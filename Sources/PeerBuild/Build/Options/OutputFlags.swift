@@ -25,7 +25,7 @@ struct OutputFlags {
             if !tags.isEmpty { exporters[index].attributes["name"] = tags.joined(separator: ",") }
             let attributes = exporters[index].attributes
             if BuildxSyntax.boolean(attributes["push"] ?? "") == true, attributes["name", default: ""].isEmpty {
-                throw BuildPlanError(usage: "a push needs a name to push to: give -t")
+                throw BuildPlanError(usage: "a tag is needed when pushing to a registry; add -t")
             }
             for text in options.annotations where !text.isEmpty { try Self.annotate(&exporters[index], text) }
         }
@@ -87,7 +87,7 @@ struct OutputFlags {
         let key = name[name.index(after: colon)...]
         for type in name[..<colon].split(separator: ",") {
             guard types.contains(where: { type == $0 || type.hasPrefix($0 + "[") }) else {
-                throw BuildPlanError(usage: "--annotation \(text): \(type) is none of \(types.joined(separator: ", "))")
+                throw BuildPlanError(usage: "--annotation \(text): \(type) is not one of \(types.joined(separator: ", "))")
             }
             exporter.attributes["annotation-\(type).\(key)"] = value
         }

@@ -62,6 +62,6 @@ enum OutputPath {
         _ path: String, _ flag: String, _ code: Int32, _ place: String? = nil
     ) -> BuildPlanError {
         let reason = String(cString: strerror(code))
-        return BuildPlanError("\(flag) \(path): can't be written: \(place.map { "\($0): " } ?? "")\(reason)")
+        return BuildPlanError("\(flag) \(path): cannot be written: \(place.map { "\($0): " } ?? "")\(reason)")
     }
 }

@@ -34,9 +34,9 @@ struct ResourceFlags: ParsableArguments {
             case "cpuset-cpus", "cpuset-mems": parsed = value
             default:
                 throw BuildPlanError(
-                    usage: "--resource \(text): \(name) is none of \(single.map(\.0).joined(separator: ", "))")
+                    usage: "--resource \(text): \(name) is not one of \(single.map(\.0).joined(separator: ", "))")
             }
-            guard let parsed else { throw BuildPlanError(usage: "--resource \(text): \(value) is no valid amount") }
+            guard let parsed else { throw BuildPlanError(usage: "--resource \(text): \(value) is not a valid amount") }
             let isNoLimit = parsed == "0" && !name.hasPrefix("cpuset")
             attributes[name == "memory-swap" ? "memswap" : name.filter { $0 != "-" }] = isNoLimit ? nil : parsed
         }

@@ -20,7 +20,7 @@ enum SSHKeyAgent {
         guard answer.hasSuffix("ready\n") else {
             throw BuildPlanError(
                 "--ssh: cannot load \(keys.joined(separator: ", ")) (\(answer.trimmingCharacters(in: .newlines))); "
-                    + "name private keys, or the socket of an SSH agent")
+                    + "specify private keys, or the socket of an SSH agent")
         }
         pipes.withLock { $0.append(input) }
         return socket

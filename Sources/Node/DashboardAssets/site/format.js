@@ -1,4 +1,4 @@
-// Numbers and states in words, and the one way in which anything gets into the document: as elements and text, never as markup.
+// Formatting of numbers and states, and DOM rendering. Content enters the document only as elements and text, never as markup.
 
 export function duration(ms) {
   const seconds = Math.max(0, ms) / 1000, whole = Math.round(seconds);
@@ -23,19 +23,19 @@ export const moment = (time, now) => (now - time > 20 * 3600e3 ? `${day.format(t
 export const title = build => build.name || `build ${build.ref.slice(0, 6)}`;
 export const buildLink = (ref, step) => `#b/${encodeURIComponent(ref)}${step ? '/' + encodeURIComponent(step) : ''}`;
 
-// A step's name as its stage and its command.
+// Splits a step's name into its stage and its command.
 export function parts(step) {
   const [, stage, command] = /^(?:\[([^\]]*)\] *)?(.*)$/s.exec(step.name ?? '');
   return {stage: (stage ?? '').replace(/ +/g, ' ').trim(), command};
 }
 
-// Each state has a sign and words: colour only repeats them.
+// Each state has a symbol and a label, so colour is never the only indicator.
 export const signs = {
   pending: '○', queued: '◔', running: '▶', following: '⇄', ran: '✓', loaded: '↓', here: '◆', cached: '◇', peer: '↘',
   shared: '⇄', failed: '✕', cancelled: '⊘', lost: '?',
 };
 
-export function stateWords(step, build, other) {
+export function stateLabel(step, build, other) {
   const node = step.node ?? build.home, partner = other ? title(other) : 'another build';
   return {
     pending: build.end ? 'not needed' : 'waits for its inputs', queued: step.node ? `queued at ${node}` : 'queued',
@@ -46,7 +46,7 @@ export function stateWords(step, build, other) {
 }
 
 export function buildState(build) {
-  if (!build.end) return build.isLost ? ['lost', 'lost its home'] : ['running', 'running'];
+  if (!build.end) return build.isLost ? ['lost', 'coordinator lost'] : ['running', 'running'];
   if (!build.error) return ['ran', 'done'];
   return /context canceled|CancellationError|peerbuild cancel/.test(build.error) ? ['cancelled', 'cancelled'] : ['failed', 'failed'];
 }
@@ -69,7 +69,7 @@ class Description {
   }
 }
 
-// Makes an element's children what is described, and keeps those that are right: focus, selection and clicks survive.
+// Updates an element's children to match the description. Reuses existing nodes, so focus, selection and clicks survive.
 export function show(parent, ...children) {
   let node = parent.firstChild;
   for (const child of children.flat(4)) {
