@@ -98,10 +98,10 @@ struct BuildComparisonTests {
         let bytes = inputs.encoded
         #expect(!String(decoding: bytes, as: UTF8.self).contains("hunter2"))
         #expect(BuildInputs(decoding: bytes) == inputs)
-        for place in bytes.indices {
+        for position in bytes.indices {
             var flipped = bytes
-            flipped[place] ^= 3
-            for damaged in [flipped, Array(bytes[..<place])].compactMap(BuildInputs.init(decoding:)) {
+            flipped[position] ^= 3
+            for damaged in [flipped, Array(bytes[..<position])].compactMap(BuildInputs.init(decoding:)) {
                 if !damaged.steps.isEmpty { _ = Self.reasons(inputs, damaged) }
                 _ = damaged.listings.first?.changes(since: inputs.listings[0])
             }

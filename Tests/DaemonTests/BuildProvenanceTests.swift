@@ -60,7 +60,7 @@ import Testing
     @Test func `a directory's JSON files give fields in the order of their names`() throws {
         let directory = NSTemporaryDirectory() + "peerbuild-fields-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: directory) }
-        #expect(try OperatorFieldFiles.read(directory) == OperatorFields())
+        #expect(try OperatorFieldFiles.read(directory) == CustomProvenanceFields())
         #expect(throws: ProvenanceError.self) { try OperatorFieldFiles.read("/dev/null") }
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         for (name, text) in [
@@ -68,10 +68,10 @@ import Testing
         ] {
             try Data(text.utf8).write(to: URL(fileURLWithPath: directory + "/" + name))
         }
-        var wanted = OperatorFields()
+        var wanted = CustomProvenanceFields()
         try wanted.add(Array(#"{"site": "b", "x": 1}"#.utf8), from: "test")
         #expect(try OperatorFieldFiles.read(directory) == wanted)
-        #expect(try OperatorFieldFiles.read(nil) == OperatorFields())
+        #expect(try OperatorFieldFiles.read(nil) == CustomProvenanceFields())
     }
 
     @Test func `it names the node that ran each step`() async throws {
@@ -137,7 +137,7 @@ import Testing
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
             let coordinator = cluster.nodes[0]
-            var places = StepPlaces()
+            var places = StepAntiAffinity()
             places.add(command: ["/bin/sh", "-c", "echo 1 > /1"], node: "n0")
             for node in ["n0", "n1"] { places.add(command: ["/bin/sh", "-c", "echo 2 > /2"], node: node) }
             try await Self.withBuild("b", at: coordinator, cluster.session("s"), options: places.options) { build in

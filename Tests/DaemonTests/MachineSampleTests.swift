@@ -144,7 +144,7 @@ struct MachineSampleTests {
         let low = Self.member(3) { $0.load.diskFree = DiskMark.lowBytes - 1 }
         let late = Self.member(4) { $0.load.flags = .stalled }
         let silent = Self.member(5) { $0.condition = .stalled }
-        let unable = Self.member(6) { $0.load.fault = .controlGroups }
+        let unable = Self.member(6) { $0.load.fault = .cgroups }
         let members = [well, unable, low, unknown, late, silent]
         let ids = Placement.groups(members.map { (peer: $0.id, standing: $0.standing) })
             .map { $0.map(\.rawValue) }

@@ -108,14 +108,14 @@ struct NodeFaultTests {
             (SnapshotError.diskFull(path: "/"), disk),
             (SnapshotError.system(call: "write", path: "/", code: EROFS), disk),
             (VertexFailure("exit", exitCode: 1), .work),
-            (VertexFailure("gone", blame: .unclear), .unclear),
-            (CocoaError(.fileReadUnknown), .unclear),
+            (VertexFailure("gone", blame: .unknown), .unknown),
+            (CocoaError(.fileReadUnknown), .unknown),
         ]
         for (error, blame) in errors { #expect(FailureCause(of: error) == blame, "\(error)") }
-        for blame in [FailureCause.work, .unclear] + NodeFault.allCases.map(FailureCause.node) {
+        for blame in [FailureCause.work, .unknown] + NodeFault.allCases.map(FailureCause.node) {
             #expect(FailureCause(code: blame.code) == blame)
         }
         // Of a later version.
-        #expect(FailureCause(code: 6) == .node(.privileges) && FailureCause(code: 7) == .node(.other) && FailureCause(code: 99) == .unclear)
+        #expect(FailureCause(code: 6) == .node(.privileges) && FailureCause(code: 7) == .node(.other) && FailureCause(code: 99) == .unknown)
     }
 }

@@ -12,16 +12,16 @@ struct ConversionTests {
         variables.declare(Instruction.Argument(name: "A", value: "2"))
         #expect(variables.argumentTexts == ["|2", "A=2", "B="])
         #expect(variables.environment.texts == ["A=2"])
-        #expect(variables.shown("run echo $A", asShell: true, masking: ["A"]) == "RUN echo ****")
+        #expect(variables.displayText("run echo $A", asShell: true, masking: ["A"]) == "RUN echo ****")
     }
 
     @Test func `what is read of the context is noted, and its fault matters only then`() throws {
-        var context = BuildContext(edge: nil, isLocal: true, excludes: [], fault: nil)
+        var context = BuildContext(edge: nil, isLocal: true, excludes: [], failure: nil)
         _ = try context.edge(reading: "/a")
         #expect(context.usedPaths == ["/a"])
-        let fault = DockerfileError(.fileNotFound, "no ignore file")
-        var broken = BuildContext(edge: nil, isLocal: true, excludes: [], fault: fault)
-        #expect(throws: fault) { _ = try broken.edge(reading: "/a") }
+        let failure = DockerfileError(.fileNotFound, "no ignore file")
+        var broken = BuildContext(edge: nil, isLocal: true, excludes: [], failure: failure)
+        #expect(throws: failure) { _ = try broken.edge(reading: "/a") }
         #expect(broken.usedPaths.isEmpty)
     }
 
@@ -31,19 +31,19 @@ struct ConversionTests {
         (["*"], ".", true), (["*", "!a"], "b", false),
     ])
     func `a path is ignored where no line can take it back`(excludes: [String], path: String, isIgnored: Bool) {
-        let context = BuildContext(edge: nil, isLocal: true, excludes: excludes, fault: nil)
+        let context = BuildContext(edge: nil, isLocal: true, excludes: excludes, failure: nil)
         #expect(context.ignores(path) == isIgnored)
     }
 
     @Test func `a target needs its base and what it copies from`() throws {
         let text = "FROM a AS one\nFROM b AS two\nFROM one AS three\nCOPY --from=busybox /x /x\n"
         let file = try ParsedDockerfile(Array(text.utf8))
-        let options = try BuildOptions([:])
+        let options = try DockerfileOptions([:])
         var linter = Linter(try LintConfiguration(""))
         var globals = GlobalArguments(file, options, build: .host, target: .host)
         try globals.read(file, &linter)
         var stages = StageGraph(escape: file.directives.escape, coversAllStages: false)
-        try stages.add(file.stages, FromReader(globals: globals, options: options), &linter)
+        try stages.add(file.stages, FromResolver(globals: globals, options: options), &linter)
         try stages.findTarget("three")
         // The image of the COPY comes after the three stages.
         #expect(try stages.reachable() == [0, 2, 3])

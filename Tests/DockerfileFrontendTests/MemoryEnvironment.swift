@@ -65,7 +65,7 @@ struct MemoryEnvironment: FrontendEnvironment {
             let found = try await resolveImage(
                 other, platform: platform, resolveMode: resolveMode, logName: logName)
             return BaseImage(other, digest: found.digest, config: found.config)
-        case .source(let source): throw SourceReplaced(image: reference.description, source: source)
+        case .source(let source): throw SourceReplacedError(image: reference.description, source: source)
         case nil: break
         }
         guard !reference.repository.hasSuffix("missing") else {

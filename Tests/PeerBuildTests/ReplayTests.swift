@@ -72,7 +72,7 @@ internal import Testing
         try Self.plan(try Self.recorded(), ["--verify", "--context", "/tmp"], archive: "/tmp/again.tar") { plan in
             let attributes = plan.request.attributes
             #expect(attributes["no-cache"] == "")
-            #expect(StepPlaces(options: attributes).nodes(of: ["make"]) == ["n1"])
+            #expect(StepAntiAffinity(options: attributes).nodes(of: ["make"]) == ["n1"])
             #expect(plan.request.exporters == [.init(type: "oci", target: .file("/tmp/again.tar"))])
         }
         #expect(throws: (any Error).self) { try ReplayOptions.parse(["image", "--verify", "--push"]) }

@@ -19,8 +19,8 @@ import Testing
         let plain = try #require(try options(""))
         #expect(plain == ProvenanceOptions())
         #expect(plain.version.predicateType == "https://slsa.dev/provenance/v1")
-        #expect(plain.detail == .max && plain.filename == "provenance.json" && !plain.isInlineOnly)
-        #expect(try ProvenanceOptions.of(["build-arg:BUILDKIT_ATTEST_PROVENANCE": "mode=min"])?.detail == .min)
+        #expect(plain.mode == .max && plain.filename == "provenance.json" && !plain.isInlineOnly)
+        #expect(try ProvenanceOptions.of(["build-arg:BUILDKIT_ATTEST_PROVENANCE": "mode=min"])?.mode == .min)
     }
 
     @Test func `every option is read, and a quoted one may have commas`() throws {
@@ -30,10 +30,10 @@ import Testing
             """
         let options = try #require(try options(text))
         #expect(options.version.predicateType == "https://slsa.dev/provenance/v0.2")
-        #expect(options.detail == .min && options.builderID == "https://ci/1,2" && options.filename == "p.json")
-        #expect(options.isReproducible && options.isInlineOnly && options.needsAllSources)
+        #expect(options.mode == .min && options.builderID == "https://ci/1,2" && options.filename == "p.json")
+        #expect(options.isReproducible && options.isInlineOnly && options.requiresCompleteMaterials)
         #expect(options.unknown == ["capture-usage"])
-        #expect(try self.options("mode=full")?.detail == .max)
+        #expect(try self.options("mode=full")?.mode == .max)
     }
 
     @Test(arguments: [

@@ -13,8 +13,8 @@ import Testing
     private let image = Digest.of([1])
     private let definition: Pb_Definition
     private let graph: DefinitionGraph
-    private var facts = BuildFacts()
-    private var run: BuildRun
+    private var facts = ProvenanceCapture()
+    private var run: BuildInvocation
 
     init() throws {
         var builder = DefinitionBuilder()
@@ -48,13 +48,13 @@ import Testing
                 }), inputs: [base], platform: platform, locations: [place])
         definition = try builder.definition(of: step)
         graph = try DefinitionGraph(definition)
-        run = BuildRun(
+        run = BuildInvocation(
             id: "build1", started: 1_700_000_000_000_000_001, finished: 1_700_000_001_500_000_000, platform: platform,
             dockerfileVersion: "1.0")
-        run.places[graph.vertices[1].digest] = BuildRun.Place(node: "n2", outcome: "executed")
+        run.placements[graph.vertices[1].digest] = BuildInvocation.StepPlacement(node: "n2", outcome: "executed")
         let blob = Descriptor(mediaType: MediaType.ociLayerGzip, digest: Digest.of([7]), size: 9)
         let layers = [
-            BuildRun.Layer(name: Digest.of([3]), blob: blob), BuildRun.Layer(name: Digest.of([4]), blob: nil),
+            BuildInvocation.Layer(name: Digest.of([3]), blob: blob), BuildInvocation.Layer(name: Digest.of([4]), blob: nil),
         ]
         run.outputs = [graph.vertices[0].digest: [[layers[0]]], graph.vertices[1].digest: [layers]]
         facts.add(graph, pins: [:])
@@ -79,7 +79,7 @@ import Testing
         var other = self
         other.run.compatibilityVersion = 10
         #expect(try other.predicate().buildDefinition.externalParameters.request.compatibilityVersion == 10)
-        #expect(try OldProvenancePredicate(other.predicate()).invocation.parameters.compatibilityVersion == 10)
+        #expect(try ProvenancePredicateV02(other.predicate()).invocation.parameters.compatibilityVersion == 10)
     }
 
     @Test func `the request is told with its options, without what belongs to one machine`() throws {
@@ -97,7 +97,7 @@ import Testing
     }
 
     @Test func `a small one has no arguments, labels, secrets and steps, and says that it is not whole`() throws {
-        let small = try predicate { $0.detail = .min }
+        let small = try predicate { $0.mode = .min }
         let asked = small.buildDefinition.externalParameters.request
         #expect(asked.args == ["target": "all", "context:more": "https://xxxxx:xxxxx@host/y"])
         #expect(asked.secrets == nil)
@@ -136,15 +136,15 @@ import Testing
     @Test func `a directory cannot be named, so that the sources are not complete`() throws {
         let run = try predicate().runDetails.metadata
         #expect(!run.completeness.resolvedDependencies && run.isHermetic == nil)
-        let error = #expect(throws: ProvenanceError.self) { try predicate { $0.needsAllSources = true } }
+        let error = #expect(throws: ProvenanceError.self) { try predicate { $0.requiresCompleteMaterials = true } }
         #expect(error == .incomplete(["context"]))
         #expect(error?.description.hasPrefix("provenance materials are incomplete") == true)
     }
 
     @Test func `a build of an image alone whose steps have no network is hermetic`() throws {
-        var facts = BuildFacts()
+        var facts = ProvenanceCapture()
         facts.add(graph, pins: [:])
-        #expect(facts.namesAllSources && facts.usesNetwork)
+        #expect(facts.hasCompleteMaterials && facts.usesNetwork)
         var builder = DefinitionBuilder()
         let base = builder.add(.source(.with { $0.identifier = "docker-image://busybox@\(image)" }))
         let exec = Pb_ExecOp.with {
@@ -153,7 +153,7 @@ import Testing
             $0.network = .none
         }
         let step = builder.add(.exec(exec), inputs: [base])
-        var quiet = BuildFacts()
+        var quiet = ProvenanceCapture()
         quiet.add(try DefinitionGraph(try builder.definition(of: step)), pins: [:])
         let predicate = try ProvenancePredicate(quiet, of: definition, in: run, as: ProvenanceOptions())
         #expect(predicate.runDetails.metadata.isHermetic == true)
@@ -181,8 +181,8 @@ import Testing
 
     @Test func `fields of the node's operator stand beside the others, and take no name of theirs`() throws {
         var run = run
-        try run.added.add(Array(#"{"site": "a", "n": [1, 2.5]}"#.utf8), from: "a.json")
-        try run.added.add(Array(#"{"site": "b"}"#.utf8), from: "b.json")
+        try run.customFields.add(Array(#"{"site": "a", "n": [1, 2.5]}"#.utf8), from: "a.json")
+        try run.customFields.add(Array(#"{"site": "b"}"#.utf8), from: "b.json")
         let predicate = try ProvenancePredicate(facts, of: definition, in: run, as: ProvenanceOptions())
         let new = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v1)))
         let internals = new["buildDefinition"]?["internalParameters"]
@@ -191,10 +191,10 @@ import Testing
         #expect(internals?["buildConfig"] != nil && internals?["builderPlatform"] != nil)
         let old = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v02)))
         #expect(old["invocation"]?["environment"]?["site"] == .string("b"))
-        for (text, why) in [("[]", "it is no JSON object"), (#"{"platform": 1}"#, "platform is a field")] {
-            let error = #expect(throws: ProvenanceError.self) { try run.added.add(Array(text.utf8), from: "c.json") }
+        for (text, reason) in [("[]", "it is no JSON object"), (#"{"platform": 1}"#, "platform is a field")] {
+            let error = #expect(throws: ProvenanceError.self) { try run.customFields.add(Array(text.utf8), from: "c.json") }
             #expect(error?.description.hasPrefix("c.json cannot be added") == true)
-            #expect(error?.description.contains(why) == true)
+            #expect(error?.description.contains(reason) == true)
         }
     }
 }

@@ -15,7 +15,7 @@ import Testing
     private static func statement(
         _ options: ProvenanceOptions = ProvenanceOptions(),
         attributes: [String: String] = ["context": "https://u:p@host/x.git#main:sub", "filename": "a/Dockerfile"],
-        source: String = "git://host/x.git#main:sub", _ change: (inout BuildFacts) -> Void = { _ in }
+        source: String = "git://host/x.git#main:sub", _ change: (inout ProvenanceCapture) -> Void = { _ in }
     ) throws -> [UInt8] {
         var builder = DefinitionBuilder()
         _ = builder.addSourceFile(
@@ -46,15 +46,15 @@ import Testing
                 }), inputs: [base, files])
         let definition = try builder.definition(of: step)
         let graph = try DefinitionGraph(definition)
-        var run = BuildRun(
+        var run = BuildInvocation(
             id: "b", started: 0, finished: 0, platform: Platform(os: "linux", architecture: "amd64"),
             dockerfileVersion: "1")
-        var facts = BuildFacts()
-        var pins: [Digest: BuildFacts.Pin] = [:]
+        var facts = ProvenanceCapture()
+        var pins: [Digest: ProvenanceCapture.Pin] = [:]
         for vertex in graph.vertices {
             switch vertex.operation.op {
             case .exec:
-                run.places[vertex.digest] = .init(node: "n1", outcome: "executed")
+                run.placements[vertex.digest] = .init(node: "n1", outcome: "executed")
                 run.outputs[vertex.digest] = [
                     [.init(name: Digest.of([3]), blob: nil), .init(name: Digest.of([4]), blob: nil)]
                 ]
@@ -91,7 +91,7 @@ import Testing
         #expect(build.dockerfile == Array("FROM busybox".utf8))
         #expect(build.clientContexts.isEmpty)
         #expect(build.steps.filter { !$0.command.isEmpty }.map(\.node) == ["n1"])
-        #expect(build.places.nodes(of: ["make", "all"]) == ["n1"])
+        #expect(build.placements.nodes(of: ["make", "all"]) == ["n1"])
         #expect(build.node(ofLayer: 1, of: 2) == "n1")
         #expect(build.node(ofLayer: 1, of: 3) == nil)
     }
@@ -110,9 +110,9 @@ import Testing
 
     @Test func `what does not say enough is refused with a remedy`() throws {
         var small = ProvenanceOptions()
-        small.detail = .min
+        small.mode = .min
         let text = try Self.statement(small)
-        #expect(throws: RecordedBuildError.reduced) { try RecordedBuild(statement: text) }
+        #expect(throws: RecordedBuildError.minMode) { try RecordedBuild(statement: text) }
         #expect(throws: RecordedBuildError.unknownType("x")) {
             try RecordedBuild(statement: Array(#"{"predicateType":"x","predicate":{}}"#.utf8))
         }
@@ -123,7 +123,7 @@ import Testing
                 if case .malformed? = $0 as? RecordedBuildError { true } else { false }
             }
         }
-        #expect("\(RecordedBuildError.reduced)".contains("--provenance=mode=max"))
+        #expect("\(RecordedBuildError.minMode)".contains("--provenance=mode=max"))
     }
 
     @Test func `sources are pinned to what they were`() throws {
@@ -171,16 +171,16 @@ import Testing
     }
 
     @Test func `places of commands survive a request, within bounds`() {
-        var places = StepPlaces()
-        places.add(command: ["make"], node: "a")
-        places.add(command: ["make"], node: "b")
-        places.add(command: ["test", "x"], node: "b")
-        let read = StepPlaces(options: places.options.merging(["target": "x"]) { own, _ in own })
-        #expect(read == places)
+        var placements = StepAntiAffinity()
+        placements.add(command: ["make"], node: "a")
+        placements.add(command: ["make"], node: "b")
+        placements.add(command: ["test", "x"], node: "b")
+        let read = StepAntiAffinity(options: placements.options.merging(["target": "x"]) { own, _ in own })
+        #expect(read == placements)
         #expect(read.nodes(of: ["make"]) == ["a", "b"])
         #expect(read.nodes(of: ["test x"]).isEmpty)
-        let many = (0...StepPlaces.commandsMax).map(String.init).joined(separator: ",")
-        let bounded = StepPlaces(options: [StepPlaces.optionPrefix + "a": many])
-        #expect(bounded.options.values.first?.split(separator: ",").count == StepPlaces.commandsMax)
+        let many = (0...StepAntiAffinity.commandsMax).map(String.init).joined(separator: ",")
+        let bounded = StepAntiAffinity(options: [StepAntiAffinity.optionPrefix + "a": many])
+        #expect(bounded.options.values.first?.split(separator: ",").count == StepAntiAffinity.commandsMax)
     }
 }

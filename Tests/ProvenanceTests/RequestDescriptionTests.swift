@@ -8,7 +8,7 @@ import Testing
     private let commit = String(repeating: "b", count: 64)
 
     @Test func `a repository as the context has its commit, whichever directory of it is built`() {
-        var sources = SourceRecord()
+        var sources = ProvenanceSources()
         sources.addRepository("https://u:p@host/x.git#v1", commit: commit)
         let request = RequestDescription(
             frontend: "dockerfile.v0", attributes: ["context": "https://u:p@host/x.git#v1:src", "filename": "a"],
@@ -22,20 +22,20 @@ import Testing
     @Test func `the context may have another key`() {
         let request = RequestDescription(
             frontend: "x", attributes: ["contextkey": "main", "main": "https://host/a.tar", "context": "b"],
-            sources: SourceRecord())
+            sources: ProvenanceSources())
         #expect(request.configSource.uri == "https://host/a.tar")
         #expect(request.request.args == ["contextkey": "main", "context": "b"])
     }
 
     @Test func `the built-in frontend by an image's name is itself`() {
         let attributes = ["source": "dockerfile.v0", "cmdline": "dockerfile.v0"]
-        let request = RequestDescription(frontend: "dockerfile.v0", attributes: attributes, sources: SourceRecord())
+        let request = RequestDescription(frontend: "dockerfile.v0", attributes: attributes, sources: ProvenanceSources())
         #expect(request.request.args == ["cmdline": "dockerfile.v0"])
     }
 
     @Test func `what only a whole provenance tells is taken out of inner requests, too`() {
         func described(_ attributes: [String: String]) -> RequestDescription {
-            RequestDescription(frontend: "dockerfile.v0", attributes: attributes, sources: SourceRecord())
+            RequestDescription(frontend: "dockerfile.v0", attributes: attributes, sources: ProvenanceSources())
         }
         var request = described(["target": "a"])
         request.request.inputs = ["base": described(["build-arg:X": "1", "target": "b"])]
@@ -50,7 +50,7 @@ import Testing
     }
 
     @Test func `requests that take each other twice are counted in no time`() {
-        var request = RequestDescription(frontend: "x", attributes: ["a": "b"], sources: SourceRecord())
+        var request = RequestDescription(frontend: "x", attributes: ["a": "b"], sources: ProvenanceSources())
         #expect(request.size(upTo: 1_000_000) == 10_002)
         for _ in 0..<100 {
             let last = request

@@ -88,8 +88,8 @@ import Testing
     private static func mounting(_ parts: [(String, String)]) throws -> BuildKitKey {
         try key(2) {
             $0.exec.mounts = [.with { $0.dest = "/" }]
-            for (path, place) in parts {
-                $0.exec.mounts.append(mount(place, 1, output: -1))
+            for (path, backend) in parts {
+                $0.exec.mounts.append(mount(backend, 1, output: -1))
                 $0.exec.mounts[$0.exec.mounts.count - 1].selector = path
             }
         }

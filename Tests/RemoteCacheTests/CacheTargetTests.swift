@@ -18,18 +18,18 @@ import Testing
         try CacheTarget(importing: CacheOption(type: type, attributes: attributes))
     }
 
-    private func address(_ place: S3Options) -> String {
-        place.origin.scheme + place.origin.host + place.origin.path
+    private func address(_ backend: S3Options) -> String {
+        backend.origin.scheme + backend.origin.host + backend.origin.path
     }
 
     @Test func `an export has BuildKit's defaults`() throws {
         let target = try exporting("registry", ["ref": "example.com/cache"])
         let reference = try Reference(parsing: "example.com/cache:latest")
-        #expect(target.place == .registry(reference, isInsecure: false))
+        #expect(target.backend == .registry(reference, isInsecure: false))
         #expect(target.mode == .min && !target.ignoresErrors && !target.isCompressionForced)
         #expect(target.layout.usesOCITypes && target.layout.isImageManifest)
         #expect(target.compression == LayerCompression(.gzip))
-        #expect(target.remarks.isEmpty)
+        #expect(target.warnings.isEmpty)
     }
 
     @Test func `all attributes of an export count`() throws {
@@ -40,7 +40,7 @@ import Testing
                 "compression-level": "9",
                 "force-compression": "1", "oci-mediatypes": "false",
             ])
-        #expect(target.place == .directory("/cache", manifest: nil))
+        #expect(target.backend == .directory("/cache", manifest: nil))
         #expect(target.mode == .max && target.ignoresErrors && target.isCompressionForced)
         #expect(!target.layout.usesOCITypes && !target.layout.isImageManifest)
         #expect(target.compression == LayerCompression(.zstd, level: 9))
@@ -48,27 +48,27 @@ import Testing
 
     @Test func `an attribute that nobody knows is told`() throws {
         let target = try exporting("registry", ["ref": "example.com/cache", "mod": "max"])
-        #expect(target.remarks == ["attribute mod of a cache of type registry is not known and has no effect"])
+        #expect(target.warnings == ["attribute mod of a cache of type registry is not known and has no effect"])
     }
 
     @Test func `a bucket has its names, prefixes and address`() throws {
         let more = [
             "name": "one;two", "prefix": "p/", "endpoint_url": "http://localhost:9000/", "touch_refresh": "1h30m",
         ]
-        guard case .bucket(var place) = try exporting("s3", Self.bucket.merging(more) { $1 }).place else {
+        guard case .bucket(var backend) = try exporting("s3", Self.bucket.merging(more) { $1 }).backend else {
             Issue.record("no bucket")
             return
         }
-        #expect(place.names == ["one", "two"])
-        #expect(place.manifestsPrefix == "p/manifests/" && place.blobsPrefix == "p/blobs/")
-        #expect(place.refresh == .seconds(5400))
-        #expect(address(place) == "http://b.localhost:9000")
-        place.usesPathStyle = true
-        #expect(address(place) == "http://localhost:9000/b")
-        place.endpoint = nil
-        #expect(address(place) == "https://b.s3.r.amazonaws.com")
-        place.bucket = "with.dots"
-        #expect(address(place) == "https://s3.r.amazonaws.com/with.dots")
+        #expect(backend.names == ["one", "two"])
+        #expect(backend.manifestsPrefix == "p/manifests/" && backend.blobsPrefix == "p/blobs/")
+        #expect(backend.refresh == .seconds(5400))
+        #expect(address(backend) == "http://b.localhost:9000")
+        backend.usesPathStyle = true
+        #expect(address(backend) == "http://localhost:9000/b")
+        backend.endpoint = nil
+        #expect(address(backend) == "https://b.s3.r.amazonaws.com")
+        backend.bucket = "with.dots"
+        #expect(address(backend) == "https://s3.r.amazonaws.com/with.dots")
     }
 
     @Test(
@@ -92,16 +92,16 @@ import Testing
             ("registry", ["ref": "a/b", "compression": "lzma"], "use uncompressed, gzip, estargz or zstd"),
         ] as [(String, [String: String], String)])
     func `a wrong export is refused in words that help`(
-        _ type: String, _ attributes: [String: String], _ words: String
+        _ type: String, _ attributes: [String: String], _ message: String
     ) {
         let error = #expect(throws: (any Error).self) { try exporting(type, attributes) }
-        #expect("\(error.map { "\($0)" } ?? "")".contains(words))
+        #expect("\(error.map { "\($0)" } ?? "")".contains(message))
     }
 
     @Test func `an import names its place`() throws {
         let digest = Digest.of([1])
         let target = try importing("local", ["src": "/cache", "digest": digest.description])
-        #expect(target.place == .directory("/cache", manifest: digest))
+        #expect(target.backend == .directory("/cache", manifest: digest))
         #expect(throws: CacheOptionError.self) { try importing("local", ["src": "/cache"]) }
         #expect(throws: CacheOptionError.self) { try importing("inline", [:]) }
     }

@@ -42,7 +42,7 @@ import Testing
         let cache = ExchangedCache()
         // What the client would find in the index.json that it writes.
         let expected = try CacheManifest.documents(cache.config, blobs: cache.blobs, layout: CacheTarget.Layout())
-        let reader = ManifestCache(blobs: SessionBlobs(store, name: "test")) { expected.manifest.descriptor }
+        let reader = ManifestCacheReader(blobs: SessionBlobs(store, name: "test")) { expected.manifest.descriptor }
         let response = try await cache.exchange(writer, reader)
         let named = try expected.manifest.response
         #expect(response == named)
@@ -52,9 +52,9 @@ import Testing
         let store = Store()
         let digest = Digest.of([1])
         store.blobs.withLock { $0[digest] = Array("{}".utf8) }
-        let reader = ManifestCache(blobs: SessionBlobs(store, name: "test")) {
+        let reader = ManifestCacheReader(blobs: SessionBlobs(store, name: "test")) {
             Descriptor(mediaType: MediaType.ociIndex, digest: digest, size: 2)
         }
-        await #expect(throws: CacheStoreError.wrongBytes(digest, place: "test")) { try await reader.caches() }
+        await #expect(throws: RemoteCacheError.digestMismatch(digest, backend: "test")) { try await reader.caches() }
     }
 }

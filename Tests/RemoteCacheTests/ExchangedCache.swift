@@ -27,8 +27,8 @@ struct ExchangedCache {
                 var blob = Descriptor(
                     mediaType: MediaType.ociLayerGzip, digest: Digest.of(bytes), size: Int64(bytes.count))
                 blob.annotations = [
-                    FoundCache.diffIDAnnotation: Digest.of(bytes + [0]).description,
-                    FoundCache.createdAnnotation: "2026-01-02T03:04:05.6Z",
+                    ImportedCache.diffIDAnnotation: Digest.of(bytes + [0]).description,
+                    ImportedCache.createdAnnotation: "2026-01-02T03:04:05.6Z",
                 ]
                 return (blob.digest, blob)
             })

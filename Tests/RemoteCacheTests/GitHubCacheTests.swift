@@ -9,15 +9,15 @@ import Testing
 
 /// Caches in GitHub's cache service, which a small server plays.
 @Suite struct GitHubCacheTests {
-    private func place(_ host: String) throws -> GitHubPlace {
+    private func backend(_ host: String) throws -> GitHubCacheOptions {
         let attributes = ["token": GitHubCacheServer.token, "url_v2": "http://\(host)/", "scope": "test"]
-        return try GitHubPlace(CacheAttributes(values: attributes))
+        return try GitHubCacheOptions(RemoteCacheAttributes(values: attributes))
     }
 
     @Test func `a cache comes back, and a later one takes its place`() async throws {
         let service = GitHubCacheServer()
         let server = try await LoopbackHTTPServer.start { service.answer($0) }
-        let cache = try GitHubCache(place(server.host))
+        let cache = try GitHubCache(backend(server.host))
         #expect(try await cache.caches().isEmpty)
         _ = try await ExchangedCache().exchange(cache, cache)
         _ = try await cache.finish(CacheConfig(), blobs: [:])
@@ -32,7 +32,7 @@ import Testing
         struct Lost: Error {}
         let service = GitHubCacheServer()
         let server = try await LoopbackHTTPServer.start { service.answer($0) }
-        let cache = try GitHubCache(place(server.host))
+        let cache = try GitHubCache(backend(server.host))
         let blob = Descriptor(mediaType: "application/octet-stream", digest: Digest.of([1]), size: 1)
         await #expect(throws: Lost.self) { try await cache.write(blob) { throw Lost() } }
         #expect(service.stored.isEmpty)
@@ -42,7 +42,7 @@ import Testing
     @Test func `a large blob is sent in blocks, and only once`() async throws {
         let server = GitHubCacheServer()
         let http = try await LoopbackHTTPServer.start { server.answer($0) }
-        var service = GitHubService(try place(http.host))
+        var service = GitHubService(try backend(http.host))
         service.partBytes = 10
         let bytes = Array("a blob of more than two blocks".utf8)
         #expect(try await service.save("key") { BlobSource(bytes + [0]) })

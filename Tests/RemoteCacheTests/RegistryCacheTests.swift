@@ -22,7 +22,7 @@ import Testing
     private func stores(
         _ client: RegistryClient, _ reference: String, _ attributes: [String: String] = [:]
     ) throws -> (writer: any CacheWriter, reader: any CacheReader) {
-        let stores = CacheStores(registry: client, session: nil)
+        let stores = CacheBackends(registry: client, session: nil)
         let all = attributes.merging(["ref": reference]) { $1 }
         let writer = try stores.writer(to: CacheTarget(exporting: CacheOption(type: "registry", attributes: all)))
         let reader = try stores.reader(

@@ -42,7 +42,7 @@ import Testing
             "bucket": "b", "region": "r", "access_key_id": "id", "secret_access_key": "s",
             "endpoint_url": "http://\(host)", "use_path_style": "true", "name": "main;feature",
         ]
-        return S3Cache(try S3Options(CacheAttributes(values: attributes.merging(more) { $1 })))
+        return S3Cache(try S3Options(RemoteCacheAttributes(values: attributes.merging(more) { $1 })))
     }
 
     @Test func `a cache comes back from a bucket under each of its names`() async throws {
@@ -61,13 +61,13 @@ import Testing
             "AWS_ENDPOINT_URL_S3": "http://" + server.host,
         ]
         func cache(_ more: [String: String]) throws -> S3Cache {
-            let attributes = CacheAttributes(values: ["bucket": "b", "use_path_style": "true"].merging(more) { $1 })
+            let attributes = RemoteCacheAttributes(values: ["bucket": "b", "use_path_style": "true"].merging(more) { $1 })
             return S3Cache(try S3Options(attributes, environment: environment), environment: environment)
         }
         #expect(try await cache([:]).caches().isEmpty)
         #expect(server.requests.last?.target == "/b/manifests/buildkit")
         #expect(server.requests.last?.header("Authorization")?.contains("/here/s3/") == true)
-        await #expect(throws: CacheStoreError.self) {
+        await #expect(throws: RemoteCacheError.self) {
             try await cache(["access_key_id": "stranger", "secret_access_key": "s"]).caches()
         }
         try await server.stop()
@@ -88,7 +88,7 @@ import Testing
 
     @Test func `a refusal has the words of the service`() async throws {
         let server = try await Self.server()
-        let error = await #expect(throws: CacheStoreError.self) {
+        let error = await #expect(throws: RemoteCacheError.self) {
             try await cache(server.host, ["access_key_id": "stranger"]).caches()
         }
         #expect(error?.description.contains("answered 403: SignatureDoesNotMatch") == true)

@@ -58,7 +58,7 @@ internal import Transfer
         let versions = try await versions(holderHasOld: holderHasOld)
         let whole = try versions.holder.snapshots.manifest(of: versions.new.layers[0].id)
         let footprint = try #require(try TreeFootprint(of: [ContentSelector(path: "/d")], in: [whole]))
-        let part = try LayerPart(of: whole, footprint)
+        let part = try PartialLayer(of: whole, footprint)
         let tally = PullTally()
         try await versions.puller.puller.pull(
             part, from: [memoryHolder(1, whole.id, versions.holder.snapshots)], observer: tally.observer)

@@ -13,13 +13,13 @@ internal import Transfer
     /// Of pullers: short, and long beside the pulse of `BusyHolder`.
     private static let limits: TransferLimits = {
         var limits = TransferLimits()
-        limits.silence = .seconds(1)
+        limits.idleTimeout = .seconds(1)
         return limits
     }()
     /// Of holders.
     private static let hasty: TransferLimits = {
         var limits = TransferLimits()
-        limits.servedIdle = .milliseconds(50)
+        limits.servingIdleTimeout = .milliseconds(50)
         return limits
     }()
 
@@ -41,7 +41,7 @@ internal import Transfer
                     try await puller.puller.pull(layer, from: [busy.holder(1)], observer: tally.observer)
                 }
             }
-            group.addTask { try await busy.release(after: Self.limits.silence * 3 / 2, streams: 2) }
+            group.addTask { try await busy.release(after: Self.limits.idleTimeout * 3 / 2, streams: 2) }
             // The first failure ends the others.
             for try await _ in group {}
         }
@@ -114,7 +114,7 @@ internal import Transfer
         let holder = try TestStore()
         let layer = try evenLayer(holder).layers[0].id
         let (near, far) = MemoryStream.pair()
-        await #expect(throws: TransferError.idle(Self.hasty.servedIdle)) {
+        await #expect(throws: TransferError.idle(Self.hasty.servingIdleTimeout)) {
             try await LayerServer(of: holder.snapshots, limits: Self.hasty).serve(layer, on: far)
         }
         await #expect(throws: StreamReset.self) { _ = try await near.receive() }
@@ -127,7 +127,7 @@ internal import Transfer
         let store = try ContentStore(root: directory + "/blobs")
         let digest = try store.put([UInt8](repeating: 7, count: 4 * MemoryStream.windowBytes))
         let (near, far) = MemoryStream.pair()
-        await #expect(throws: TransferError.idle(Self.hasty.servedIdle)) {
+        await #expect(throws: TransferError.idle(Self.hasty.servingIdleTimeout)) {
             try await store.serveBlob(digest, on: far, limits: Self.hasty)
         }
         near.reset()

@@ -200,7 +200,7 @@ internal import Transfer
         let whole = try holder.snapshots.manifest(of: chain.layers[0].id)
         let selector = ContentSelector(path: "/way2", followsSymlinks: true)
         let footprint = try #require(try TreeFootprint(of: [selector], in: [whole]))
-        let part = try LayerPart(of: whole, footprint)
+        let part = try PartialLayer(of: whole, footprint)
         #expect(!puller.snapshots.contains(part.manifest.id))
         let tally = PullTally()
         let holders = [memoryHolder(1, whole.id, holder.snapshots)]

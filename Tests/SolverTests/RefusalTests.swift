@@ -33,7 +33,7 @@ import Testing
 
     @Test func `what is a node's fault runs elsewhere, and the build never hears of it`() throws {
         var world = try world()
-        for number in 11..<14 { try refuse(&world, .node(.controlGroups), number) }
+        for number in 11..<14 { try refuse(&world, .node(.cgroups), number) }
         let last = try #require(world.runs.last)
         #expect(last.excluded == (11..<14).map { PeerID(rawValue: $0) })
         #expect(last.node == nil)
@@ -43,9 +43,9 @@ import Testing
 
     @Test func `when all nodes are unable the build fails with each one's reason`() throws {
         var world = try world()
-        try refuse(&world, .node(.controlGroups), 11)
+        try refuse(&world, .node(.cgroups), 11)
         try refuse(&world, .node(.disk), 12)
-        try refuse(&world, .node(.controlGroups), 13)
+        try refuse(&world, .node(.cgroups), 13)
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         let message = try #require(world.failed["b1"]).message
@@ -108,16 +108,16 @@ import Testing
 
     @Test func `a failure that nobody can explain is tried on one more node`() throws {
         var world = try world()
-        try refuse(&world, .unclear, 11)
+        try refuse(&world, .unknown, 11)
         #expect(world.failed.isEmpty)
-        try refuse(&world, .unclear, 12)
+        try refuse(&world, .unknown, 12)
         #expect(world.failed["b1"]?.message == "reason 11 (the same step failed at n11 and n12)")
         #expect(world.ran.count { $0 == "a" } == 2)
     }
 
     @Test func `where there is one node its reason stands alone`() throws {
         var world = try world()
-        try refuse(&world, .unclear, 11)
+        try refuse(&world, .unknown, 11)
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         #expect(world.failed["b1"]?.message == "reason 11")

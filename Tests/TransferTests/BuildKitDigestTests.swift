@@ -16,7 +16,7 @@ internal import Transfer
 
     private func digest(_ entries: [LayerEntry], _ selector: ContentSelector) throws -> Digest {
         let tree = MergedTree(layers: [try LayerManifest(entries: entries)])
-        return try BuildKitDigest(tree, isDirectoryOfClient: false) { node, header in
+        return try BuildKitDigest(tree, isLocalSource: false) { node, header in
             guard case .file(_, let content) = node.kind else { return Digest.of(header) }
             return Digest.of(header + content.digest.bytes)
         }.digest(of: [selector])
@@ -83,7 +83,7 @@ internal import Transfer
             file("a.txt"), directory("dir"), file("dir/b.txt", mode: 0o755), link, directory("dir/sub"),
             file("dir/sub/c.txt"),
         ])
-        let digests = BuildKitDigest(MergedTree(layers: [manifest]), isDirectoryOfClient: false) { node, header in
+        let digests = BuildKitDigest(MergedTree(layers: [manifest]), isLocalSource: false) { node, header in
             let text = Self.texts[String(decoding: node.entry.path, as: UTF8.self)] ?? ""
             return Digest.of(header + Array(text.utf8))
         }

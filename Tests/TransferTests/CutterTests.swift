@@ -10,7 +10,7 @@ private func bytes(_ count: Int, seed: UInt64) -> [UInt8] {
 }
 
 private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
-    var cutter = ContentCutter(size: Int64(bytes.count))
+    var cutter = ContentChunker(size: Int64(bytes.count))
     var rest = bytes[...]
     while !rest.isEmpty {
         rest.prefix(pieces).withUnsafeBytes { cutter.update($0) }
@@ -42,7 +42,7 @@ private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
         #expect(cut(content, pieces: Int.random(in: 1_000...100_000, using: &random)) == whole)
         #expect(whole.pieces == cut(content, pieces: 65_536).pieces)
         // Zeros that are told instead of given.
-        var cutter = ContentCutter(size: Int64(content.count))
+        var cutter = ContentChunker(size: Int64(content.count))
         var start = 0
         while start < content.count {
             var end = start
@@ -67,7 +67,7 @@ private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
             }
             position += Int(piece.length)
         }
-        #expect(position == content.count && whole.fault(size: Int64(content.count)) == nil)
+        #expect(position == content.count && whole.validationError(size: Int64(content.count)) == nil)
     }
 
     @Test func `a small file is one chunk, also of zeros`() {
@@ -79,7 +79,7 @@ private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
     }
 
     @Test func `terabytes of hole cost nothing`() {
-        var cutter = ContentCutter(size: 1 << 42)
+        var cutter = ContentChunker(size: 1 << 42)
         cutter.update(zeros: 1 << 41)
         cutter.update(zeros: 1 << 41)
         #expect(cutter.finish().pieces == [.init(digest: nil, length: 1 << 42)])

@@ -26,7 +26,7 @@ internal import Testing
     private static func parts(_ layers: [[LayerEntry]], _ selector: ContentSelector) throws -> [[String]]? {
         let manifests = try layers.map { try LayerManifest(entries: $0) }
         guard let footprint = try TreeFootprint(of: [selector], in: manifests) else { return nil }
-        return try manifests.map { try LayerPart(of: $0, footprint).manifest.entries.map(\.displayPath) }
+        return try manifests.map { try PartialLayer(of: $0, footprint).manifest.entries.map(\.displayPath) }
     }
 
     @Test func `patterns leave out what they exclude, of the root too`() throws {
@@ -114,7 +114,7 @@ internal import Testing
             else { continue }
             for _ in 0..<4 {
                 let some = try layers.map { layer in
-                    Bool.random(using: &random) ? layer : try LayerPart(of: layer, footprint).manifest
+                    Bool.random(using: &random) ? layer : try PartialLayer(of: layer, footprint).manifest
                 }
                 let part = MergedTree(layers: some)
                 #expect(try Self.seen(part, selector) == whole, "\(selector)\n\(layers.map(\.entries))")
@@ -133,12 +133,12 @@ internal import Testing
         let filter = try CopyFilter(includes: selector.includePatterns, excludes: selector.excludePatterns)
         var lines: [String] = []
         for path in paths {
-            let place = try tree.resolve(path, followsLast: selector.followsSymlinks)
+            let location = try tree.resolve(path, followsLast: selector.followsSymlinks)
             for required in selector.requiredPaths {
                 _ = try tree.resolve(Array(required.utf8), followsLast: true)
             }
-            lines.append("\(place.components) \(place.node.kind) \(place.node.entry.mode)")
-            list(place.node, "", filter, &lines)
+            lines.append("\(location.components) \(location.node.kind) \(location.node.entry.mode)")
+            list(location.node, "", filter, &lines)
         }
         return lines
     }

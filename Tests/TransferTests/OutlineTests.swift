@@ -19,14 +19,14 @@ internal import Transfer
         var random = SplitMix64(seed: seed &+ 1_000)
         let old = noise(150_000 + Int(random.next() % 100_000), seed: seed)
         let at = Int(random.next() % 100_000)
-        let stretch = noise(4_096, seed: seed &+ 99)
+        let extent = noise(4_096, seed: seed &+ 99)
         let other = noise(80_000, seed: seed &+ 7)
         var known = KnownPieces()
         other.withUnsafeBytes { known.add($0) }
         old.withUnsafeBytes { known.add($0) }
         let (head, tail) = (Array(old[..<at]), Array(old[at...]))
         let rest = Array(tail.dropFirst(4_096))
-        let versions: [[UInt8]] = [head + stretch + rest, head + rest, head + stretch + tail]
+        let versions: [[UInt8]] = [head + extent + rest, head + rest, head + extent + tail]
         for new in versions {
             let outline = pieces(of: new)
             #expect(outline.reduce(0) { $0 + $1.length } == new.count)
@@ -36,9 +36,9 @@ internal import Transfer
             let merge = try ChunkMerge(both, chunkLengths: [new.count, other.count], known: known)
             #expect(merge.wantedBytes < 4_096 + 3 * ChunkOutline.pieceBytesMax, "\(merge.wanted)")
             let lengths = both.map(\.length)
-            let stretches = try ServedChunks.stretches(of: merge.wanted, lengths: lengths)
+            let extents = try ServedChunks.extents(of: merge.wanted, lengths: lengths)
             let all = new + other
-            #expect(merge.chunks(with: stretches.flatMap { all[$0] }) == [new, other])
+            #expect(merge.chunks(with: extents.flatMap { all[$0] }) == [new, other])
         }
     }
 
@@ -67,9 +67,9 @@ internal import Transfer
         #expect(try served.outlined([0..<1]).map(\.length) == [5_000])
         #expect(throws: TransferError.self) { try served.outlined([0..<2]) }
         #expect(throws: TransferError.self) { try served.outlined([0..<3]) }
-        #expect(try ServedChunks.stretches(of: [0..<1, 2..<4], lengths: [5, 6, 7, 8]) == [0..<5, 11..<26])
+        #expect(try ServedChunks.extents(of: [0..<1, 2..<4], lengths: [5, 6, 7, 8]) == [0..<5, 11..<26])
         for ranges in [[], [0..<5], [1..<2, 0..<1], [0..<2, 1..<3], [2..<2]] {
-            #expect(throws: TransferError.self) { try ServedChunks.stretches(of: ranges, lengths: [5, 6, 7, 8]) }
+            #expect(throws: TransferError.self) { try ServedChunks.extents(of: ranges, lengths: [5, 6, 7, 8]) }
         }
     }
 }

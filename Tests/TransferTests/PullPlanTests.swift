@@ -10,7 +10,7 @@ internal import Transfer
     private struct Exchange {
         var plan: PullPlan
         var now = MonotonicInstant.zero
-        var asked: [Int: [PullPlan.Request]] = [:]
+        var inFlight: [Int: [PullPlan.Request]] = [:]
         var dropped: [Int: PullPlan.Reason] = [:]
         var served: [Int: Int] = [:]
         var isStarved = false
@@ -25,11 +25,11 @@ internal import Transfer
         mutating func tell(_ event: PullPlan.Event) {
             for effect in plan.handle(event, at: now) {
                 switch effect {
-                case .ask(let holder, let request): asked[holder, default: []].append(request)
+                case .send(let holder, let request): inFlight[holder, default: []].append(request)
                 case .check(_, let request): checked[request.number, default: 0] += 1
                 case .drop(let holder, let reason):
                     dropped[holder] = reason
-                    asked[holder] = nil
+                    inFlight[holder] = nil
                 case .starved: isStarved = true
                 case .finished: isFinished = true
                 }
@@ -38,9 +38,9 @@ internal import Transfer
 
         /// The holder answers what it was asked first; false when that is nothing.
         mutating func answer(_ holder: Int) -> Bool {
-            guard var line = asked[holder], !line.isEmpty else { return false }
+            guard var line = inFlight[holder], !line.isEmpty else { return false }
             let request = line.removeFirst()
-            asked[holder] = line
+            inFlight[holder] = line
             served[holder, default: 0] += request.bytes
             let before = checked[request.number] ?? 0
             tell(.arrived(holder, request: request.number))
@@ -54,7 +54,7 @@ internal import Transfer
             while !isFinished, let (holder, at) = next.min(by: { ($0.value, $0.key) < ($1.value, $1.key) }) {
                 now = max(now, .zero + .milliseconds(at))
                 next[holder] = at + (milliseconds[holder] ?? 1)
-                guard answer(holder) || asked.values.contains(where: { !$0.isEmpty }) else { return }
+                guard answer(holder) || inFlight.values.contains(where: { !$0.isEmpty }) else { return }
             }
         }
     }
@@ -83,7 +83,7 @@ internal import Transfer
             exchange.now = .zero + .milliseconds(round * 20)
             _ = exchange.answer(1)
             if round % 40 == 0 { _ = exchange.answer(2) }
-            for holder in [1, 2] { most[holder] = max(most[holder] ?? 0, exchange.asked[holder]?.count ?? 0) }
+            for holder in [1, 2] { most[holder] = max(most[holder] ?? 0, exchange.inFlight[holder]?.count ?? 0) }
         }
         #expect(most == [1: 8, 2: 2], "\(most)")
     }
@@ -93,20 +93,20 @@ internal import Transfer
             var exchange = Exchange(chunks: 200, holders: 2)
             exchange.tell(.joined(1))
             exchange.tell(.joined(2))
-            let own = exchange.asked[1] ?? []
+            let own = exchange.inFlight[1] ?? []
             #expect(!own.isEmpty)
             switch way {
             case 0:
                 exchange.tell(.arrived(1, request: own[0].number))
-                exchange.tell(.refuted(1, request: own[0].number))
-                #expect(exchange.dropped == [1: .lied])
+                exchange.tell(.rejected(1, request: own[0].number))
+                #expect(exchange.dropped == [1: .corrupt])
             case 1:
                 exchange.tell(.left(1))
-                exchange.asked[1] = nil
+                exchange.inFlight[1] = nil
                 #expect(exchange.dropped.isEmpty)
             default:
-                exchange.now = exchange.now + TransferLimits().silence
-                exchange.tell(.heard(2, .part(bytes: 1)))
+                exchange.now = exchange.now + TransferLimits().idleTimeout
+                exchange.tell(.progressed(2, .part(bytes: 1)))
                 exchange.tell(.tick)
                 #expect(exchange.dropped.isEmpty)
                 exchange.now = exchange.now + .milliseconds(1)
@@ -126,7 +126,7 @@ internal import Transfer
         exchange.tell(.left(1))
         #expect(exchange.isStarved && !exchange.isFinished)
         exchange.isStarved = false
-        exchange.asked = [:]
+        exchange.inFlight = [:]
         exchange.tell(.tick)
         #expect(!exchange.isStarved)
         exchange.tell(.joined(2))
@@ -139,14 +139,14 @@ internal import Transfer
         var exchange = Exchange(chunks: 50, holders: 1)
         exchange.tell(.joined(1))
         let drop = Duration.seconds(4)
-        #expect(drop < limits.silence)
-        while exchange.dropped.isEmpty, exchange.now - .zero < limits.ratePeriod * 3 {
+        #expect(drop < limits.idleTimeout)
+        while exchange.dropped.isEmpty, exchange.now - .zero < limits.rateInterval * 3 {
             exchange.now = exchange.now + drop
-            exchange.tell(.heard(1, .part(bytes: 1)))
+            exchange.tell(.progressed(1, .part(bytes: 1)))
             exchange.tell(.tick)
         }
         #expect(exchange.dropped == [1: .stalled])
-        #expect(exchange.now - .zero <= limits.ratePeriod + drop)
+        #expect(exchange.now - .zero <= limits.rateInterval + drop)
         exchange.tell(.joined(2))
         exchange.run([2: 10])
         #expect(exchange.isFinished)
@@ -158,7 +158,7 @@ internal import Transfer
         exchange.tell(.joined(1))
         for _ in 0..<300 {
             exchange.now = exchange.now + .seconds(1)
-            exchange.tell(.heard(1, .part(bytes: limits.leastRate)))
+            exchange.tell(.progressed(1, .part(bytes: limits.rateMin)))
             exchange.tell(.tick)
         }
         #expect(exchange.dropped.isEmpty)
@@ -169,12 +169,12 @@ internal import Transfer
         exchange.tell(.joined(1))
         for _ in 0..<3_600 {
             exchange.now = exchange.now + .seconds(1)
-            exchange.tell(.heard(1, .waiting))
+            exchange.tell(.progressed(1, .waiting))
             exchange.tell(.tick)
         }
         #expect(exchange.dropped.isEmpty)
         var frozen = exchange
-        frozen.now = frozen.now + TransferLimits().silence + .milliseconds(1)
+        frozen.now = frozen.now + TransferLimits().idleTimeout + .milliseconds(1)
         frozen.tell(.tick)
         #expect(frozen.dropped == [1: .stalled])
         // Its rate is that of the time in which it served.
@@ -184,17 +184,17 @@ internal import Transfer
             #expect(answers)
             exchange.now = exchange.now + .milliseconds(10)
         }
-        #expect((exchange.asked[1]?.count ?? 0) > 2)
+        #expect((exchange.inFlight[1]?.count ?? 0) > 2)
     }
 
     @Test func `what a holder that serves others first was asked for comes from one that serves now`() {
         var exchange = Exchange(chunks: 50, holders: 2)
         exchange.tell(.joined(1))
         exchange.tell(.joined(2))
-        #expect(exchange.asked[1]?.isEmpty == false)
+        #expect(exchange.inFlight[1]?.isEmpty == false)
         for _ in 0..<exchange.plan.requests.count where !exchange.isFinished {
             exchange.now = exchange.now + .seconds(1)
-            exchange.tell(.heard(1, .waiting))
+            exchange.tell(.progressed(1, .waiting))
             exchange.tell(.tick)
             let answers = exchange.answer(2)
             #expect(answers)
@@ -207,7 +207,7 @@ internal import Transfer
         var exchange = Exchange(chunks: 200, holders: 2)
         exchange.tell(.joined(1))
         exchange.tell(.joined(2))
-        let own = try #require(exchange.asked[1]?.first)
+        let own = try #require(exchange.inFlight[1]?.first)
         #expect(exchange.plan.expected(own.number, of: 1) == own.bytes)
         #expect(exchange.plan.expected(own.number, of: 2) == nil)
         #expect(exchange.plan.expected(own.number, of: 3) == nil)
@@ -215,10 +215,10 @@ internal import Transfer
         let answers = exchange.answer(1)
         #expect(answers)
         #expect(exchange.plan.expected(own.number, of: 1) == nil)
-        #expect(exchange.plan.works(1))
-        let next = try #require(exchange.asked[1]?.first)
+        #expect(exchange.plan.isActive(1))
+        let next = try #require(exchange.inFlight[1]?.first)
         exchange.tell(.left(1))
-        #expect(!exchange.plan.works(1) && exchange.plan.expected(next.number, of: 1) == nil)
+        #expect(!exchange.plan.isActive(1) && exchange.plan.expected(next.number, of: 1) == nil)
     }
 
     @Test func `a request that is stored before it has come is a bug`() async {

@@ -17,7 +17,7 @@ internal import Transfer
     @Test func `a layer's chunks are counted once and in its order`() throws {
         let table = try ChunkTable(manifest())
         #expect(table.chunks.map(\.length) == [3, 1, 2])
-        #expect(table.places(of: 0).map(\.entry) == [0, 2])
+        #expect(table.locations(of: 0).map(\.entry) == [0, 2])
         #expect(table.bytes == 6)
     }
 
@@ -31,11 +31,11 @@ internal import Transfer
             entries: [directory, file("d/a", 10), file("d/b", 20), file("d/c", 10), file("e", 30)])
         let table = ChunkTable(whole)
         #expect(table.chunks.map(\.length) == [10, 20, 30])
-        #expect(table.places(of: 0).map(\.entry) == [1, 3])
+        #expect(table.locations(of: 0).map(\.entry) == [1, 3])
         #expect(table.bytes == 60)
 
         let footprint = try #require(try TreeFootprint(of: [ContentSelector(path: "/d")], in: [whole]))
-        let part = try LayerPart(of: whole, footprint)
+        let part = try PartialLayer(of: whole, footprint)
         let wanted = part.ordinalsOfWhole(Array(ChunkTable(part.manifest).chunks.indices))
         #expect(wanted == [0, 1])
         let plan = PullPlan(missing: wanted, holders: 1) { part.wholeTable.chunks[$0].length }
@@ -58,7 +58,7 @@ internal import Transfer
                 try pull.begin(total: total)
             }
         }
-        #expect(throws: TransferError.wrongManifest(expected: Digest.of([5]), actual: manifest.id)) {
+        #expect(throws: TransferError.manifestMismatch(expected: Digest.of([5]), actual: manifest.id)) {
             var pull = ManifestPull(Digest.of([5]))
             try pull.begin(total: Int64(encoded.count))
             _ = try pull.receive(encoded)
@@ -91,7 +91,7 @@ internal import Transfer
             [pack(4, 5, 4, .zstd)], [pack(4, 4, 5)], [.part([1])],
             [pack(4, 4, 2), pack(4, 4, 4)], [pack(4, 4, 2), .part([])], [pack(4, 4, 2), .part([1, 2, 3])],
             [.pack(.init(request: 7, coding: .plain, plainBytes: 4, encodedBytes: 4, bytes: [1, 2, 3, 4]))],
-            [.failure("no")], [.askManifest],
+            [.failure("no")], [.getManifest],
         ] {
             #expect(throws: TransferError.self, "\(bad)") { try assemble(bad) }
         }
@@ -116,8 +116,8 @@ internal import Transfer
     @Test func `messages survive their encoding, and cuts and flipped bits of them never crash`() throws {
         let pack = TransferMessage.Pack(request: 3, coding: .zstd, plainBytes: 900, encodedBytes: 500, bytes: [1, 2])
         let messages: [TransferMessage] = [
-            .head(total: 300, [1, 2]), .part([]), .askManifest, .manifest(total: 1 << 40), .failure("why"),
-            .want(request: 70_000, [0..<4, 70_000..<70_001]), .pack(pack), .askOutline(request: 1, [2..<3]),
+            .head(total: 300, [1, 2]), .part([]), .getManifest, .manifest(total: 1 << 40), .failure("why"),
+            .want(request: 70_000, [0..<4, 70_000..<70_001]), .pack(pack), .getOutline(request: 1, [2..<3]),
             .outline(request: 5, [.init(length: 4_096, key: 1), .init(length: 1, key: .max)]),
             .wantPieces(request: 6, [0..<1, 2..<9], pieces: [3..<5]), .waiting,
         ]
@@ -136,7 +136,7 @@ internal import Transfer
     }
 
     @Test func `compression stops on a fast link and pauses on what does not shrink`() {
-        var choice = CompressionChoice()
+        var choice = CompressionPolicy()
         func tries(_ count: Int) -> [Bool] { (0..<count).map { _ in choice.nextLevel() != nil } }
         #expect(tries(1) == [true])
         let shrank = [choice.compressed(from: 100, to: 40), choice.compressed(from: 100, to: 95)]
@@ -149,13 +149,13 @@ internal import Transfer
     }
 
     @Test func `a burst does not make a shaped link fast, and a slow sample not a fast one slow`() {
-        var shaped = CompressionChoice()
+        var shaped = CompressionPolicy()
         for _ in 0..<5 { shaped.measured(linkRate: 120e6) }
         #expect(shaped.nextLevel() == -3)
         for _ in 0..<2 { shaped.measured(linkRate: 2e9) }
         for _ in 0..<10 { shaped.measured(linkRate: 2e9, isLowerBound: true) }
         #expect(shaped.nextLevel() == -3)
-        var fast = CompressionChoice()
+        var fast = CompressionPolicy()
         for _ in 0..<5 { fast.measured(linkRate: 2e9, isLowerBound: true) }
         for _ in 0..<2 { fast.measured(linkRate: 5e6) }
         for _ in 0..<9 { fast.measured(linkRate: 1e6, isLowerBound: true) }
@@ -165,7 +165,7 @@ internal import Transfer
         #expect(shaped.nextLevel() == nil)
         // The slower the link, the more effort.
         let levels = [5e6, 40e6, 120e6, 200e6].map { rate in
-            var choice = CompressionChoice()
+            var choice = CompressionPolicy()
             choice.measured(linkRate: rate)
             return choice.nextLevel()
         }

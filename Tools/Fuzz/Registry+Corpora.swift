@@ -114,13 +114,13 @@ extension Registry {
 
     static var transferMessages: [[UInt8]] {
         var base = PatchBase(layer: Digest.of([1]))
-        base.append(.init(place: .init(entry: 3, offset: 70_000), length: 900))
+        base.append(.init(location: .init(entry: 3, offset: 70_000), length: 900))
         let messages: [TransferMessage] = [
             .head(total: 1 << 33, [1, 2, 3]), .part([UInt8](repeating: 4, count: 40)[...]),
-            .askManifest, .manifest(total: 70_000), .want(request: 3, [0..<4, 7..<9]),
+            .getManifest, .manifest(total: 70_000), .want(request: 3, [0..<4, 7..<9]),
             .pack(.init(request: 3, coding: .zstd, plainBytes: 90, encodedBytes: 40, bytes: [5, 6, 7])),
             .wantPatch(request: 1, [2..<3], base), .noBase(request: 1),
-            .askOutline(request: 1, [2..<3]), .outline(request: 1, [.init(length: 600, key: 7)]),
+            .getOutline(request: 1, [2..<3]), .outline(request: 1, [.init(length: 600, key: 7)]),
             .wantPieces(request: 1, [2..<3], pieces: [0..<1]), .failure("not here"), .waiting,
         ]
         return messages.map { $0.encoded() }

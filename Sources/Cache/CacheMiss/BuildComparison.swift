@@ -30,11 +30,11 @@ package struct BuildComparison: Sendable {
     }
 
     /// The reasons of the step at a place, and the build that they are measured against; none for a step that did not run.
-    package func reasons(ofStep index: Int) -> (against: String?, reasons: [Reason]) {
+    package func reasons(ofStep index: Int) -> (against: String?, reasons: [CacheMissReason]) {
         let step = build.inputs.steps[index]
         guard step.outcome != .cached, step.outcome != .read else { return (nil, []) }
         guard !step.ignoresCache else {
-            return (nil, [Reason(.noCache, "", "the build asked for that with --no-cache or --no-cache-filter")])
+            return (nil, [CacheMissReason(.noCache, "", "the build asked for that with --no-cache or --no-cache-filter")])
         }
         for (other, _) in earlier where !step.key.isEmpty {
             guard let same = other.inputs.steps.first(where: { $0.key == step.key && $0.outcome.hasResult }) else {
@@ -44,70 +44,70 @@ package struct BuildComparison: Sendable {
             guard step.outcome != .unfinished, step.outcome != .shared else { return (other.reference, []) }
             let holder = same.node.isEmpty ? "its node" : "node \(same.node)"
             let text = "nothing changed, but no node had its result: it was collected or pruned, or \(holder) is away"
-            return (other.reference, [Reason(.collected, "", text)])
+            return (other.reference, [CacheMissReason(.collected, "", text)])
         }
         for (other, counterparts) in earlier {
             guard let old = counterparts[index] else { continue }
-            var walk = Walk(new: build, old: other, counterparts: counterparts)
+            var walk = DependencyWalk(new: build, old: other, counterparts: counterparts)
             return (other.reference, walk.reasons(of: index, against: old))
         }
         let text =
             earlier.isEmpty ? "the history has no earlier build like this one" : "the step is new in this build"
-        return (earlier.first?.build.reference, [Reason(.neverBuilt, "", text)])
+        return (earlier.first?.build.reference, [CacheMissReason(.neverBuilt, "", text)])
     }
 }
 
 /// Goes up from a step through all inputs that differ, to the first changes.
-private struct Walk {
+private struct DependencyWalk {
     typealias Pair = (new: Int, old: Int)
 
     let new: BuildComparison.Build
     let old: BuildComparison.Build
     let counterparts: [Int?]
-    var found: [(step: Int, reason: Reason)] = []
+    var found: [(step: Int, reason: CacheMissReason)] = []
     var open: [Pair] = []
     /// Inputs that were made differently, of which nobody knows whether the step reads other files there.
-    var doubtful: [Pair] = []
+    var uncertain: [Pair] = []
 
-    mutating func reasons(of index: Int, against other: Int) -> [Reason] {
+    mutating func reasons(of index: Int, against other: Int) -> [CacheMissReason] {
         open = [(index, other)]
         var seen: Set<Int> = []
-        while let pair = open.popLast() ?? (found.isEmpty ? doubtful.popLast() : nil) {
-            if seen.insert(pair.new).inserted { compare(pair, isAsked: pair.new == index) }
+        while let pair = open.popLast() ?? (found.isEmpty ? uncertain.popLast() : nil) {
+            if seen.insert(pair.new).inserted { compare(pair, isTarget: pair.new == index) }
         }
         // A variable that has changed has done so in all later steps: the first one is named.
-        var told: Set<String> = []
-        let reasons = found.sorted { $0.step < $1.step }.compactMap { step, reason -> Reason? in
-            guard told.insert(reason.kind == .command ? "\(step)" : reason.text).inserted else { return nil }
+        var reported: Set<String> = []
+        let reasons = found.sorted { $0.step < $1.step }.compactMap { step, reason -> CacheMissReason? in
+            guard reported.insert(reason.kind == .command ? "\(step)" : reason.text).inserted else { return nil }
             var reason = reason
             if step != index { reason.origin = new.inputs.steps[step].name }
             return reason
         }
         guard !reasons.isEmpty else { return [Self.unchanged(old.inputs.steps[other].outcome)] }
         let rest = reasons.count - BuildComparison.reasonsMax
-        return reasons.prefix(BuildComparison.reasonsMax) + (rest > 0 ? [Reason(.more, "", "and \(rest) more")] : [])
+        return reasons.prefix(BuildComparison.reasonsMax) + (rest > 0 ? [CacheMissReason(.more, "", "and \(rest) more")] : [])
     }
 
-    private static func unchanged(_ outcome: StepRecord.Outcome) -> Reason {
+    private static func unchanged(_ outcome: StepRecord.Outcome) -> CacheMissReason {
         switch outcome {
-        case .failed: Reason(.neverBuilt, "", "nothing changed, but the step failed in the earlier build")
-        case .unfinished: Reason(.neverBuilt, "", "nothing changed, but the earlier build ended before this step did")
-        default: Reason(.option, "", "its cache key changed, though nothing did that the records of builds have")
+        case .failed: CacheMissReason(.neverBuilt, "", "nothing changed, but the step failed in the earlier build")
+        case .unfinished: CacheMissReason(.neverBuilt, "", "nothing changed, but the earlier build ended before this step did")
+        default: CacheMissReason(.option, "", "its cache key changed, though nothing did that the records of builds have")
         }
     }
 
-    private mutating func compare(_ pair: Pair, isAsked: Bool) {
+    private mutating func compare(_ pair: Pair, isTarget: Bool) {
         let (step, before) = (new.inputs.steps[pair.new], old.inputs.steps[pair.old])
         var own = changedFacts(step, before)
         if !step.key.isEmpty, step.key == before.key {
-            if !isAsked { own = [Reason(.step, step.name, "it ran again and made other files")] }
+            if !isTarget { own = [CacheMissReason(.step, step.name, "it ran again and made other files")] }
             return found += own.map { (pair.new, $0) }
         }
         if own.isEmpty, step.inputs.count == before.inputs.count, step.operation != before.operation {
-            own = [Reason(.option, "", "an option of the step, or the order of its variables, changed")]
+            own = [CacheMissReason(.option, "", "an option of the step, or the order of its variables, changed")]
         }
         if own.isEmpty, step.operation.isEmpty, !step.key.isEmpty, !before.key.isEmpty {
-            own = [Reason(step.kind == "image" ? .image : .source, step.name, "its content changed")]
+            own = [CacheMissReason(step.kind == "image" ? .image : .source, step.name, "its content changed")]
         }
         found += own.map { (pair.new, $0) }
         for input in step.inputs {
@@ -118,44 +118,44 @@ private struct Walk {
             compare(input, other, of: pair.new)
         }
         if !step.inputs.contains(where: { $0.role == "base" }), before.inputs.contains(where: { $0.role == "base" }) {
-            found.append((pair.new, Reason(.step, "", "it begins with an empty file system now")))
+            found.append((pair.new, CacheMissReason(.step, "", "it begins with an empty file system now")))
         }
     }
 
     private mutating func compare(_ input: StepRecord.Input, _ other: StepRecord.Input, of index: Int) {
-        let (maker, before) = (new.inputs.steps[input.step], old.inputs.steps[other.step])
+        let (producer, before) = (new.inputs.steps[input.step], old.inputs.steps[other.step])
         if let listing = input.listing, let earlier = other.listing {
             let changes = new.inputs.listings[listing].changes(since: old.inputs.listings[earlier])
             // Other paths are other files: the change of the instruction says it all.
             if !found.contains(where: { $0.step == index && $0.reason.subject == "the source" }) {
-                found += changes.map { (index, Reason(.file, $0.path, "\($0.path) \($0.text)")) }
+                found += changes.map { (index, CacheMissReason(.file, $0.path, "\($0.path) \($0.text)")) }
             }
             if input.isContent || !changes.isEmpty { return }
         }
         let isKnown = !input.content.isEmpty && !other.content.isEmpty
-        guard isKnown ? input.content != other.content : maker.key.isEmpty || maker.key != before.key else { return }
-        guard counterparts[input.step] == other.step || maker.inputs.isEmpty && maker.kind == before.kind else {
+        guard isKnown ? input.content != other.content : producer.key.isEmpty || producer.key != before.key else { return }
+        guard counterparts[input.step] == other.step || producer.inputs.isEmpty && producer.kind == before.kind else {
             return replaced(before, by: input.step, in: index)
         }
         if input.isContent, !isKnown {
-            doubtful.append((input.step, other.step))
+            uncertain.append((input.step, other.step))
         } else {
             open.append((input.step, other.step))
         }
     }
 
     /// The step at `index` takes its input from another step than before.
-    private mutating func replaced(_ before: StepRecord?, by maker: Int, in index: Int) {
-        let name = new.inputs.steps[maker].name
-        guard counterparts[maker] != nil else {
-            return found.append((maker, Reason(.step, name, "the step is new in this build")))
+    private mutating func replaced(_ before: StepRecord?, by producer: Int, in index: Int) {
+        let name = new.inputs.steps[producer].name
+        guard counterparts[producer] != nil else {
+            return found.append((producer, CacheMissReason(.step, name, "the step is new in this build")))
         }
         let earlier = before.map { "`\($0.title.text)`" } ?? "an empty file system"
-        let text = "it follows `\(new.inputs.steps[maker].title.text)` now, and no longer \(earlier)"
-        found.append((index, Reason(.step, name, text)))
+        let text = "it follows `\(new.inputs.steps[producer].title.text)` now, and no longer \(earlier)"
+        found.append((index, CacheMissReason(.step, name, text)))
     }
 
-    private func changedFacts(_ step: StepRecord, _ before: StepRecord) -> [Reason] {
+    private func changedFacts(_ step: StepRecord, _ before: StepRecord) -> [CacheMissReason] {
         func byName(_ facts: [StepRecord.Fact]) -> [String: StepRecord.Fact] {
             Dictionary(facts.map { ("\($0.kind.rawValue) \($0.subject)", $0) }) { _, last in last }
         }
@@ -165,7 +165,7 @@ private struct Walk {
                 return nil
             }
             var (kind, subject) = (fact.kind, fact.subject)
-            var values = (then[name]?.shown ?? "", now[name]?.shown ?? "")
+            var values = (then[name]?.displayValue ?? "", now[name]?.displayValue ?? "")
             if kind == .variable {
                 let given = (old.arguments[subject], new.arguments[subject])
                 // An argument that is given alike has not changed the variable: its default or an ENV has.
@@ -175,14 +175,14 @@ private struct Walk {
                 }
                 subject = (kind == .argument ? "the build argument " : "the variable ") + subject
             } else if kind == .command, step.kind == "exec", step.title.text != before.title.text {
-                return Reason(kind, subject, "the command changed; it was `\(before.title.text)`")
+                return CacheMissReason(kind, subject, "the command changed; it was `\(before.title.text)`")
             }
             let change =
                 then[name] == nil
                 ? "was added"
                 : now[name] == nil
                     ? "was removed" : values.0 == values.1 ? "changed" : "changed from \(values.0) to \(values.1)"
-            return Reason(kind, fact.subject, "\(subject) \(change)")
+            return CacheMissReason(kind, fact.subject, "\(subject) \(change)")
         }
     }
 

@@ -1,13 +1,13 @@
 /// A few hundred bytes that tell which builds are of one project, without reading their steps.
 package struct BuildFingerprint: Sendable, Hashable {
     /// Marks of steps that are kept: the smallest ones, so that like builds keep like marks.
-    private static let marksMax = 48
+    private static let stepHashesMax = 48
     private static let unknown = "-"
 
     private let options: String
     private let image: String
     private let directory: String
-    private let marks: Set<String>
+    private let stepHashes: Set<String>
 
     /// `options` are the frontend's, `image` is the name of the output, `directory` the client's key for its context.
     package init(_ inputs: BuildInputs, options: [String: String], image: String, directory: String) {
@@ -18,37 +18,37 @@ package struct BuildFingerprint: Sendable, Hashable {
         let repository = (path.dropLast() + path.suffix(1).map { $0.prefix { $0 != ":" } }).joined(separator: "/")
         self.image = image.isEmpty ? Self.unknown : StepRecord.fingerprint(of: repository)
         self.directory = directory.isEmpty ? Self.unknown : StepRecord.fingerprint(of: directory)
-        var marks: Set<String> = []
+        var stepHashes: Set<String> = []
         var counts: [String: Int] = [:]
         for step in inputs.steps where step.kind != "local" {
             let title = step.title
-            let place = "\(title.stage.split(separator: " ").filter { !$0.contains("/") }) \(title.verb)"
-            counts[place, default: 0] += 1
-            marks.insert(StepRecord.fingerprint(of: "\(place) \(counts[place] ?? 0)"))
-            marks.insert(StepRecord.fingerprint(of: title.text))
+            let position = "\(title.stage.split(separator: " ").filter { !$0.contains("/") }) \(title.verb)"
+            counts[position, default: 0] += 1
+            stepHashes.insert(StepRecord.fingerprint(of: "\(position) \(counts[position] ?? 0)"))
+            stepHashes.insert(StepRecord.fingerprint(of: title.text))
         }
-        self.marks = Set(marks.sorted().prefix(Self.marksMax))
+        self.stepHashes = Set(stepHashes.sorted().prefix(Self.stepHashesMax))
     }
 
     /// Reads `words`; nil when they are too few.
     package init?(words: [String]) {
         guard words.count >= 3 else { return nil }
         (options, image, directory) = (words[0], words[1], words[2])
-        marks = Set(words.dropFirst(3).prefix(Self.marksMax))
+        stepHashes = Set(words.dropFirst(3).prefix(Self.stepHashesMax))
     }
 
     /// The likeness as words without spaces.
-    package var words: [String] { [options, image, directory] + marks.sorted() }
+    package var words: [String] { [options, image, directory] + stepHashes.sorted() }
 
     /// How well another build serves for a comparison, the higher the better; nil for one of another project.
     ///
     /// Like steps count most, then the same target and platform, the same image name, the same directory.
     package func rank(of other: BuildFingerprint) -> Int? {
-        let (common, all) = (marks.intersection(other.marks).count, marks.union(other.marks).count)
-        let isAlike = common > 0 && 2 * common >= all
+        let (common, all) = (stepHashes.intersection(other.stepHashes).count, stepHashes.union(other.stepHashes).count)
+        let isSimilar = common > 0 && 2 * common >= all
         let isSameImage = image != Self.unknown && image == other.image
         let isSameDirectory = directory != Self.unknown && directory == other.directory
-        guard isAlike || common > 0 && (isSameImage || isSameDirectory) else { return nil }
-        return [isAlike, options == other.options, isSameImage, isSameDirectory].reduce(0) { 2 * $0 + ($1 ? 1 : 0) }
+        guard isSimilar || common > 0 && (isSameImage || isSameDirectory) else { return nil }
+        return [isSimilar, options == other.options, isSameImage, isSameDirectory].reduce(0) { 2 * $0 + ($1 ? 1 : 0) }
     }
 }

@@ -32,7 +32,7 @@ package struct BuildInputs: Sendable, Hashable {
         for step in steps {
             put(step.digest, step.name, step.key, step.outcome.rawValue, step.node, step.ignoresCache ? "1" : "0")
             put(step.kind, step.operation, "\(step.facts.count)")
-            for fact in step.facts { put(fact.kind.rawValue, fact.subject, fact.fingerprint, fact.shown) }
+            for fact in step.facts { put(fact.kind.rawValue, fact.subject, fact.fingerprint, fact.displayValue) }
             put("\(step.inputs.count)")
             for input in step.inputs {
                 put(input.role, "\(input.step)", input.isContent ? "1" : "0", input.content)
@@ -56,8 +56,8 @@ package struct BuildInputs: Sendable, Hashable {
             for _ in 0..<fields.count() {
                 step.facts.append(
                     StepRecord.Fact(
-                        kind: Reason.Kind(rawValue: fields.text()) ?? .option, subject: fields.text(),
-                        fingerprint: fields.text(), shown: fields.text()))
+                        kind: CacheMissReason.Kind(rawValue: fields.text()) ?? .option, subject: fields.text(),
+                        fingerprint: fields.text(), displayValue: fields.text()))
             }
             for _ in 0..<fields.count() {
                 let role = fields.text()

@@ -5,18 +5,18 @@ enum StepMatching {
         var found = [Int?](repeating: nil, count: new.count)
         var taken: Set<Int> = []
         /// Pairs free steps with equal marks, in their order; a mark may depend on the pairs of earlier steps.
-        func pair(_ oldMark: (StepRecord) -> String?, _ newMark: (StepRecord, [Int?]) -> String?) {
+        func pair(_ oldSignature: (StepRecord) -> String?, _ newSignature: (StepRecord, [Int?]) -> String?) {
             var free: [String: [Int]] = [:]
             for index in old.indices.reversed() where !taken.contains(index) {
-                if let mark = oldMark(old[index]) { free[mark, default: []].append(index) }
+                if let signature = oldSignature(old[index]) { free[signature, default: []].append(index) }
             }
             for index in new.indices where found[index] == nil {
-                guard let mark = newMark(new[index], found), let other = free[mark]?.popLast() else { continue }
+                guard let signature = newSignature(new[index], found), let other = free[signature]?.popLast() else { continue }
                 found[index] = other
                 taken.insert(other)
             }
         }
-        func pair(by mark: (StepRecord) -> String?) { pair(mark) { step, _ in mark(step) } }
+        func pair(by signature: (StepRecord) -> String?) { pair(signature) { step, _ in signature(step) } }
         func pairByBase() {
             pair(
                 { step in base(of: step).map { "\(step.title.verb) \($0)" } },

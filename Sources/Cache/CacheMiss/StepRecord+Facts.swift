@@ -16,9 +16,9 @@ extension StepRecord {
     /// The record of a vertex with one of `inputs` for each of its own.
     ///
     /// `operation` is a digest of all in its operation that counts for a key; `hide` takes secrets out of a text.
-    package init(_ vertex: Vertex, operation: Digest, inputs: [Input], hide: (String) -> String) {
+    package init(_ vertex: Vertex, operation: Digest, inputs: [Input], redact: (String) -> String) {
         digest = vertex.digest.description
-        name = String(hide(vertex.name).prefix(Self.textMax))
+        name = String(redact(vertex.name).prefix(Self.textMax))
         ignoresCache = vertex.metadata.ignoreCache
         self.operation = Self.fingerprint(operation)
         self.inputs = inputs
@@ -26,7 +26,7 @@ extension StepRecord {
         if vertex.operation.hasPlatform {
             let platform = vertex.operation.platform
             let parts = [platform.os, platform.architecture, platform.variant].filter { !$0.isEmpty }
-            add(.platform, "the platform", shown: parts.joined(separator: "/"))
+            add(.platform, "the platform", displayValue: parts.joined(separator: "/"))
         }
         switch vertex.operation.op {
         case .exec(let exec): describe(exec)
@@ -36,17 +36,17 @@ extension StepRecord {
         case .diff: kind = "diff"
         default: kind = "other"
         }
-        for index in facts.indices where !facts[index].shown.isEmpty {
-            facts[index].shown = String(hide(facts[index].shown).prefix(Self.textMax))
+        for index in facts.indices where !facts[index].displayValue.isEmpty {
+            facts[index].displayValue = String(redact(facts[index].displayValue).prefix(Self.textMax))
         }
     }
 
-    private mutating func add(_ kind: Reason.Kind, _ subject: String, hidden value: String) {
-        facts.append(Fact(kind: kind, subject: subject, fingerprint: Self.fingerprint(of: value), shown: ""))
+    private mutating func add(_ kind: CacheMissReason.Kind, _ subject: String, hidden value: String) {
+        facts.append(Fact(kind: kind, subject: subject, fingerprint: Self.fingerprint(of: value), displayValue: ""))
     }
 
-    private mutating func add(_ kind: Reason.Kind, _ subject: String, shown value: String) {
-        facts.append(Fact(kind: kind, subject: subject, fingerprint: Self.fingerprint(of: value), shown: value))
+    private mutating func add(_ kind: CacheMissReason.Kind, _ subject: String, displayValue value: String) {
+        facts.append(Fact(kind: kind, subject: subject, fingerprint: Self.fingerprint(of: value), displayValue: value))
     }
 
     private mutating func name(input index: Int64, _ role: String) {
@@ -58,13 +58,13 @@ extension StepRecord {
         let meta = exec.meta
         add(.command, "the command", hidden: meta.args.joined(separator: "\0"))
         for variable in meta.env { add(.variable, String(variable.prefix { $0 != "=" }), hidden: variable) }
-        add(.option, "the working directory", shown: meta.cwd)
-        add(.option, "the user", shown: meta.user.isEmpty ? "root" : meta.user)
-        if !meta.hostname.isEmpty { add(.option, "the host name", shown: meta.hostname) }
-        if exec.network != .unset { add(.option, "--network", shown: exec.network == .host ? "host" : "none") }
-        if exec.security != .sandbox { add(.option, "--security", shown: "insecure") }
+        add(.option, "the working directory", displayValue: meta.cwd)
+        add(.option, "the user", displayValue: meta.user.isEmpty ? "root" : meta.user)
+        if !meta.hostname.isEmpty { add(.option, "the host name", displayValue: meta.hostname) }
+        if exec.network != .unset { add(.option, "--network", displayValue: exec.network == .host ? "host" : "none") }
+        if exec.security != .sandbox { add(.option, "--security", displayValue: "insecure") }
         for host in meta.extraHosts { add(.option, "--add-host \(host.host)", hidden: "") }
-        for limit in meta.ulimit { add(.option, "--ulimit \(limit.name)", shown: "\(limit.soft):\(limit.hard)") }
+        for limit in meta.ulimit { add(.option, "--ulimit \(limit.name)", displayValue: "\(limit.soft):\(limit.hard)") }
         for device in exec.cdiDevices { add(.option, "the device \(device.name)", hidden: "\(device.optional)") }
         for secret in exec.secretenv {
             add(.mount, "the mount of a secret as $\(secret.name)", hidden: "\(secret.id) \(secret.optional)")
@@ -111,7 +111,7 @@ extension StepRecord {
         for (subject, values) in lists {
             var seen: Set<String> = [""]
             let text = values.filter { seen.insert($0).inserted }.joined(separator: " ")
-            if !text.isEmpty { add(.option, subject, shown: text) }
+            if !text.isEmpty { add(.option, subject, displayValue: text) }
         }
         add(.command, "the inline text", hidden: texts.finish().hex)
     }
@@ -134,7 +134,7 @@ extension StepRecord {
         if kind == "image" {
             let name = source.identifier.dropFirst(scheme.count + "://".count)
             let digest = name.drop { $0 != "@" }
-            add(.image, "the base image", shown: String(name.dropLast(digest.count) + digest.prefix(20)))
+            add(.image, "the base image", displayValue: String(name.dropLast(digest.count) + digest.prefix(20)))
         } else if kind != "local" {
             add(.source, "the address", hidden: source.identifier)
         }

@@ -17,12 +17,12 @@ package struct StepRecord: Sendable, Hashable {
 
     /// One thing that a step's operation says.
     struct Fact: Sendable, Hashable {
-        var kind: Reason.Kind
+        var kind: CacheMissReason.Kind
         /// Unique among the facts of its kind, such as the name of a variable.
         var subject: String
         var fingerprint: String
         /// The value, if it is of a kind that is never secret; else empty.
-        var shown: String
+        var displayValue: String
     }
 
     /// One tree that a step takes.

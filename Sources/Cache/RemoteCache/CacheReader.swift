@@ -8,7 +8,7 @@ package import Registry
 /// a blob verifies its digest.
 package protocol CacheReader: BlobProvider {
     /// Everything that the place knows: one cache for each platform or scope, none when there is nothing.
-    func caches() async throws -> [FoundCache]
+    func caches() async throws -> [ImportedCache]
 }
 
 /// A place that a cache is written to: `--cache-to`.

@@ -15,13 +15,13 @@ package struct CacheTarget: Sendable, Hashable {
     }
 
     /// Where the cache is.
-    package enum Place: Sendable, Hashable {
+    package enum Backend: Sendable, Hashable {
         case registry(Reference, isInsecure: Bool)
         /// A directory of the client's; reading needs the digest of the manifest.
         case directory(String, manifest: Digest?)
         /// In the configs of the images that the build exports; written only.
         case inline
-        case github(GitHubPlace)
+        case github(GitHubCacheOptions)
         case bucket(S3Options)
     }
 
@@ -32,7 +32,7 @@ package struct CacheTarget: Sendable, Hashable {
         package var isImageManifest = true
     }
 
-    package var place: Place
+    package var backend: Backend
     package var layout = Layout()
     package var mode = Mode.min
     package var ignoresErrors = false
@@ -40,12 +40,12 @@ package struct CacheTarget: Sendable, Hashable {
     /// Pack also those layers anew that have another compression.
     package var isCompressionForced = false
     /// What of the attributes has no effect, each in words for the user.
-    package var remarks: [String] = []
+    package var warnings: [String] = []
 
     /// Reads a `--cache-to`.
     package init(exporting option: CacheOption) throws {
         try self.init(option, isExport: true)
-        let attributes = CacheAttributes(values: option.attributes)
+        let attributes = RemoteCacheAttributes(values: option.attributes)
         if let text = attributes["mode"], !text.isEmpty {
             guard let mode = Mode(rawValue: text) else {
                 throw CacheOptionError.value(name: "mode", value: text, remedy: "use min or max")
@@ -53,7 +53,7 @@ package struct CacheTarget: Sendable, Hashable {
             self.mode = mode
         }
         ignoresErrors = try attributes.flag("ignore-error") ?? false
-        switch place {
+        switch backend {
         case .registry, .directory: try readLayout(attributes)
         case .inline, .github, .bucket: break
         }
@@ -62,32 +62,32 @@ package struct CacheTarget: Sendable, Hashable {
     /// Reads a `--cache-from`.
     package init(importing option: CacheOption) throws {
         try self.init(option, isExport: false)
-        if case .inline = place {
+        if case .inline = backend {
             throw CacheOptionError.unsupported(
                 "cache imports of type inline are read from the image itself: use type=registry,ref=IMAGE")
         }
     }
 
     private init(_ option: CacheOption, isExport: Bool) throws {
-        let attributes = CacheAttributes(values: option.attributes)
+        let attributes = RemoteCacheAttributes(values: option.attributes)
         switch option.type {
-        case "registry": place = try Self.registry(attributes)
-        case "local": place = try Self.directory(attributes, isExport: isExport)
-        case "inline": place = .inline
-        case "gha": place = .github(try GitHubPlace(attributes))
-        case "s3": place = .bucket(try S3Options(attributes, environment: ProcessInfo.processInfo.environment))
+        case "registry": backend = try Self.registry(attributes)
+        case "local": backend = try Self.directory(attributes, isExport: isExport)
+        case "inline": backend = .inline
+        case "gha": backend = .github(try GitHubCacheOptions(attributes))
+        case "s3": backend = .bucket(try S3Options(attributes, environment: ProcessInfo.processInfo.environment))
         case "azblob":
             throw CacheOptionError.unsupported(
                 "caches of type azblob are not supported; use registry, local, gha or s3")
         default: throw CacheOptionError.unknownType(option.type, isExport: isExport)
         }
         let known = Self.common.union(Self.known[option.type] ?? [])
-        remarks = option.attributes.keys.sorted().filter { !known.contains($0) }.map {
+        warnings = option.attributes.keys.sorted().filter { !known.contains($0) }.map {
             "attribute \($0) of a cache of type \(option.type) is not known and has no effect"
         }
     }
 
-    private mutating func readLayout(_ attributes: CacheAttributes) throws {
+    private mutating func readLayout(_ attributes: RemoteCacheAttributes) throws {
         compression = try LayerCompression(attributes: attributes.values)
         if attributes["force-compression"] == "" {
             isCompressionForced = true
@@ -105,13 +105,13 @@ package struct CacheTarget: Sendable, Hashable {
 
     // MARK: Places
 
-    private static func registry(_ attributes: CacheAttributes) throws -> Place {
+    private static func registry(_ attributes: RemoteCacheAttributes) throws -> Backend {
         let name = try attributes.required("ref", "missing ref", remedy: "add ref=REGISTRY/REPOSITORY:TAG")
         return .registry(
             try Reference(parsing: name), isInsecure: try attributes.flag("registry.insecure") ?? false)
     }
 
-    private static func directory(_ attributes: CacheAttributes, isExport: Bool) throws -> Place {
+    private static func directory(_ attributes: RemoteCacheAttributes, isExport: Bool) throws -> Backend {
         let path: String
         var digest: Digest?
         if isExport {
@@ -145,6 +145,6 @@ package struct CacheTarget: Sendable, Hashable {
     private static let known: [String: Set<String>] = [
         "registry": layout.union(["ref", "registry.insecure"]),
         "local": layout.union(["src", "dest", "tag", "digest", "reset"]),
-        "gha": GitHubPlace.attributes, "s3": S3Options.attributes,
+        "gha": GitHubCacheOptions.attributes, "s3": S3Options.attributes,
     ]
 }

@@ -24,7 +24,7 @@ package struct BuildSteps: Sendable, Encodable {
 
     /// - Throws: `ProvenanceError.unreadable` for a graph that no build could have run.
     package init(
-        _ definition: Pb_Definition, places: [Digest: BuildRun.Place] = [:]
+        _ definition: Pb_Definition, placements: [Digest: BuildInvocation.StepPlacement] = [:]
     ) throws(ProvenanceError) {
         guard let last = definition.def.last else { return }
         let graph: DefinitionGraph
@@ -33,8 +33,8 @@ package struct BuildSteps: Sendable, Encodable {
         let order = Self.order(from: target.vertex, in: graph)
         for (index, vertex) in order.enumerated() { digestMapping[vertex.digest.description] = "step\(index)" }
         for vertex in order {
-            let place = places[vertex.digest]
-            try add(vertex.operation, vertex.inputs, place)
+            let placement = placements[vertex.digest]
+            try add(vertex.operation, vertex.inputs, placement)
         }
         // The op at the end, which only says what the result is.
         digestMapping[Digest.of(last).description] = "step\(order.count)"
@@ -42,14 +42,14 @@ package struct BuildSteps: Sendable, Encodable {
     }
 
     private mutating func add(
-        _ operation: Pb_Op, _ inputs: [Edge], _ place: BuildRun.Place?
+        _ operation: Pb_Op, _ inputs: [Edge], _ placement: BuildInvocation.StepPlacement?
     ) throws(ProvenanceError) {
         let names = inputs.map { "\(digestMapping[$0.vertex.description] ?? ""):\($0.output)" }
         do {
             llbDefinition.append(
                 Step(
-                    id: "step\(llbDefinition.count)", op: try OperationText.node(operation), inputs: names,
-                    node: place?.node, outcome: place?.outcome))
+                    id: "step\(llbDefinition.count)", op: try OperationJSON.node(operation), inputs: names,
+                    node: placement?.node, outcome: placement?.outcome))
         } catch {
             throw .unreadable("\(error)")
         }
@@ -103,9 +103,9 @@ package struct SourceMap: Sendable, Encodable {
                     llbDefinition: origin.llbDefinition.isEmpty ? nil : origin.llbDefinition,
                     digestMapping: origin.digestMapping.isEmpty ? nil : origin.digestMapping))
         }
-        for (vertex, places) in definition.source.locations {
+        for (vertex, placements) in definition.source.locations {
             guard let step = steps.digestMapping[vertex] else { continue }
-            do { locations[step] = try OperationText.node(of: places) } catch { throw .unreadable("\(error)") }
+            do { locations[step] = try OperationJSON.node(of: placements) } catch { throw .unreadable("\(error)") }
         }
     }
 }

@@ -12,7 +12,7 @@ package struct ProvenanceOptions: Sendable, Hashable {
     }
 
     /// How much is told.
-    package enum Detail: String, Sendable {
+    package enum Mode: String, Sendable {
         /// Sources and options, without build arguments, labels and names of secrets.
         case min
         /// Everything, with the steps and the source files.
@@ -20,7 +20,7 @@ package struct ProvenanceOptions: Sendable, Hashable {
     }
 
     package var version = Version.v1
-    package var detail = Detail.max
+    package var mode = Mode.max
     package var builderID = ""
     /// The file's name where the result goes to a directory.
     package var filename = "provenance.json"
@@ -29,7 +29,7 @@ package struct ProvenanceOptions: Sendable, Hashable {
     /// Whether it belongs in images only, not in directories and archives.
     package var isInlineOnly = false
     /// Whether the build has to fail when a source cannot be named.
-    package var needsAllSources = false
+    package var requiresCompleteMaterials = false
     /// Options that were given and mean nothing here.
     package var unknown: [String] = []
 
@@ -61,15 +61,15 @@ package struct ProvenanceOptions: Sendable, Hashable {
             guard let known = Version(rawValue: value) else { throw .version(value) }
             version = known
         case "mode":
-            guard let known = value == "full" ? .max : Detail(rawValue: value) else { throw .mode(value) }
-            detail = known
+            guard let known = value == "full" ? .max : Mode(rawValue: value) else { throw .mode(value) }
+            mode = known
         case "builder-id": builderID = value
         case "filename":
             guard !value.isEmpty, !value.contains("/"), ![".", ".."].contains(value) else { throw .filename(value) }
             filename = value
         case "reproducible": isReproducible = try Self.flag(key, value)
         case "inline-only": isInlineOnly = try Self.flag(key, value)
-        case "complete-materials": needsAllSources = try Self.flag(key, value)
+        case "complete-materials": requiresCompleteMaterials = try Self.flag(key, value)
         case "type": break  // Clients repeat it here.
         default: unknown.append(key)
         }
@@ -102,8 +102,8 @@ package enum ProvenanceError: Error, Hashable, Sendable, CustomStringConvertible
         case .incomplete(let names):
             "provenance materials are incomplete: complete-materials=true was asked for, but these sources have no "
                 + "digest that others could check: \(names.joined(separator: ", "))"
-        case .unreadable(let why): "cannot describe the build in its provenance: \(why)"
-        case .fields(let file, let why): "\(file) cannot be added to the provenance of builds: \(why)"
+        case .unreadable(let reason): "cannot describe the build in its provenance: \(reason)"
+        case .fields(let file, let reason): "\(file) cannot be added to the provenance of builds: \(reason)"
         }
     }
 }

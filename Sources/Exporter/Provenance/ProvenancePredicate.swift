@@ -18,11 +18,11 @@ package struct ProvenancePredicate: Sendable, Encodable {
         package var builderPlatform: String
         package var dockerfileVersion: String?
         /// On the same level as the others.
-        package var added = OperatorFields()
+        package var customFields = CustomProvenanceFields()
 
         package func encode(to encoder: any Encoder) throws {
             var fields = encoder.container(keyedBy: FieldName.self)
-            for (name, value) in added.members { try fields.encode(value, forKey: FieldName(name)) }
+            for (name, value) in customFields.members { try fields.encode(value, forKey: FieldName(name)) }
             try fields.encodeIfPresent(buildConfig, forKey: FieldName("buildConfig"))
             try fields.encode(builderPlatform, forKey: FieldName("builderPlatform"))
             try fields.encodeIfPresent(dockerfileVersion, forKey: FieldName("dockerfileVersion"))
@@ -88,20 +88,20 @@ package struct ProvenancePredicate: Sendable, Encodable {
     ///
     /// - Throws: `ProvenanceError.incomplete` when all sources have to be named and some cannot be.
     package init(
-        _ facts: BuildFacts, of definition: Pb_Definition, in run: BuildRun, as options: ProvenanceOptions
+        _ facts: ProvenanceCapture, of definition: Pb_Definition, in run: BuildInvocation, as options: ProvenanceOptions
     ) throws(ProvenanceError) {
-        guard facts.namesAllSources || !options.needsAllSources else {
+        guard facts.hasCompleteMaterials || !options.requiresCompleteMaterials else {
             throw .incomplete(facts.sources.directories.sorted() + (facts.hasUnknownSources ? ["others"] : []))
         }
         var request = facts.fullRequest
-        let labels = request.takeLabels()
+        let labels = request.removeVCSLabels()
         var details = Details(vcs: labels.isEmpty ? nil : labels)
         var steps: BuildSteps?
-        var isWhole = request.request.frontend != nil
-        switch options.detail {
-        case .min: if request.reduce() { isWhole = false }
+        var isComplete = request.request.frontend != nil
+        switch options.mode {
+        case .min: if request.reduce() { isComplete = false }
         case .max:
-            let all = try BuildSteps(definition, places: run.places)
+            let all = try BuildSteps(definition, placements: run.placements)
             steps = all.llbDefinition.isEmpty ? nil : all
             details.source = try SourceMap(definition, steps: all)
         }
@@ -112,19 +112,19 @@ package struct ProvenancePredicate: Sendable, Encodable {
             externalParameters: request,
             internalParameters: InternalParameters(
                 buildConfig: steps, builderPlatform: run.platform.description,
-                dockerfileVersion: isDockerfile ? run.dockerfileVersion : nil, added: run.added),
+                dockerfileVersion: isDockerfile ? run.dockerfileVersion : nil, customFields: run.customFields),
             resolvedDependencies: materials.isEmpty ? nil : materials)
         runDetails = RunDetails(
             builder: Builder(id: options.builderID),
             metadata: Metadata(
                 invocationId: run.id, startedOn: Timestamp(unixNanoseconds: run.started).rfc3339FixedWidth, finishedOn: Timestamp(unixNanoseconds: run.finished).rfc3339FixedWidth,
-                details: details, isHermetic: facts.namesAllSources && !facts.usesNetwork ? true : nil,
-                completeness: Completeness(request: isWhole, resolvedDependencies: facts.namesAllSources),
+                details: details, isHermetic: facts.hasCompleteMaterials && !facts.usesNetwork ? true : nil,
+                completeness: Completeness(request: isComplete, resolvedDependencies: facts.hasCompleteMaterials),
                 isReproducible: options.isReproducible ? true : nil))
         if let steps { addLayers(run, steps) }
     }
 
-    private mutating func addLayers(_ run: BuildRun, _ steps: BuildSteps) {
+    private mutating func addLayers(_ run: BuildInvocation, _ steps: BuildSteps) {
         var names: [String: [Digest]] = [:]
         var blobs: [String: [[Descriptor]]] = [:]
         for (vertex, outputs) in run.outputs {
@@ -147,7 +147,7 @@ package struct ProvenancePredicate: Sendable, Encodable {
         do {
             switch version {
             case .v1: return [UInt8](try encoder.encode(self))
-            case .v02: return [UInt8](try encoder.encode(OldProvenancePredicate(self)))
+            case .v02: return [UInt8](try encoder.encode(ProvenancePredicateV02(self)))
             }
         } catch {
             throw .unreadable("\(error)")

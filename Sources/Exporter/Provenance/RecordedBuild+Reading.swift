@@ -5,7 +5,7 @@ extension RecordedBuild {
     /// The parts of both versions of a predicate that say how to build again.
     private struct Parts {
         var request: RequestDescription
-        var steps: [StepText]?
+        var steps: [StepJSON]?
         var materials: [Material]?
         var details: Details?
     }
@@ -63,9 +63,9 @@ extension RecordedBuild {
         }
     }
 
-    private struct Steps: Decodable { var llbDefinition: [StepText]? }
+    private struct Steps: Decodable { var llbDefinition: [StepJSON]? }
 
-    private struct StepText: Decodable {
+    private struct StepJSON: Decodable {
         var id: String
         var op: JSONValue?
         var inputs: [String]?
@@ -112,18 +112,18 @@ extension RecordedBuild {
     /// Whether an option is up to the one who builds again: whether steps run, and whose caches are believed.
     ///
     /// Anybody can have written the provenance. A cache that it names could fill the cluster's with wrong results.
-    private static func isCallersChoice(_ option: String) -> Bool {
-        ["no-cache", "cache-from"].contains(option) || RequestDescription.leavesOut(option)
+    private static func isChosenByCaller(_ option: String) -> Bool {
+        ["no-cache", "cache-from"].contains(option) || RequestDescription.omits(option)
     }
 
     private init(_ parts: Parts) throws(RecordedBuildError) {
-        guard let steps = parts.steps, !steps.isEmpty else { throw .reduced }
+        guard let steps = parts.steps, !steps.isEmpty else { throw .minMode }
         var request = parts.request
         // What the client asked for, where a frontend has passed it on to another one.
         if case .request(let root)? = request.request.root, root.request.frontend != nil { request = root }
-        if let inputs = request.request.inputs, !inputs.isEmpty { throw .madeOfResults(inputs.keys.sorted()) }
+        if let inputs = request.request.inputs, !inputs.isEmpty { throw .hasFrontendInputs(inputs.keys.sorted()) }
         frontend = request.request.frontend ?? "dockerfile.v0"
-        options = (request.request.args ?? [:]).filter { !Self.isCallersChoice($0.key) }
+        options = (request.request.args ?? [:]).filter { !Self.isChosenByCaller($0.key) }
         for (key, value) in options where key.hasPrefix("context:") { options[key] = SourcePin.withoutMask(value) }
         let address = request.configSource.uri ?? options["context"] ?? ""
         options["context"] = nil
@@ -132,7 +132,7 @@ extension RecordedBuild {
         options["filename"] = nil
         dockerfile = parts.details?.source?.infos?.first?.data.map { [UInt8]($0) }
         secrets = (parts.request.request.secrets ?? []).filter { $0.optional != true }.map(\.id)
-        agents = (parts.request.request.ssh ?? []).filter { $0.optional != true }.map(\.id)
+        sshAgents = (parts.request.request.ssh ?? []).filter { $0.optional != true }.map(\.id)
         compatibilityVersion = parts.request.request.compatibilityVersion ?? 0
         materials = parts.materials ?? []
         self.steps = steps.map { step in

@@ -22,7 +22,7 @@ package struct RecordedBuild: Sendable {
     package var dockerfile: [UInt8]?
     /// Names of the secrets and agents that steps cannot do without.
     package var secrets: [String]
-    package var agents: [String]
+    package var sshAgents: [String]
     /// Whose defaults the build had, as BuildKit numbers them; 0 where that is not told.
     package var compatibilityVersion: Int
     package var materials: [Material]
@@ -53,12 +53,12 @@ package struct RecordedBuild: Sendable {
     static let upload = "http://buildkit-session/"
 
     /// Where the commands ran, for a build that runs them elsewhere.
-    package var places: StepPlaces {
-        var places = StepPlaces()
+    package var placements: StepAntiAffinity {
+        var placements = StepAntiAffinity()
         for step in steps where !step.command.isEmpty {
-            if let node = step.node, !node.isEmpty { places.add(command: step.command, node: node) }
+            if let node = step.node, !node.isEmpty { placements.add(command: step.command, node: node) }
         }
-        return places
+        return placements
     }
 
     /// The node that answered for the step which made a layer of the result; nil where that is not told.
@@ -91,19 +91,19 @@ package enum RecordedBuildError: Error, Hashable, CustomStringConvertible {
     case malformed(String)
     case unknownType(String)
     /// It has neither build arguments nor steps.
-    case reduced
+    case minMode
     /// Its frontend worked on results of other builds.
-    case madeOfResults([String])
+    case hasFrontendInputs([String])
 
     package var description: String {
         switch self {
-        case .malformed(let why): "its provenance can't be read: \(why); build the image again to replace it"
+        case .malformed(let reason): "its provenance can't be read: \(reason); build the image again to replace it"
         case .unknownType(let type):
             "its provenance has the type \(type): only SLSA provenance v1 and v0.2 say how to build again"
-        case .reduced:
+        case .minMode:
             "its provenance has no steps and build arguments, as with mode=min: build the image with "
                 + "--provenance=mode=max"
-        case .madeOfResults(let names):
+        case .hasFrontendInputs(let names):
             "it was made of results of other builds (\(names.joined(separator: ", "))), as linked targets of a bake "
                 + "are: replay images whose build began with sources"
         }

@@ -45,23 +45,23 @@ package struct RequestDescription: Sendable, Hashable, Codable {
     package init() {}
 
     /// Options that belong to one machine, or say only how the result is to be described.
-    private static let left: Set<String> = [
+    private static let omittedOptions: Set<String> = [
         "cgroup-parent", "image-resolve-mode", "platform", "cache-imports", "peerbuild.priority",
         "peerbuild.max-parallelism", "peerbuild.constraint", "peerbuild.timeout", "peerbuild.refuse-policy",
     ]
 
     /// Whether an option is no part of a description: it belongs to one machine, or to the build and not to its result.
-    static func leavesOut(_ option: String) -> Bool {
-        left.contains(option) || option.hasPrefix("attest:") || option.hasPrefix(StepPlaces.optionPrefix)
+    static func omits(_ option: String) -> Bool {
+        omittedOptions.contains(option) || option.hasPrefix("attest:") || option.hasPrefix(StepAntiAffinity.optionPrefix)
     }
 
     /// Describes a request; `sources` give the context its digest.
-    package init(frontend: String, attributes: [String: String], sources: SourceRecord) {
+    package init(frontend: String, attributes: [String: String], sources: ProvenanceSources) {
         let named = attributes["contextkey"].flatMap { $0.isEmpty ? nil : $0 }
         let hasInput = attributes["input:context"]?.isEmpty == false
         let contextKey = named ?? (hasInput ? "input:context" : "context")
         var options: [String: String] = [:]
-        for (key, value) in attributes where !Self.leavesOut(key) {
+        for (key, value) in attributes where !Self.omits(key) {
             let isAddress = key == contextKey || key.hasPrefix("context:") || key == "vcs:source"
             options[key] = isAddress ? Redaction.address(value) : value
         }
@@ -75,7 +75,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         request.args = options.isEmpty ? nil : options
     }
 
-    private static func source(_ context: String, in sources: SourceRecord) -> ConfigSource {
+    private static func source(_ context: String, in sources: ProvenanceSources) -> ConfigSource {
         // The address of a repository may name a directory in it, which its record does not.
         let parts = context.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
         let revision = parts.count > 1 ? parts[1].prefix { $0 != ":" } : ""
@@ -120,7 +120,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
     }
 
     /// Takes the labels of the source's version out of the options.
-    mutating func takeLabels() -> [String: String] {
+    mutating func removeVCSLabels() -> [String: String] {
         let prefix = "vcs:"
         var labels: [String: String] = [:]
         for (key, value) in request.args ?? [:] where key.hasPrefix(prefix) {

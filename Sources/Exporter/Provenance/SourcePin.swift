@@ -33,23 +33,23 @@ package struct SourcePin: Sendable, Hashable {
     /// Repositories have commits by SHA-1, or by SHA-256 at an address that ends as repositories do.
     private static func commit(of material: Material) -> String? {
         if let commit = material.digest?["sha1"] { return commit }
-        let place = material.uri.prefix { $0 != "#" }
-        return place.hasSuffix(".git") ? material.digest?["sha256"] : nil
+        let location = material.uri.prefix { $0 != "#" }
+        return location.hasSuffix(".git") ? material.digest?["sha256"] : nil
     }
 
     /// One rule for the whole tree, and one for its directories.
     private static func pins(repository address: String, commit: String) -> [SourcePin] {
         let parts = address.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
-        var place = parts[0]
-        if let scheme = place.firstRange(of: "://") {
-            place = place[scheme.upperBound...]
-        } else if let colon = place.firstIndex(of: ":") {
-            place = place[..<colon] + "/" + place[place.index(after: colon)...]
+        var location = parts[0]
+        if let scheme = location.firstRange(of: "://") {
+            location = location[scheme.upperBound...]
+        } else if let colon = location.firstIndex(of: ":") {
+            location = location[..<colon] + "/" + location[location.index(after: colon)...]
         }
-        if let slash = place.firstIndex(of: "/"), let at = place[..<slash].lastIndex(of: "@") {
-            place = place[place.index(after: at)...]
+        if let slash = location.firstIndex(of: "/"), let at = location[..<slash].lastIndex(of: "@") {
+            location = location[location.index(after: at)...]
         }
-        let (name, ref) = ("git://" + place, parts.count > 1 ? String(parts[1]) : "")
+        let (name, ref) = ("git://" + location, parts.count > 1 ? String(parts[1]) : "")
         let whole = SourcePin(identifier: name + (ref.isEmpty ? "" : "#" + ref), replacement: name + "#" + commit)
         // Patterns have no way to say these characters.
         guard !(name + ref).contains(where: { "*$".contains($0) }) else { return [whole] }

@@ -6,7 +6,7 @@ package struct DockerfileBuild {
     /// The release of `docker/dockerfile` whose instructions it knows, as clients and provenance are told.
     package static let version = "1.26"
 
-    private let options: BuildOptions
+    private let options: DockerfileOptions
     private let environment: any FrontendEnvironment
     private let inputs: [String: Pb_Definition]
 
@@ -22,13 +22,13 @@ package struct DockerfileBuild {
         attributes: [String: String], environment: any FrontendEnvironment, inputs: [String: Pb_Definition]
     ) async throws -> FrontendOutput {
         let build = DockerfileBuild(
-            options: try BuildOptions(attributes), environment: environment, inputs: inputs)
+            options: try DockerfileOptions(attributes), environment: environment, inputs: inputs)
         return try await build.run()
     }
 
     /// What is wrong with the attributes of a request, whatever its Dockerfile says; nil if nothing is.
     package static func problem(in attributes: [String: String]) -> String? {
-        do throws(DockerfileError) { _ = try BuildOptions(attributes) } catch { return error.message }
+        do throws(DockerfileError) { _ = try DockerfileOptions(attributes) } catch { return error.message }
         return nil
     }
 
@@ -36,10 +36,10 @@ package struct DockerfileBuild {
         let loader = ContextLoader(options: options, environment: environment, inputs: inputs)
         let loaded = try await loader.load()
         do {
-            try await refusePolicy(beside: loaded.dockerfile)
+            try await rejectPolicy(beside: loaded.dockerfile)
             // Another frontend answers all requests for its files, also those that this one does not know.
             try checkSyntax(loaded.dockerfile.bytes)
-            try BuildOptions.checkCapabilities(options.attributes, includingForwarded: true)
+            try DockerfileOptions.checkCapabilities(options.attributes, includingForwarded: true)
             let request = try Subrequest.of(options)
             return request == .describe ? try Subrequest.description() : try await answer(request, loader, loaded)
         } catch var error as DockerfileError {
@@ -77,7 +77,7 @@ package struct DockerfileBuild {
     }
 
     /// Fails if the client cannot evaluate build policies and could not look for one itself, as in a Git context.
-    private func refusePolicy(beside source: DockerfileSource) async throws {
+    private func rejectPolicy(beside source: DockerfileSource) async throws {
         let name = source.filename + ".rego"
         guard options.attributes["peerbuild.refuse-policy"] != nil,
             try await environment.readFile(name, in: source.definition) != nil
@@ -141,7 +141,7 @@ package struct DockerfileBuild {
         }
         output.metadata = ResultMetadata.of(output.results, isMultiPlatform: options.isMultiPlatform)
         output.warnings = conversion.draft.linter.violations.map { warning($0, loaded) }
-        output.warnings += unknownUncachedStages(of: file).map { name in
+        output.warnings += unknownNoCacheStages(of: file).map { name in
             FrontendWarning(
                 vertex: loaded.vertex,
                 short: "--no-cache-filter \(name): \(loaded.dockerfile.filename) has no such stage",
@@ -152,9 +152,9 @@ package struct DockerfileBuild {
         return (output, conversion)
     }
 
-    private func unknownUncachedStages(of file: ParsedDockerfile) -> [String] {
+    private func unknownNoCacheStages(of file: ParsedDockerfile) -> [String] {
         let names = file.stages.enumerated().map { $1.name.isEmpty ? "stage-\($0)" : $1.name.lowercased() }
-        return (options.uncachedStages ?? []).filter { !names.contains($0.lowercased()) }
+        return (options.noCacheStages ?? []).filter { !names.contains($0.lowercased()) }
     }
 
     private func warning(_ violation: Linter.Violation, _ loaded: ContextLoader.Loaded) -> FrontendWarning {

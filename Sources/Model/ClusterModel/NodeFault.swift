@@ -5,7 +5,7 @@ package enum NodeFault: UInt8, Hashable, Sendable, CaseIterable {
     /// There is no OCI runtime, or the one that is there starts no container.
     case runtime = 1
     /// No control groups can be made.
-    case controlGroups = 2
+    case cgroups = 2
     /// The file system of the root directory takes nothing: it is full, read-only or damaged.
     case disk = 3
     /// Layers cannot be mounted over each other.
@@ -24,7 +24,7 @@ package enum NodeFault: UInt8, Hashable, Sendable, CaseIterable {
     package var condition: String {
         switch self {
         case .runtime: "no-runtime"
-        case .controlGroups: "no-control-groups"
+        case .cgroups: "no-control-groups"
         case .disk: "disk-unusable"
         case .overlay: "no-overlay"
         case .device: "no-device"
@@ -40,7 +40,7 @@ extension NodeFault: CustomStringConvertible {
         switch self {
         case .runtime:
             "the OCI runtime starts no container; install crun or runc, or name one that works with --runtime"
-        case .controlGroups:
+        case .cgroups:
             "no control groups can be made; mount /sys/fs/cgroup writable (in Docker: --privileged --cgroupns=host)"
         case .disk:
             "the disk of its root directory takes nothing; free space, run `peerbuild prune --node NODE`, or move --root"
@@ -61,21 +61,21 @@ package enum FailureCause: Hashable, Sendable {
     /// The node's that had it: another one can do it.
     case node(NodeFault)
     /// Nobody can tell: it may go better elsewhere.
-    case unclear
+    case unknown
 }
 
 extension FailureCause {
-    private static let unclearCode: UInt32 = 255
+    private static let unknownCode: UInt32 = 255
 
     /// Whether the node works, and only lacks something that this piece of work needs.
-    package var isOfSpecialNeed: Bool { self == .node(.device) || self == .node(.privileges) }
+    package var isMissingCapability: Bool { self == .node(.device) || self == .node(.privileges) }
 
     /// As peers send it: 0 the work's own, 1 to 7 the node's, 255 unclear.
     package var code: UInt32 {
         switch self {
         case .work: 0
         case .node(let fault): UInt32(fault.rawValue)
-        case .unclear: Self.unclearCode
+        case .unknown: Self.unknownCode
         }
     }
 
@@ -84,7 +84,7 @@ extension FailureCause {
         switch code {
         case 0: self = .work
         case 1...7: self = .node(NodeFault.of(code: UInt8(code)) ?? .other)
-        default: self = .unclear
+        default: self = .unknown
         }
     }
 }

@@ -117,7 +117,7 @@ package enum ReferenceError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .invalid(let text, let why): "invalid reference format: \"\(text)\": \(why)"
+        case .invalid(let text, let reason): "invalid reference format: \"\(text)\": \(reason)"
         }
     }
 }

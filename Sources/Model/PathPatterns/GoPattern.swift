@@ -130,7 +130,7 @@ package enum PatternError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .malformed(let pattern, let why): "syntax error in pattern \"\(pattern)\": \(why)"
+        case .malformed(let pattern, let reason): "syntax error in pattern \"\(pattern)\": \(reason)"
         }
     }
 }

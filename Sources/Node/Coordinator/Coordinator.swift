@@ -49,7 +49,7 @@ package struct Coordinator: Sendable {
     let logger: Logger
 
     /// What the node's operator adds to the provenance of builds.
-    let provenanceFields: OperatorFields
+    let provenanceFields: CustomProvenanceFields
     let frontends: FrontendRestrictions
 
     /// Makes the directories of downloads and contexts below the root, if they are not there.
@@ -58,7 +58,7 @@ package struct Coordinator: Sendable {
     /// client's directory or of a running build's results, and looks for none.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: TaskRegistry, platforms: [Platform],
-        hasClusterKey: Bool, copiesContexts: Bool, placementTimeout: Duration, provenanceFields: OperatorFields,
+        hasClusterKey: Bool, copiesContexts: Bool, placementTimeout: Duration, provenanceFields: CustomProvenanceFields,
         frontends: FrontendRestrictions,
         logger: Logger
     ) throws {

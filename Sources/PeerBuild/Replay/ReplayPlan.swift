@@ -25,7 +25,7 @@ struct ReplayPlan {
         request = plan.request
         remarks = archive == nil ? plan.remarks : []
         try Self.check(recorded.secrets, request.secrets.keys, "--secret id=")
-        try Self.check(recorded.agents, request.sshAgents.keys, "--ssh ")
+        try Self.check(recorded.sshAgents, request.sshAgents.keys, "--ssh ")
         request.frontend = recorded.frontend
         request.compatibilityVersion = recorded.compatibilityVersion
         request.attributes.merge(recorded.options) { own, _ in own }
@@ -43,7 +43,7 @@ struct ReplayPlan {
         }
         request.attributes["attest:provenance"] = "mode=max"
         request.attributes["no-cache"] = ""
-        request.attributes.merge(recorded.places.options) { own, _ in own }
+        request.attributes.merge(recorded.placements.options) { own, _ in own }
         // Whoever set it wants equal times: layers can be the same to the byte.
         let hasTime = recorded.options["build-arg:SOURCE_DATE_EPOCH"] != nil
         request.exporters = [

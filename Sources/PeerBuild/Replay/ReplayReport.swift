@@ -46,7 +46,7 @@ struct ReplayReport {
     /// Where the commands ran this time.
     private var places: String {
         let commands = now.steps.filter { !$0.command.isEmpty }
-        let places = first.places
+        let places = first.placements
         let again = commands.filter { places.nodes(of: $0.command).contains($0.node ?? "") }
         let nodes = Set(commands.compactMap(\.node)).sorted().joined(separator: ", ")
         let ran = "  \(Self.count(commands.count, "command")) ran again" + (nodes.isEmpty ? "" : " at \(nodes)")

@@ -40,9 +40,9 @@ extension Solver {
         let refusals = vertex.refusals + [refusal]
         live[id]?.refusals = refusals
         exclude(refusal.node, from: id)
-        let lacking = refusals.count(where: \.failure.blame.isOfSpecialNeed)
+        let lacking = refusals.count(where: \.failure.blame.isMissingCapability)
         guard refusals.count - lacking < Self.refusalsMax,
-            refusals.count(where: { $0.failure.blame == .unclear }) < Self.unclearFailuresMax,
+            refusals.count(where: { $0.failure.blame == .unknown }) < Self.unclearFailuresMax,
             refusals.count(where: { $0.failure.blame == .node(.disk) }) < Self.disksFilledMax
         else { return fail(id, refusals.failure) }
         guard lacking < Self.devicesSoughtMax else { return unplaceable(id) }

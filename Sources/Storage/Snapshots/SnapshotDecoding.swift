@@ -29,7 +29,7 @@ package enum SnapshotDecoding {
     }
 
     private static func chunks(of member: TarEntry, from reader: inout TarReader) throws -> ChunkedContent {
-        var cutter = ContentCutter(size: member.size)
+        var cutter = ContentChunker(size: member.size)
         var position: Int64 = 0
         try reader.content(of: member) { piece, offset in
             cutter.update(zeros: offset - position)
@@ -44,7 +44,7 @@ package enum SnapshotDecoding {
     ///
     /// - Throws: `TransferError` when they do not decompress to as many as the pack says.
     package static func plainBytes(of pack: ReceivedPack) throws(TransferError) -> [UInt8] {
-        ReceivedPack.inOnePiece(try pack.plainParts())
+        ReceivedPack.concatenated(try pack.plainParts())
     }
 
     /// One zstd frame of `plain`; empty for bytes that do not get shorter.

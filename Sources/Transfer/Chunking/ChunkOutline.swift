@@ -59,7 +59,7 @@ package enum ChunkOutline {
 /// Pieces of old versions that a puller has, by what they are known by.
 package struct KnownPieces: Sendable {
     /// Where a piece stands in the bytes that were given.
-    private var places: [ChunkOutline.Piece: Int] = [:]
+    private var offsets: [ChunkOutline.Piece: Int] = [:]
     private var bytes: [UInt8] = []
 
     package init() {}
@@ -68,16 +68,16 @@ package struct KnownPieces: Sendable {
     package mutating func add(_ chunk: UnsafeRawBufferPointer) {
         var start = bytes.count
         for piece in ChunkOutline.pieces(of: chunk) {
-            places[piece] = start
+            offsets[piece] = start
             start += piece.length
         }
         bytes.append(contentsOf: chunk)
     }
 
-    fileprivate func contains(_ piece: ChunkOutline.Piece) -> Bool { places[piece] != nil }
+    fileprivate func contains(_ piece: ChunkOutline.Piece) -> Bool { offsets[piece] != nil }
 
     fileprivate func append(_ piece: ChunkOutline.Piece, to chunk: inout [UInt8]) -> Bool {
-        guard let start = places[piece] else { return false }
+        guard let start = offsets[piece] else { return false }
         chunk += bytes[start..<start + piece.length]
         return true
     }

@@ -6,7 +6,7 @@ package import OCI
 /// manifest.
 package struct ChunkTable: Sendable {
     /// Where bytes of a chunk stand in the layer.
-    package struct Place: Sendable, Hashable {
+    package struct Location: Sendable, Hashable {
         /// Index in the manifest.
         package let entry: Int
         package let offset: Int64
@@ -29,7 +29,7 @@ package struct ChunkTable: Sendable {
         package let digest: Digest
         package let length: Int
         /// The first of its places.
-        package let place: Place
+        package let location: Location
 
         var key: Key { Key(digest: digest, length: length) }
     }
@@ -38,23 +38,23 @@ package struct ChunkTable: Sendable {
     /// Bytes of all distinct chunks.
     package let bytes: Int64
     /// Places beyond the first, by ordinal.
-    private let more: [Int: [Place]]
+    private let more: [Int: [Location]]
 
     package init(_ manifest: LayerManifest) {
         var chunks: [Chunk] = []
-        var more: [Int: [Place]] = [:]
+        var more: [Int: [Location]] = [:]
         var ordinals: [Key: Int] = [:]
         var bytes: Int64 = 0
         for (entry, value) in manifest.entries.enumerated() {
             guard case .file(let size, let content) = value.kind else { continue }
             content.forEachChunk(size: size) { _, offset, length, digest in
-                let place = Place(entry: entry, offset: offset)
+                let location = Location(entry: entry, offset: offset)
                 let key = Key(digest: digest, length: length)
                 if let known = ordinals[key] {
-                    more[known, default: []].append(place)
+                    more[known, default: []].append(location)
                 } else {
                     ordinals[key] = chunks.count
-                    chunks.append(Chunk(digest: digest, length: length, place: place))
+                    chunks.append(Chunk(digest: digest, length: length, location: location))
                     bytes += Int64(length)
                 }
             }
@@ -65,5 +65,5 @@ package struct ChunkTable: Sendable {
     }
 
     /// All places of a chunk, first one first.
-    package func places(of ordinal: Int) -> [Place] { [chunks[ordinal].place] + (more[ordinal] ?? []) }
+    package func locations(of ordinal: Int) -> [Location] { [chunks[ordinal].location] + (more[ordinal] ?? []) }
 }

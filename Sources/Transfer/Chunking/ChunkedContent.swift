@@ -66,7 +66,7 @@ package struct ChunkedContent: Sendable, Hashable {
     }
 
     /// Why this cannot be the content of a file of `size` bytes; nil when it can.
-    func fault(size: Int64) -> String? {
+    func validationError(size: Int64) -> String? {
         let block = Int64(Self.blockBytes)
         guard size > block else {
             if size == 0, digest != Self.empty.digest { return "an empty file's digest is another" }

@@ -19,7 +19,7 @@ package struct PatchSearch: ~Copyable {
     package static let lengthMin = 4
 
     /// Bits of a place in base and pack together.
-    private static let placeBits: UInt32 = 25
+    private static let positionBits: UInt32 = 25
     /// The base is noted at every so many bytes; half of that gives 1 % shorter patches in a tenth more time.
     private static let baseStride = 16
     /// A match in the base of this length shows how far the pack's bytes have moved.
@@ -49,13 +49,13 @@ package struct PatchSearch: ~Copyable {
     /// The base must not be empty, and both together must be shorter than 32 MiB.
     package mutating func run(_ bytes: UnsafeRawBufferPointer, baseBytes: Int, found: (Match) -> Void) {
         precondition(
-            baseBytes > 0 && baseBytes <= bytes.count && bytes.count < 1 << Self.placeBits,
+            baseBytes > 0 && baseBytes <= bytes.count && bytes.count < 1 << Self.positionBits,
             "a base of \(baseBytes) in \(bytes.count) bytes")
         guard let start = bytes.baseAddress else { return }
         far.clear()
         near.clear()
-        for place in stride(from: 0, through: baseBytes - 8, by: Self.baseStride) {
-            far.note(place, Self.farHash(start + place))
+        for position in stride(from: 0, through: baseBytes - 8, by: Self.baseStride) {
+            far.insert(position, Self.farHash(start + position))
         }
         (last, shift) = (1, baseBytes)
         for block in stride(from: baseBytes, to: bytes.count, by: Self.blockBytes) {
@@ -66,11 +66,11 @@ package struct PatchSearch: ~Copyable {
     private mutating func search(
         _ block: Range<Int>, of bytes: UnsafeRawPointer, _ baseBytes: Int, _ found: (Match) -> Void
     ) {
-        var (done, place) = (block.lowerBound, block.lowerBound)
-        while place < block.upperBound - Self.marginBytes {
-            guard let (hit, distance) = candidate(at: place, of: bytes) else {
+        var (done, position) = (block.lowerBound, block.lowerBound)
+        while position < block.upperBound - Self.marginBytes {
+            guard let (hit, distance) = candidate(at: position, of: bytes) else {
                 // Longer steps through bytes that repeat nothing.
-                place += 1 + (place - done) >> 6
+                position += 1 + (position - done) >> 6
                 continue
             }
             let end = hit + Self.equalBytes(bytes + hit, bytes + hit - distance, atMost: block.upperBound - hit)
@@ -83,25 +83,25 @@ package struct PatchSearch: ~Copyable {
             found(Match(literals: start - done, length: end - start, distance: distance))
             last = distance
             if end - start >= Self.shiftBytesMin, start - distance < baseBytes { shift = distance }
-            (done, place) = (end, end)
+            (done, position) = (end, end)
             guard end < block.upperBound - Self.marginBytes else { break }
-            near.note(end - 2, Self.nearHash(bytes + end - 2))
-            far.note(start, Self.farHash(bytes + start))
+            near.insert(end - 2, Self.nearHash(bytes + end - 2))
+            far.insert(start, Self.farHash(bytes + start))
         }
         found(Match(literals: block.upperBound - done, length: 0, distance: 0))
     }
 
     /// Where at least `lengthMin` bytes repeat, at `place` or one byte on; the distances that are cheapest to code come first.
     @inline(__always)
-    private func candidate(at place: Int, of bytes: UnsafeRawPointer) -> (place: Int, distance: Int)? {
-        let here = bytes + place
+    private func candidate(at position: Int, of bytes: UnsafeRawPointer) -> (position: Int, distance: Int)? {
+        let here = bytes + position
         let (farHash, nearHash) = (Self.farHash(here), Self.nearHash(here))
-        let (farPlace, nearPlace) = (far.place(farHash), near.place(nearHash))
-        near.note(place, nearHash)
-        if Self.half(here + 1) == Self.half(here + 1 - last) { return (place + 1, last) }
-        if Self.half(here) == Self.half(here - shift) { return (place, shift) }
-        if farPlace < place, Self.word(here) == Self.word(bytes + farPlace) { return (place, place - farPlace) }
-        if nearPlace < place, Self.half(here) == Self.half(bytes + nearPlace) { return (place, place - nearPlace) }
+        let (farPosition, nearPosition) = (far.position(farHash), near.position(nearHash))
+        near.insert(position, nearHash)
+        if Self.half(here + 1) == Self.half(here + 1 - last) { return (position + 1, last) }
+        if Self.half(here) == Self.half(here - shift) { return (position, shift) }
+        if farPosition < position, Self.word(here) == Self.word(bytes + farPosition) { return (position, position - farPosition) }
+        if nearPosition < position, Self.half(here) == Self.half(bytes + nearPosition) { return (position, position - nearPosition) }
         return nil
     }
 
@@ -138,11 +138,11 @@ package struct PatchSearch: ~Copyable {
 
         func clear() { entries.initialize(repeating: 0, count: 1 << bits) }
 
-        func note(_ place: Int, _ hash: UInt32) {
-            entries[Int(hash &>> (32 &- bits))] = hash << placeBits | UInt32(truncatingIfNeeded: place)
+        func insert(_ position: Int, _ hash: UInt32) {
+            entries[Int(hash &>> (32 &- bits))] = hash << positionBits | UInt32(truncatingIfNeeded: position)
         }
 
         /// Beyond every place if the entry is of a hash with other low bits.
-        func place(_ hash: UInt32) -> Int { Int(entries[Int(hash &>> (32 &- bits))] ^ (hash << placeBits)) }
+        func position(_ hash: UInt32) -> Int { Int(entries[Int(hash &>> (32 &- bits))] ^ (hash << positionBits)) }
     }
 }

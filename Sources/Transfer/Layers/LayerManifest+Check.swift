@@ -32,7 +32,7 @@ extension LayerManifest {
                 if isOpaque { result.deletions.append(index) }
             case .file(let size, let content):
                 guard size >= 0 else { throw .entry(path: entry.displayPath, "its size is negative") }
-                if let why = content.fault(size: size) { throw .entry(path: entry.displayPath, why) }
+                if let reason = content.validationError(size: size) { throw .entry(path: entry.displayPath, reason) }
                 guard size <= contentBytesMax - result.contentBytes else {
                     throw .limit("content bytes", value: UInt64(size), maximum: UInt64(contentBytesMax))
                 }
@@ -70,12 +70,12 @@ extension LayerManifest {
             throw .limit("path bytes", value: UInt64(entry.path.count), maximum: UInt64(pathBytesMax))
         }
         for name in entry.path.split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false) {
-            if let why = fault(inName: name) { throw .entry(path: entry.displayPath, why) }
+            if let reason = validationError(inName: name) { throw .entry(path: entry.displayPath, reason) }
         }
     }
 
     /// Why `name` cannot be a path component; nil when it can.
-    package static func fault(inName name: some Collection<UInt8>) -> String? {
+    package static func validationError(inName name: some Collection<UInt8>) -> String? {
         if name.isEmpty { return "a component is empty" }
         if name.elementsEqual([UInt8(ascii: ".")]) || name.elementsEqual([UInt8(ascii: "."), UInt8(ascii: ".")]) {
             return "a component is . or .."
@@ -85,21 +85,21 @@ extension LayerManifest {
     }
 
     private static func checkMetadata(_ entry: LayerEntry) throws(ManifestError) {
-        func refuse(_ why: String) -> ManifestError { .entry(path: entry.displayPath, why) }
-        guard entry.mode <= 0o7777 else { throw refuse("its mode has bits beyond 07777") }
-        guard entry.modified.nanoseconds < 1_000_000_000 else { throw refuse("its time has 10⁹ nanoseconds or more") }
-        if case .symlink = entry.kind, entry.mode != 0o777 { throw refuse("a symbolic link's mode is not 0777") }
-        if entry.isWhiteout, entry != .whiteout(entry.path) { throw refuse("a whiteout has metadata") }
-        guard entry.attributes.count <= attributesMax else { throw refuse("it has too many extended attributes") }
+        func invalid(_ reason: String) -> ManifestError { .entry(path: entry.displayPath, reason) }
+        guard entry.mode <= 0o7777 else { throw invalid("its mode has bits beyond 07777") }
+        guard entry.modified.nanoseconds < 1_000_000_000 else { throw invalid("its time has 10⁹ nanoseconds or more") }
+        if case .symlink = entry.kind, entry.mode != 0o777 { throw invalid("a symbolic link's mode is not 0777") }
+        if entry.isWhiteout, entry != .whiteout(entry.path) { throw invalid("a whiteout has metadata") }
+        guard entry.attributes.count <= attributesMax else { throw invalid("it has too many extended attributes") }
         for (index, attribute) in entry.attributes.enumerated() {
             guard index == 0 || entry.attributes[index - 1] < attribute else {
-                throw refuse("its extended attributes are not in order")
+                throw invalid("its extended attributes are not in order")
             }
             guard (1...nameBytesMax).contains(attribute.name.count), !attribute.name.contains(0),
                 attribute.value.count <= attributeBytesMax
-            else { throw refuse("an extended attribute is too long or has a zero byte in its name") }
+            else { throw invalid("an extended attribute is too long or has a zero byte in its name") }
             guard !attribute.name.starts(with: overlayAttributePrefix) else {
-                throw refuse("an extended attribute is one of overlayfs' own")
+                throw invalid("an extended attribute is one of overlayfs' own")
             }
         }
     }

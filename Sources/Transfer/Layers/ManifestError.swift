@@ -14,7 +14,7 @@ package enum ManifestError: Error, Hashable, CustomStringConvertible {
         case .trailingBytes(let count): "\(count) bytes follow the layer manifest"
         case .notCanonical(let what, let offset): "the layer manifest is not canonical at byte \(offset): \(what)"
         case .limit(let what, let value, let maximum): "the layer has \(what) \(value), more than the limit \(maximum)"
-        case .entry(let path, let why): "layer entry \(path): \(why)"
+        case .entry(let path, let reason): "layer entry \(path): \(reason)"
         }
     }
 }

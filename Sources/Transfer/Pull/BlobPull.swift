@@ -22,7 +22,7 @@ package struct BlobPull: Sendable {
         precondition(received != total, "blob \(digest) has all of its \(received) bytes")
         let bytes: ArraySlice<UInt8>
         switch message {
-        case .failure(let why): throw .refused(why)
+        case .failure(let reason): throw .refused(reason)
         case .head(let size, let first) where total == nil:
             total = size
             bytes = first
@@ -37,7 +37,7 @@ package struct BlobPull: Sendable {
         hasher.update(bytes)
         guard received == size else { return (bytes, false) }
         let actual = hasher.finish()
-        guard actual == digest else { throw .wrongBlob(expected: digest, actual: actual) }
+        guard actual == digest else { throw .blobMismatch(expected: digest, actual: actual) }
         return (bytes, true)
     }
 }

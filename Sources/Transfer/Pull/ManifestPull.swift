@@ -35,7 +35,7 @@ package struct ManifestPull: Sendable {
         next += 1
         guard bytes.count == total else { return nil }
         let actual = Digest.of(bytes)
-        guard actual == id else { throw .wrongManifest(expected: id, actual: actual) }
+        guard actual == id else { throw .manifestMismatch(expected: id, actual: actual) }
         do throws(ManifestError) { return try LayerManifest(decoding: bytes) } catch { throw .manifest(error) }
     }
 }

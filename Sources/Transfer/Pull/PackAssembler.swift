@@ -10,10 +10,10 @@ package struct ReceivedPack: Sendable {
     package let parts: [ArraySlice<UInt8>]
 
     /// All parts in one piece, copied unless there is only one.
-    package var bytes: ArraySlice<UInt8> { parts.count == 1 ? parts[0] : Self.inOnePiece(parts)[...] }
+    package var bytes: ArraySlice<UInt8> { parts.count == 1 ? parts[0] : Self.concatenated(parts)[...] }
 
     /// Copies part by part; the standard library's `joined()` would copy byte by byte.
-    package static func inOnePiece(_ parts: [ArraySlice<UInt8>]) -> [UInt8] {
+    package static func concatenated(_ parts: [ArraySlice<UInt8>]) -> [UInt8] {
         if parts.count == 1 { return Array(parts[0]) }
         var bytes: [UInt8] = []
         bytes.reserveCapacity(parts.reduce(0) { $0 + $1.count })
@@ -39,7 +39,7 @@ package struct PackAssembler: Sendable {
         _ message: TransferMessage, expected: (_ request: Int) -> Int?
     ) throws(TransferError) -> ReceivedPack? {
         switch (message, open) {
-        case (.failure(let why), _): throw .refused(why)
+        case (.failure(let reason), _): throw .refused(reason)
         case (.pack(let pack), nil):
             guard let size = expected(pack.request) else {
                 throw .unexpectedMessage("a pack \(pack.request) that nobody asked for")

@@ -22,20 +22,20 @@ package struct PullPlan: Sendable {
     package enum Event: Sendable {
         case joined(Holder)
         /// The holder serves others first, or part of a pack that it was asked for has come.
-        case heard(Holder, ProgressWatch.Sign)
+        case progressed(Holder, StallDetector.Progress)
         /// All of a pack has come.
         case arrived(Holder, request: Int)
         /// The chunks of a request are as their digests say, and stored.
         case stored(request: Int)
         /// The bytes for a request are not the chunks.
-        case refuted(Holder, request: Int)
+        case rejected(Holder, request: Int)
         /// The stream is over.
         case left(Holder)
         case tick
     }
 
     package enum Effect: Sendable, Hashable {
-        case ask(Holder, Request)
+        case send(Holder, Request)
         /// Check and store what has come; other answers to the request have not come before.
         case check(Holder, Request)
         case drop(Holder, Reason)
@@ -46,7 +46,7 @@ package struct PullPlan: Sendable {
 
     package enum Reason: Sendable, Hashable {
         case stalled
-        case lied
+        case corrupt
     }
 
     /// Smaller requests are not worth a round trip, except that several holders shall all have some.
@@ -56,29 +56,29 @@ package struct PullPlan: Sendable {
     /// So much time of a holder's rate is under way.
     private static let windowSeconds = 0.25
     /// Bytes a second of a holder that has not been measured.
-    private static let rateGuess = 4_000_000.0
+    private static let defaultRate = 4_000_000.0
 
     private enum State: Sendable, Hashable {
         case waiting
-        case asked(copies: Int)
+        case inFlight(copies: Int)
         case checking
         case done
     }
 
-    private struct Line: Sendable {
+    private struct HolderState: Sendable {
         let holder: Holder
         /// Requests under way, in the order in which they are answered.
-        var asked: [Int] = []
-        var watch: ProgressWatch
+        var inFlight: [Int] = []
+        var stallDetector: StallDetector
         var lastArrival: MonotonicInstant
         /// Bytes a second; nil before the first pack.
         var rate: Double?
         /// Whether the holder serves others first.
         var isWaiting = false
 
-        mutating func heard(_ sign: ProgressWatch.Sign, at now: MonotonicInstant) {
-            watch.note(sign, at: now)
-            isWaiting = sign == .waiting
+        mutating func progressed(_ progress: StallDetector.Progress, at now: MonotonicInstant) {
+            stallDetector.record(progress, at: now)
+            isWaiting = progress == .waiting
             // Its rate is measured from when it begins to serve.
             if isWaiting { lastArrival = now }
         }
@@ -89,7 +89,7 @@ package struct PullPlan: Sendable {
     private var states: [State]
     /// Waiting requests, next one last.
     private var queue: [Int]
-    private var lines: [Line] = []
+    private var active: [HolderState] = []
     private var doneCount = 0
     private var isStarved = true
 
@@ -131,25 +131,25 @@ package struct PullPlan: Sendable {
     package var isFinished: Bool { doneCount == requests.count }
 
     /// Whether the holder has joined, and was neither dropped nor has left.
-    package func works(_ holder: Holder) -> Bool { index(of: holder) != nil }
+    package func isActive(_ holder: Holder) -> Bool { index(of: holder) != nil }
 
     /// Bytes of the pack that the holder owes for a request; nil for one that it was not asked for or has answered.
     package func expected(_ request: Int, of holder: Holder) -> Int? {
-        guard let index = index(of: holder), lines[index].asked.contains(request) else { return nil }
+        guard let index = index(of: holder), active[index].inFlight.contains(request) else { return nil }
         return requests[request].bytes
     }
 
     package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
-        defer { checkLines() }
+        defer { checkInvariants() }
         switch event {
         case .joined(let holder):
-            precondition(!works(holder), "holder \(holder) joined twice")
+            precondition(!isActive(holder), "holder \(holder) joined twice")
             guard !isFinished else { return [.finished] }
             isStarved = false
-            lines.append(Line(holder: holder, watch: ProgressWatch(limits, at: now), lastArrival: now))
+            active.append(HolderState(holder: holder, stallDetector: StallDetector(limits, at: now), lastArrival: now))
             return assign(at: now)
-        case .heard(let holder, let sign):
-            if let index = index(of: holder) { lines[index].heard(sign, at: now) }
+        case .progressed(let holder, let progress):
+            if let index = index(of: holder) { active[index].progressed(progress, at: now) }
             return []
         case .arrived(let holder, let number): return arrived(holder, number, at: now)
         case .stored(let number):
@@ -157,33 +157,33 @@ package struct PullPlan: Sendable {
             states[number] = .done
             doneCount += 1
             return isFinished ? [.finished] : assign(at: now)
-        case .refuted(let holder, let number):
+        case .rejected(let holder, let number):
             precondition(states[number] == .checking, "request \(number) was refuted and is \(states[number])")
             states[number] = .waiting
             queue.append(number)
             let isNew = index(of: holder) != nil
-            return (isNew ? [.drop(holder, .lied)] : []) + remove(holder, at: now)
+            return (isNew ? [.drop(holder, .corrupt)] : []) + remove(holder, at: now)
         case .left(let holder): return remove(holder, at: now)
         case .tick:
             var stalled: [Holder] = []
-            for index in lines.indices where !lines[index].asked.isEmpty {
-                let isStalled = lines[index].watch.isStalled(at: now)
-                if isStalled { stalled.append(lines[index].holder) }
+            for index in active.indices where !active[index].inFlight.isEmpty {
+                let isStalled = active[index].stallDetector.isStalled(at: now)
+                if isStalled { stalled.append(active[index].holder) }
             }
             return stalled.flatMap { [.drop($0, .stalled)] + remove($0, at: now) } + assign(at: now)
         }
     }
 
     private mutating func arrived(_ holder: Holder, _ number: Int, at now: MonotonicInstant) -> [Effect] {
-        guard let index = index(of: holder), let place = lines[index].asked.firstIndex(of: number) else { return [] }
-        lines[index].asked.remove(at: place)
-        lines[index].heard(.answer, at: now)
-        let seconds = max(1e-4, (now - lines[index].lastArrival).inSeconds)
+        guard let index = index(of: holder), let position = active[index].inFlight.firstIndex(of: number) else { return [] }
+        active[index].inFlight.remove(at: position)
+        active[index].progressed(.answer, at: now)
+        let seconds = max(1e-4, (now - active[index].lastArrival).inSeconds)
         let rate = Double(requests[number].bytes) / seconds
-        lines[index].rate = lines[index].rate.map { $0 * 0.7 + rate * 0.3 } ?? rate
-        lines[index].lastArrival = now
+        active[index].rate = active[index].rate.map { $0 * 0.7 + rate * 0.3 } ?? rate
+        active[index].lastArrival = now
         var effects: [Effect] = []
-        if case .asked = states[number] {
+        if case .inFlight = states[number] {
             states[number] = .checking
             effects.append(.check(holder, requests[number]))
         }
@@ -192,13 +192,13 @@ package struct PullPlan: Sendable {
 
     private mutating func remove(_ holder: Holder, at now: MonotonicInstant) -> [Effect] {
         if let index = index(of: holder) {
-            for number in lines.remove(at: index).asked.reversed() {
-                guard case .asked(let copies) = states[number] else { continue }
-                states[number] = copies > 1 ? .asked(copies: copies - 1) : .waiting
+            for number in active.remove(at: index).inFlight.reversed() {
+                guard case .inFlight(let copies) = states[number] else { continue }
+                states[number] = copies > 1 ? .inFlight(copies: copies - 1) : .waiting
                 if copies <= 1 { queue.append(number) }
             }
         }
-        guard lines.isEmpty else { return assign(at: now) }
+        guard active.isEmpty else { return assign(at: now) }
         guard !queue.isEmpty, !isStarved else { return [] }
         isStarved = true
         return [.starved]
@@ -211,9 +211,9 @@ package struct PullPlan: Sendable {
         var isOver = false
         while !isOver {
             isOver = true
-            for index in lines.indices where lines[index].asked.count < window(of: lines[index]) {
+            for index in active.indices where active[index].inFlight.count < window(of: active[index]) {
                 guard let number = queue.popLast() else { break }
-                ask(number, index, copies: 1, at: now, &effects)
+                send(number, index, copies: 1, at: now, &effects)
                 isOver = false
             }
         }
@@ -221,28 +221,28 @@ package struct PullPlan: Sendable {
         return effects
     }
 
-    private mutating func ask(
+    private mutating func send(
         _ number: Int, _ index: Int, copies: Int, at now: MonotonicInstant, _ effects: inout [Effect]
     ) {
-        let before = copies == 1 ? State.waiting : .asked(copies: copies - 1)
+        let before = copies == 1 ? State.waiting : .inFlight(copies: copies - 1)
         precondition(states[number] == before, "request \(number) is asked for and is \(states[number])")
-        states[number] = .asked(copies: copies)
-        if lines[index].asked.isEmpty {
-            lines[index].watch = ProgressWatch(limits, at: now)
-            lines[index].lastArrival = now
+        states[number] = .inFlight(copies: copies)
+        if active[index].inFlight.isEmpty {
+            active[index].stallDetector = StallDetector(limits, at: now)
+            active[index].lastArrival = now
         }
-        lines[index].asked.append(number)
-        effects.append(.ask(lines[index].holder, requests[number]))
+        active[index].inFlight.append(number)
+        effects.append(.send(active[index].holder, requests[number]))
     }
 
     /// Gives idle holders what slower ones have at the end of their lines.
     private mutating func steal(at now: MonotonicInstant, _ effects: inout [Effect]) {
-        for index in lines.indices where lines[index].asked.isEmpty && !lines[index].isWaiting {
-            let own = lines[index].rate ?? Self.rateGuess
+        for index in active.indices where active[index].inFlight.isEmpty && !active[index].isWaiting {
+            let own = active[index].rate ?? Self.defaultRate
             var best: (number: Int, seconds: Double)?
-            for other in lines where other.holder != lines[index].holder {
-                guard let last = other.asked.last(where: { states[$0] == .asked(copies: 1) }) else { continue }
-                let rest = other.asked.reduce(0) { $0 + requests[$1].bytes }
+            for other in active where other.holder != active[index].holder {
+                guard let last = other.inFlight.last(where: { states[$0] == .inFlight(copies: 1) }) else { continue }
+                let rest = other.inFlight.reduce(0) { $0 + requests[$1].bytes }
                 // One of which nothing has come is as slow as its silence is long.
                 let rate = other.rate ?? Double(requests[last].bytes) / max(1e-3, (now - other.lastArrival).inSeconds)
                 // One that serves others first may begin at any time, or never.
@@ -250,25 +250,25 @@ package struct PullPlan: Sendable {
                 if seconds > best?.seconds ?? 0 { best = (last, seconds) }
             }
             guard let best, best.seconds > 2 * Double(requests[best.number].bytes) / own else { continue }
-            ask(best.number, index, copies: 2, at: now, &effects)
+            send(best.number, index, copies: 2, at: now, &effects)
         }
     }
 
     /// What holds after every event: nobody has room while a request waits, and nothing waits when all is done.
-    private func checkLines() {
+    private func checkInvariants() {
         precondition(!isFinished || queue.isEmpty, "requests \(queue) wait, and all are done")
-        precondition(!isStarved || lines.isEmpty, "\(lines.count) holders work for a starved pull")
+        precondition(!isStarved || active.isEmpty, "\(active.count) holders work for a starved pull")
         guard !queue.isEmpty else { return }
-        for line in lines where line.asked.count < window(of: line) {
-            preconditionFailure("holder \(line.holder) owes \(line.asked) while \(queue.count) requests wait")
+        for state in active where state.inFlight.count < window(of: state) {
+            preconditionFailure("holder \(state.holder) owes \(state.inFlight) while \(queue.count) requests wait")
         }
     }
 
-    private func window(of line: Line) -> Int {
-        guard let rate = line.rate, let largest = requests.first?.bytes, largest > 0 else { return Self.windowMin }
+    private func window(of state: HolderState) -> Int {
+        guard let rate = state.rate, let largest = requests.first?.bytes, largest > 0 else { return Self.windowMin }
         let wanted = (rate * Self.windowSeconds / Double(largest)).rounded(.up)
         return max(Self.windowMin, wanted < Double(Self.windowMax) ? Int(wanted) : Self.windowMax)
     }
 
-    private func index(of holder: Holder) -> Int? { lines.firstIndex { $0.holder == holder } }
+    private func index(of holder: Holder) -> Int? { active.firstIndex { $0.holder == holder } }
 }

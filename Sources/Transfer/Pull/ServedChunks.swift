@@ -44,11 +44,11 @@ package struct ServedChunks: Sendable {
     }
 
     /// The stretches of bytes that the pieces in `ranges` are, of all pieces' `lengths`.
-    package static func stretches(
+    package static func extents(
         of ranges: [Range<Int>], lengths: [Int]
     ) throws(TransferError) -> [Range<Int>] {
         precondition(lengths.allSatisfy { $0 > 0 }, "a piece has no bytes: \(lengths)")
-        var stretches: [Range<Int>] = []
+        var extents: [Range<Int>] = []
         var (next, start) = (0, 0)
         for range in ranges {
             guard !range.isEmpty, range.lowerBound >= next, range.upperBound <= lengths.count else {
@@ -56,10 +56,10 @@ package struct ServedChunks: Sendable {
             }
             start += lengths[next..<range.lowerBound].reduce(0, +)
             let end = start + lengths[range].reduce(0, +)
-            stretches.append(start..<end)
+            extents.append(start..<end)
             (next, start) = (range.upperBound, end)
         }
-        guard !stretches.isEmpty else { throw .malformedMessage("an empty want list") }
-        return stretches
+        guard !extents.isEmpty else { throw .malformedMessage("an empty want list") }
+        return extents
     }
 }

@@ -18,11 +18,11 @@
 package enum TransferMessage: Sendable, Hashable {
     case head(total: Int64, ArraySlice<UInt8>)
     case part(ArraySlice<UInt8>)
-    case askManifest
+    case getManifest
     case manifest(total: Int64)
     case want(request: Int, [Range<Int>])
     case pack(Pack)
-    case askOutline(request: Int, [Range<Int>])
+    case getOutline(request: Int, [Range<Int>])
     case outline(request: Int, [ChunkOutline.Piece])
     case wantPieces(request: Int, [Range<Int>], pieces: [Range<Int>])
     case wantPatch(request: Int, [Range<Int>], PatchBase)
@@ -72,7 +72,7 @@ package enum TransferMessage: Sendable, Hashable {
     private enum Tag: UInt8 {
         case head = 1, part
         case failure = 6
-        case askManifest, manifest, want, pack, askOutline, outline, wantPieces, waiting, wantPatch, noBase
+        case getManifest, manifest, want, pack, getOutline, outline, wantPieces, waiting, wantPatch, noBase
     }
 
     package func encoded() -> [UInt8] {
@@ -85,12 +85,12 @@ package enum TransferMessage: Sendable, Hashable {
         case .part(let bytes):
             writer.append(Tag.part.rawValue)
             writer.append(bytes)
-        case .askManifest: writer.append(Tag.askManifest.rawValue)
+        case .getManifest: writer.append(Tag.getManifest.rawValue)
         case .manifest(let total):
             writer.append(Tag.manifest.rawValue)
             writer.append(number: UInt64(total))
-        case .want(let request, let ranges), .askOutline(let request, let ranges):
-            if case .want = self { writer.append(Tag.want.rawValue) } else { writer.append(Tag.askOutline.rawValue) }
+        case .want(let request, let ranges), .getOutline(let request, let ranges):
+            if case .want = self { writer.append(Tag.want.rawValue) } else { writer.append(Tag.getOutline.rawValue) }
             writer.append(number: UInt64(request))
             Self.encode(ranges, into: &writer)
         case .outline(let request, let pieces):
@@ -123,9 +123,9 @@ package enum TransferMessage: Sendable, Hashable {
             writer.append(number: UInt64(pack.plainBytes))
             writer.append(number: UInt64(pack.encodedBytes))
             writer.append(pack.bytes)
-        case .failure(let why):
+        case .failure(let reason):
             writer.append(Tag.failure.rawValue)
-            writer.append(Array(why.utf8.prefix(Self.failureBytesMax)))
+            writer.append(Array(reason.utf8.prefix(Self.failureBytesMax)))
         case .waiting: writer.append(Tag.waiting.rawValue)
         }
         return writer.bytes
@@ -141,10 +141,10 @@ package enum TransferMessage: Sendable, Hashable {
                 let total = Int64(try reader.number(atMost: UInt64(LayerManifest.contentBytesMax)))
                 self = .head(total: total, try reader.take(reader.remaining))
             case .part: self = .part(try reader.take(reader.remaining))
-            case .askManifest: self = .askManifest
+            case .getManifest: self = .getManifest
             case .manifest: self = .manifest(total: Int64(clamping: try reader.number()))
             case .want: self = .want(request: try Self.request(&reader), try Self.ranges(&reader))
-            case .askOutline: self = .askOutline(request: try Self.request(&reader), try Self.ranges(&reader))
+            case .getOutline: self = .getOutline(request: try Self.request(&reader), try Self.ranges(&reader))
             case .outline: self = .outline(request: try Self.request(&reader), try Self.pieces(&reader))
             case .wantPieces:
                 self = .wantPieces(

@@ -11,12 +11,12 @@ package struct BuildKitDigest {
 
     private let tree: MergedTree
     /// Whether the tree is a client's directory: BuildKit knows nothing of such a root.
-    private let isDirectoryOfClient: Bool
+    private let isLocalSource: Bool
     private let digest: FileDigest
 
-    package init(_ tree: MergedTree, isDirectoryOfClient: Bool, _ digest: @escaping FileDigest) {
+    package init(_ tree: MergedTree, isLocalSource: Bool, _ digest: @escaping FileDigest) {
         self.tree = tree
-        self.isDirectoryOfClient = isDirectoryOfClient
+        self.isLocalSource = isLocalSource
         self.digest = digest
     }
 
@@ -52,7 +52,7 @@ package struct BuildKitDigest {
 
     /// The digest of a file, or of a directory without what is in it.
     func ownDigest(of node: MergedTree.Node) throws -> Digest {
-        if isDirectoryOfClient, node === tree.root { return Digest.of([]) }
+        if isLocalSource, node === tree.root { return Digest.of([]) }
         return try digest(node, Self.header(of: node))
     }
 
@@ -125,18 +125,18 @@ struct PatternWalk {
         return hasher.finish()
     }
 
-    private mutating func visit(_ node: MergedTree.Node, at place: String, in tree: MergedTree) throws {
+    private mutating func visit(_ node: MergedTree.Node, at entryPath: String, in tree: MergedTree) throws {
         // The root is selected for what is in it.
-        let isParent = try (place.isEmpty && path.isEmpty) ? false : select(node, at: place, in: tree)
+        let isParent = try (entryPath.isEmpty && path.isEmpty) ? false : select(node, at: entryPath, in: tree)
         for child in node.children {
-            try visit(child.node, at: place + "/" + String(decoding: child.name, as: UTF8.self), in: tree)
+            try visit(child.node, at: entryPath + "/" + String(decoding: child.name, as: UTF8.self), in: tree)
         }
         if isParent { parents.removeLast() }
     }
 
     /// Returns whether the entry was added to the directories above those that follow.
-    private mutating func select(_ node: MergedTree.Node, at place: String, in tree: MergedTree) throws -> Bool {
-        guard let relative = relativePath(of: place) else { return false }
+    private mutating func select(_ node: MergedTree.Node, at entryPath: String, in tree: MergedTree) throws -> Bool {
+        guard let relative = relativePath(of: entryPath) else { return false }
         let isSelected = filter?.selects(relative) ?? true
         guard isSelected || node.isDirectory else { return false }
         var digest = try digests.ownDigest(of: node)
@@ -146,24 +146,24 @@ struct PatternWalk {
                 parents[index].isSelected = true
             }
             if selector.followsSymlinks, parents.isEmpty, case .symlink = node.kind {
-                digest = try digests.wholeDigest(of: tree.resolve(place.utf8, followsLast: true).node)
+                digest = try digests.wholeDigest(of: tree.resolve(entryPath.utf8, followsLast: true).node)
             }
-            selected.append((place, digest))
+            selected.append((entryPath, digest))
         }
         guard node.isDirectory else { return false }
-        parents.append((place, digest, isSelected))
+        parents.append((entryPath, digest, isSelected))
         return true
     }
 
     /// The path below what was selected; nil when the patterns do not match it.
-    private mutating func relativePath(of place: String) -> String? {
-        guard let patterns else { return String(place.dropFirst(path.count + 1)) }
-        if let matched, place.hasPrefix(matched + "/") { return String(place.dropFirst(matched.count + 1)) }
-        let components = place.split(separator: "/")
+    private mutating func relativePath(of entryPath: String) -> String? {
+        guard let patterns else { return String(entryPath.dropFirst(path.count + 1)) }
+        if let matched, entryPath.hasPrefix(matched + "/") { return String(entryPath.dropFirst(matched.count + 1)) }
+        let components = entryPath.split(separator: "/")
         guard components.count == patterns.count,
             zip(patterns, components).allSatisfy({ $0.matches(String($1)) })
         else { return nil }
-        matched = place
+        matched = entryPath
         return ""
     }
 }

@@ -19,7 +19,7 @@ package struct ContentListing: Sendable, Hashable {
         /// A directory whose names are not.
         case closed
         /// A directory that patterns do not select, on the way to names that they do.
-        case passage
+        case ancestor
     }
 
     private struct Entry {
@@ -55,9 +55,9 @@ package struct ContentListing: Sendable, Hashable {
 
     /// Lists level by level as far as about `bytesMax` reach; nil when a path is missing or the matches alone are too many.
     package init?(of tree: MergedTree, _ selectors: [ContentSelector], bytesMax: Int) {
-        guard var queue = try? Self.tops(of: tree, selectors) else { return nil }
-        var room = bytesMax - queue.reduce(0) { $0 + $1.name.count + Self.entryBytes }
-        guard room >= 0 else { return nil }
+        guard var queue = try? Self.roots(of: tree, selectors) else { return nil }
+        var budget = bytesMax - queue.reduce(0) { $0 + $1.name.count + Self.entryBytes }
+        guard budget >= 0 else { return nil }
         var writer = CanonicalWriter()
         var (next, count) = (0, 0)
         while next < queue.count {
@@ -65,7 +65,7 @@ package struct ContentListing: Sendable, Hashable {
             next += 1
             let node = visit.node
             let cost = node.children.reduce(0) { $0 + $1.name.count + Self.entryBytes }
-            guard let (shape, digest) = Self.look(at: visit, opens: cost <= room) else { continue }
+            guard let (shape, digest) = Self.classify(at: visit, opens: cost <= budget) else { continue }
             count += 1
             writer.append(counted: visit.name)
             writer.append(shape.rawValue)
@@ -74,8 +74,8 @@ package struct ContentListing: Sendable, Hashable {
             writer.append(number: UInt64(node.entry.mode))
             writer.append(number: UInt64(node.entry.uid))
             writer.append(number: UInt64(node.entry.gid))
-            guard shape == .open || shape == .passage else { continue }
-            room -= cost
+            guard shape == .open || shape == .ancestor else { continue }
+            budget -= cost
             for child in node.children {
                 let filter = visit.filter.map {
                     ($0.patterns, Self.joined($0.path, String(decoding: child.name, as: UTF8.self)))
@@ -86,8 +86,8 @@ package struct ContentListing: Sendable, Hashable {
         bytes = writer.bytes
     }
 
-    private static func tops(of tree: MergedTree, _ selectors: [ContentSelector]) throws(TreeError) -> [Visit] {
-        var tops: [Visit] = []
+    private static func roots(of tree: MergedTree, _ selectors: [ContentSelector]) throws(TreeError) -> [Visit] {
+        var roots: [Visit] = []
         for selector in selectors {
             let patterns = try selector.filter()
             let paths =
@@ -97,21 +97,21 @@ package struct ContentListing: Sendable, Hashable {
             for path in paths.map(MergedTree.joined) {
                 let node = try tree.resolve(path, followsLast: selector.followsSymlinks).node
                 let filter = node.isDirectory ? patterns.map { ($0, "") } : nil
-                tops.append(Visit(name: path, parent: 0, node: node, filter: filter))
+                roots.append(Visit(name: path, parent: 0, node: node, filter: filter))
             }
         }
-        return tops
+        return roots
     }
 
     /// How a name is listed; nil when patterns leave it out.
-    private static func look(at visit: Visit, opens: Bool) -> (Shape, Digest?)? {
+    private static func classify(at visit: Visit, opens: Bool) -> (Shape, Digest?)? {
         let node = visit.node
         guard let (patterns, path) = visit.filter else {
             return (node.isDirectory ? (opens ? .open : .closed) : .leaf, MergedTree.digest(of: node))
         }
         let isSelected = path.isEmpty || patterns.selects(path)
         guard node.isDirectory else { return isSelected ? (.leaf, MergedTree.digest(of: node)) : nil }
-        guard !opens else { return (isSelected ? .open : .passage, nil) }
+        guard !opens else { return (isSelected ? .open : .ancestor, nil) }
         return MergedTree.filteredDigest(of: node, at: path, patterns).map { (.closed, $0) }
     }
 
@@ -146,7 +146,7 @@ package struct ContentListing: Sendable, Hashable {
             Self.missing(new, in: oldByPath, "was added") + Self.missing(old, in: newByPath, "was removed"))
         for entry in new {
             guard let text = oldByPath[entry.path].flatMap({ Self.difference($0, entry) }) else { continue }
-            changes.insert(Change(path: Self.shown(entry), text: text))
+            changes.insert(Change(path: Self.displayPath(entry), text: text))
         }
         return changes.sorted { ($0.path, $0.text) < ($1.path, $1.text) }
     }
@@ -159,11 +159,11 @@ package struct ContentListing: Sendable, Hashable {
         for entry in entries {
             let counts = entry.parent.map { isComparable[$0] } ?? true
             guard let same = other[entry.path] else {
-                if counts, entry.shape != .passage { changes.append(Change(path: shown(entry), text: text)) }
-                isComparable.append(counts && entry.shape == .passage)
+                if counts, entry.shape != .ancestor { changes.append(Change(path: displayPath(entry), text: text)) }
+                isComparable.append(counts && entry.shape == .ancestor)
                 continue
             }
-            isComparable.append(same.shape == .open || same.shape == .passage)
+            isComparable.append(same.shape == .open || same.shape == .ancestor)
         }
         return changes
     }
@@ -172,7 +172,7 @@ package struct ContentListing: Sendable, Hashable {
         guard (old.shape == .leaf) == (new.shape == .leaf) else {
             return new.shape == .leaf ? "is no directory any more" : "became a directory"
         }
-        guard old.shape != .passage, new.shape != .passage else { return nil }
+        guard old.shape != .ancestor, new.shape != .ancestor else { return nil }
         if old.mode != new.mode {
             return "changed its mode from \(String(old.mode, radix: 8)) to \(String(new.mode, radix: 8))"
         }
@@ -182,7 +182,7 @@ package struct ContentListing: Sendable, Hashable {
         return old.shape == .closed || new.shape == .closed ? "has a change, among too many files to list" : nil
     }
 
-    private static func shown(_ entry: Entry) -> String {
+    private static func displayPath(_ entry: Entry) -> String {
         entry.shape == .leaf ? entry.path : (entry.path.isEmpty ? "." : entry.path) + "/"
     }
 }

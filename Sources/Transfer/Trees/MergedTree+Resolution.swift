@@ -12,7 +12,7 @@ package enum TreeError: Error, Hashable, CustomStringConvertible {
         case .notFound(let path): "\"\(path)\": not found"
         case .notDirectory(let path): "\"\(path)\": not a directory"
         case .tooManyLinks(let path): "\"\(path)\": too many levels of symbolic links"
-        case .malformedPattern(let why): why
+        case .malformedPattern(let reason): reason
         }
     }
 }
@@ -43,7 +43,7 @@ extension MergedTree {
     func resolve(
         _ path: some Collection<UInt8>, followsLast: Bool, visited: inout [[[UInt8]]]?
     ) throws(TreeError) -> Resolved {
-        let shown = { () -> String in "/" + String(decoding: path.drop { $0 == UInt8(ascii: "/") }, as: UTF8.self) }
+        let displayPath = { () -> String in "/" + String(decoding: path.drop { $0 == UInt8(ascii: "/") }, as: UTF8.self) }
         var pending = Self.components(path)
         pending.reverse()
         var stack: [(name: [UInt8], node: Node)] = []
@@ -54,15 +54,15 @@ extension MergedTree {
                 _ = stack.popLast()
                 continue
             }
-            guard directory.isDirectory else { throw .notDirectory(shown()) }
-            guard let node = directory.child(name) else { throw .notFound(shown()) }
+            guard directory.isDirectory else { throw .notDirectory(displayPath()) }
+            guard let node = directory.child(name) else { throw .notFound(displayPath()) }
             visited?.append(stack.map(\.name) + [name])
             guard case .symlink(let target) = node.kind, followsLast || !pending.isEmpty else {
                 stack.append((name, node))
                 continue
             }
             links += 1
-            guard links <= Self.linksMax else { throw .tooManyLinks(shown()) }
+            guard links <= Self.linksMax else { throw .tooManyLinks(displayPath()) }
             if target.first == UInt8(ascii: "/") { stack.removeAll() }
             pending += Self.components(target).reversed()
         }

@@ -8,7 +8,7 @@ package struct TreeFootprint: Sendable {
     /// Paths that are needed with all below them, from the root, without links.
     private var subtrees: Set<[UInt8]> = []
     /// Paths that lead there, directories that are listed, and what is needed by itself.
-    private var ways: Set<[UInt8]> = [[]]
+    private var ancestors: Set<[UInt8]> = [[]]
 
     /// What of the tree of `layers`, lowest first, is needed to read what `selectors` select, and to find that nothing
     /// else is there.
@@ -27,11 +27,11 @@ package struct TreeFootprint: Sendable {
     package func includes(_ entry: LayerEntry) -> Bool {
         if includes(path: entry.path) { return true }
         // What a layer deletes from a directory that is listed must not show.
-        return entry.isWhiteout && ways.contains(LayerEntry.parent(of: entry.path))
+        return entry.isWhiteout && ancestors.contains(LayerEntry.parent(of: entry.path))
     }
 
     private func includes(path: [UInt8]) -> Bool {
-        if ways.contains(path) || subtrees.contains(path) { return true }
+        if ancestors.contains(path) || subtrees.contains(path) { return true }
         guard !subtrees.isEmpty else { return false }
         for (index, byte) in path.enumerated() where byte == UInt8(ascii: "/") {
             if subtrees.contains([UInt8](path[..<index])) { return true }
@@ -46,7 +46,7 @@ package struct TreeFootprint: Sendable {
         _ selector: ContentSelector, in tree: MergedTree, of layers: [LayerManifest]
     ) throws(TreeError) -> Bool {
         var visited: [[[UInt8]]]? = []
-        defer { for path in visited ?? [] { insert(way: path) } }
+        defer { for path in visited ?? [] { insert(ancestor: path) } }
         let filter = try selector.filter()
         let isPattern = selector.allowsWildcard && GoPattern.hasWildcards(selector.path)
         let paths =
@@ -59,7 +59,7 @@ package struct TreeFootprint: Sendable {
         for path in paths {
             let found = try tree.resolve(path, followsLast: selector.followsSymlinks, visited: &visited)
             if let filter, found.node.isDirectory {
-                insert(way: found.components)
+                insert(ancestor: found.components)
                 insert(found.node, at: MergedTree.joined(found.components), "", filter, layers)
             } else {
                 guard !found.components.isEmpty else { return false }
@@ -81,11 +81,11 @@ package struct TreeFootprint: Sendable {
             let childPath = path.isEmpty ? child.name : path + [UInt8(ascii: "/")] + child.name
             guard filter.entersDirectory(childRelative) else { continue }
             if child.node.isDirectory {
-                ways.insert(childPath)
+                ancestors.insert(childPath)
                 insert(child.node, at: childPath, childRelative, filter, layers)
             } else if filter.selects(childRelative) || layers.contains(where: { $0.hasDirectory(at: childPath) }) {
                 // One that nobody wants may hide a directory of a lower layer that would be looked into.
-                ways.insert(childPath)
+                ancestors.insert(childPath)
             }
         }
     }
@@ -100,7 +100,7 @@ package struct TreeFootprint: Sendable {
                     guard case .hardlink(let target) = entry.kind, includes(entry), !includes(path: target) else {
                         continue
                     }
-                    insert(way: MergedTree.components(target))
+                    insert(ancestor: MergedTree.components(target))
                     isComplete = false
                 }
             }
@@ -109,12 +109,12 @@ package struct TreeFootprint: Sendable {
 
     private mutating func insert(subtree components: [[UInt8]]) {
         subtrees.insert(MergedTree.joined(components))
-        insert(way: components)
+        insert(ancestor: components)
     }
 
-    private mutating func insert(way components: [[UInt8]]) {
-        for count in components.indices.dropFirst() { ways.insert(MergedTree.joined(Array(components[..<count]))) }
-        ways.insert(MergedTree.joined(components))
+    private mutating func insert(ancestor components: [[UInt8]]) {
+        for count in components.indices.dropFirst() { ancestors.insert(MergedTree.joined(Array(components[..<count]))) }
+        ancestors.insert(MergedTree.joined(components))
     }
 }
 

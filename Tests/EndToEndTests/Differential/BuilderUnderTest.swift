@@ -162,7 +162,7 @@ struct BuilderUnderTest: Sendable {
     ) throws -> BuildRequest {
         let context = server.directory + "/context\(build.id)"
         try workspace.write(server.dockerfile(of: build), to: context + "/Dockerfile")
-        var places = StepPlaces()
+        var places = StepAntiAffinity()
         for instruction in history.stages.flatMap(\.instructions) {
             if instruction.operation == .copyContext {
                 try workspace.write("v\(build.revision(of: instruction))\n", to: context + "/" + instruction.path)

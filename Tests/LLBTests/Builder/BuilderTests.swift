@@ -50,7 +50,7 @@ struct BuilderTests {
             source.identifier = "local://context"
             for key in ["a", "b", "c", "d", "e", "f"].shuffled() { source.attrs["local." + key] = "\(round * 0)" }
             let edge = builder.add(.source(source))
-            builder.amendSource(edge) { $0["local.followpaths"] = "[]" }
+            builder.updateSource(edge) { $0["local.followpaths"] = "[]" }
             return try builder.digest(of: edge)
         }
         #expect(Set(digests).count == 1)

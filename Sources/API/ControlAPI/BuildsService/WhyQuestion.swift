@@ -35,7 +35,7 @@ package struct WhyQuestion: Sendable {
         /// The reference of the build that it was compared with; nil when there was none, or no need.
         package let against: String?
         /// Empty for a step that was cached.
-        package let reasons: [Reason]
+        package let reasons: [CacheMissReason]
     }
 
     /// The question has no answer; the text says why, and what to do.

@@ -3,21 +3,21 @@ internal import OCI
 /// Caches whose config describes its layers itself, as no manifest is beside it: S3 and GitHub's.
 enum AnnotatedCache {
     /// The cache of a config that was read.
-    static func read(_ json: [UInt8], place: String) throws -> FoundCache {
+    static func read(_ json: [UInt8], backend: String) throws -> ImportedCache {
         let config = try CacheConfig(json: json)
         var blobs: [Digest: Descriptor] = [:]
         for layer in config.layers {
-            guard let facts = layer.annotations else {
-                throw CacheStoreError.malformed("cache layer with missing annotations", place: place)
+            guard let annotations = layer.annotations else {
+                throw RemoteCacheError.malformed("cache layer with missing annotations", backend: backend)
             }
-            var blob = Descriptor(mediaType: facts.mediaType, digest: layer.blob, size: facts.size)
-            blob.annotations = [FoundCache.diffIDAnnotation: facts.diffID.description]
-            if let created = facts.created {
-                blob.annotations?[FoundCache.createdAnnotation] = CacheTime.text(created)
+            var blob = Descriptor(mediaType: annotations.mediaType, digest: layer.blob, size: annotations.size)
+            blob.annotations = [ImportedCache.diffIDAnnotation: annotations.diffID.description]
+            if let created = annotations.created {
+                blob.annotations?[ImportedCache.createdAnnotation] = CacheTime.text(created)
             }
             blobs[layer.blob] = blob
         }
-        return FoundCache(config: config, blobs: blobs)
+        return ImportedCache(config: config, blobs: blobs)
     }
 
     /// The config with its layers described.
@@ -26,10 +26,10 @@ enum AnnotatedCache {
         for index in config.layers.indices {
             let digest = config.layers[index].blob
             guard let blob = blobs[digest] else {
-                throw CacheStoreError.undescribed(digest, "the cache has no descriptor for it")
+                throw RemoteCacheError.missingDescriptor(digest, "the cache has no descriptor for it")
             }
             guard let diffID = blob.diffID else {
-                throw CacheStoreError.undescribed(digest, "invalid descriptor without uncompressed annotation")
+                throw RemoteCacheError.missingDescriptor(digest, "invalid descriptor without uncompressed annotation")
             }
             config.layers[index].annotations = CacheConfig.Annotations(
                 mediaType: blob.mediaType, diffID: diffID, size: blob.size, created: blob.created)

@@ -85,7 +85,7 @@ package enum CacheConfigError: Error, Sendable, Hashable, CustomStringConvertibl
 
     private var detail: String {
         switch self {
-        case .json(let why): why
+        case .json(let reason): reason
         case .tooLong(let bytes): "it has \(bytes) bytes, and at most \(CacheConfig.bytesMax) are read"
         case .tooMany(let what, let count, let max): "it has \(count) \(what), and at most \(max) are read"
         case .layerIndex(let index): "invalid layer index \(index)"

@@ -55,8 +55,8 @@ extension CacheConfig {
         } catch DecodingError.dataCorrupted(let context), DecodingError.typeMismatch(_, let context),
             DecodingError.valueNotFound(_, let context), DecodingError.keyNotFound(_, let context)
         {
-            let place = context.codingPath.map(\.stringValue).joined(separator: ".")
-            throw .json(place.isEmpty ? context.debugDescription : "\(place): \(context.debugDescription)")
+            let path = context.codingPath.map(\.stringValue).joined(separator: ".")
+            throw .json(path.isEmpty ? context.debugDescription : "\(path): \(context.debugDescription)")
         } catch {
             throw .json("\(error)")
         }

@@ -6,43 +6,43 @@ internal import Registry
 struct GitHubCache: CacheReader, CacheWriter {
     /// How long another writer of the same config is waited for before its number is passed over.
     private static let writerPatience: Duration = .seconds(15)
-    private static let writerDelay: Duration = .seconds(2)
+    private static let writerPollInterval: Duration = .seconds(2)
     /// Numbers that are passed over.
-    private static let numbersMax = 100
+    private static let attemptsMax = 100
 
     private let service: GitHubService
     private let token: GitHubToken
 
-    init(_ place: GitHubPlace, limits: HTTPLimits = HTTPLimits()) throws {
-        token = try GitHubToken(place.token)
-        service = GitHubService(place, limits: limits)
+    init(_ backend: GitHubCacheOptions, limits: HTTPLimits = HTTPLimits()) throws {
+        token = try GitHubToken(backend.token)
+        service = GitHubService(backend, limits: limits)
     }
 
-    var name: String { service.requests.place }
+    var name: String { service.requests.backend }
     var layerAnnotations: [String: String] { [:] }
 
     // MARK: Reading
 
     /// One cache for each scope of the job that has one.
-    func caches() async throws -> [FoundCache] {
-        var found: [FoundCache] = []
+    func caches() async throws -> [ImportedCache] {
+        var found: [ImportedCache] = []
         for scope in token.scopes {
-            guard let entry = try await service.entry(Self.configKey(service.place.scope, branch: scope.name)) else {
+            guard let entry = try await service.entry(Self.configKey(service.backend.scope, branch: scope.name)) else {
                 continue
             }
-            let answer = try await service.requests.send { HTTPRequest(url: entry.url) }
-            guard answer.status == 200 else { throw await service.requests.refusal(answer) }
-            let json = try await service.requests.body(of: answer, bytesMax: CacheConfig.bytesMax)
-            found.append(try AnnotatedCache.read(json, place: "\(name), \(entry.key),"))
+            let response = try await service.requests.send { HTTPRequest(url: entry.url) }
+            guard response.status == 200 else { throw await service.requests.responseError(response) }
+            let json = try await service.requests.body(of: response, bytesMax: CacheConfig.bytesMax)
+            found.append(try AnnotatedCache.read(json, backend: "\(name), \(entry.key),"))
         }
         return found
     }
 
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
         let url = try await address(of: descriptor)
-        let answer = try await service.requests.send { HTTPRequest(url: url) }
-        guard answer.status == 200 else { throw await service.requests.refusal(answer) }
-        return try await service.requests.body(of: answer, bytesMax: bytesMax)
+        let response = try await service.requests.send { HTTPRequest(url: url) }
+        guard response.status == 200 else { throw await service.requests.responseError(response) }
+        return try await service.requests.body(of: response, bytesMax: bytesMax)
     }
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
@@ -56,7 +56,7 @@ struct GitHubCache: CacheReader, CacheWriter {
 
     private func address(of blob: Descriptor) async throws -> String {
         guard let entry = try await service.entry(Self.key(of: blob)) else {
-            throw CacheStoreError.missing(blob.digest, place: name)
+            throw RemoteCacheError.missing(blob.digest, backend: name)
         }
         return entry.url
     }
@@ -75,22 +75,22 @@ struct GitHubCache: CacheReader, CacheWriter {
 
     func finish(_ config: CacheConfig, blobs: [Digest: Descriptor]) async throws -> [String: String] {
         let text = try AnnotatedCache.text(of: config, blobs: blobs)
-        let key = Self.configKey(service.place.scope, branch: token.writableScope)
+        let key = Self.configKey(service.backend.scope, branch: token.writableScope)
         let deadline = ContinuousClock.now + Self.writerPatience
         var number = 0
-        for _ in 0..<Self.numbersMax {
+        for _ in 0..<Self.attemptsMax {
             if let newest = try await service.entry(key) {
                 number = max(number, Int(newest.key.dropFirst(key.count)) ?? 0)
             }
             if try await service.save("\(key)\(number + 1)", { BlobSource(text) }) { return [:] }
             if ContinuousClock.now < deadline {
-                try await Task.sleep(for: Self.writerDelay)
+                try await Task.sleep(for: Self.writerPollInterval)
             } else {
                 // Its writer has crashed.
                 number += 1
             }
         }
-        throw CacheStoreError.malformed("too many unfinished entries \(key)", place: name)
+        throw RemoteCacheError.malformed("too many unfinished entries \(key)", backend: name)
     }
 
     // MARK: Keys, as BuildKit has them

@@ -16,26 +16,26 @@ struct GitHubService: Sendable {
     /// Separates these entries from those of other programs (github.com/tonistiigi/go-actions-cache, `version`).
     private static let version = Digest.of("|go-actionscache-1.0".utf8).hex
 
-    let place: GitHubPlace
-    let requests: StoreRequests
+    let backend: GitHubCacheOptions
+    let requests: BackendClient
     /// What an upload's parts have at most, as each is sent again when it fails.
     var partBytes: Int64 = 64 << 20
 
-    init(_ place: GitHubPlace, limits: HTTPLimits = HTTPLimits()) {
-        self.place = place
+    init(_ backend: GitHubCacheOptions, limits: HTTPLimits = HTTPLimits()) {
+        self.backend = backend
         var limits = limits
-        limits.retry = place.timeout
-        requests = StoreRequests(place: "GitHub's cache service", limits: limits)
+        limits.retry = backend.timeout
+        requests = BackendClient(backend: "GitHub's cache service", limits: limits)
     }
 
-    private struct Answer: Decodable {
+    private struct Response: Decodable {
         var ok: Bool?
         var signedUploadUrl: String?
         var signedDownloadUrl: String?
         var matchedKey: String?
     }
 
-    private struct Question: Encodable {
+    private struct Request: Encodable {
         var key: String
         var version = GitHubService.version
         var restoreKeys: [String]?
@@ -44,53 +44,53 @@ struct GitHubService: Sendable {
 
     /// The newest entry whose key begins so.
     func entry(_ key: String) async throws -> Entry? {
-        let answer = try await ask("GetCacheEntryDownloadURL", Question(key: key, restoreKeys: [key]))
-        guard let answer, answer.ok == true, let url = answer.signedDownloadUrl else { return nil }
-        return Entry(key: answer.matchedKey ?? key, url: url)
+        let response = try await call("GetCacheEntryDownloadURL", Request(key: key, restoreKeys: [key]))
+        guard let response, response.ok == true, let url = response.signedDownloadUrl else { return nil }
+        return Entry(key: response.matchedKey ?? key, url: url)
     }
 
     /// Writes an entry.
     ///
     /// - Returns: false when the key is taken: by an entry, or by somebody who writes it now.
     func save(_ key: String, _ source: () async throws -> BlobSource) async throws -> Bool {
-        guard let reserved = try await ask("CreateCacheEntry", Question(key: key)) else { return false }
+        guard let reserved = try await call("CreateCacheEntry", Request(key: key)) else { return false }
         guard reserved.ok == true, let url = reserved.signedUploadUrl else {
-            throw CacheStoreError.malformed("failed to reserve cache", place: requests.place)
+            throw RemoteCacheError.malformed("failed to reserve cache", backend: requests.backend)
         }
         let source = try await source()
         try await upload(source, to: url)
-        let done = try await ask("FinalizeCacheEntryUpload", Question(key: key, sizeBytes: source.size))
+        let done = try await call("FinalizeCacheEntryUpload", Request(key: key, sizeBytes: source.size))
         guard done?.ok == true else {
-            throw CacheStoreError.malformed("failed to commit cache", place: requests.place)
+            throw RemoteCacheError.malformed("failed to commit cache", backend: requests.backend)
         }
         return true
     }
 
     /// Nil when the service says that there is such an entry already.
-    private func ask(_ method: String, _ question: Question) async throws -> Answer? {
+    private func call(_ method: String, _ payload: Request) async throws -> Response? {
         let encoder = JSONEncoder()
         encoder.keyEncodingStrategy = .convertToSnakeCase
-        let body = [UInt8](try encoder.encode(question))
-        let answer = try await requests.send {
+        let body = [UInt8](try encoder.encode(payload))
+        let response = try await requests.send {
             var request = HTTPRequest(
-                "POST", url: "\(place.url)/twirp/github.actions.results.api.v1.CacheService/\(method)",
+                "POST", url: "\(backend.url)/twirp/github.actions.results.api.v1.CacheService/\(method)",
                 body: HTTPBody(body))
             request.set("Content-Type", "application/json")
-            request.set("Authorization", "Bearer \(place.token)")
+            request.set("Authorization", "Bearer \(backend.token)")
             request.set("User-Agent", "peerbuild")
             return request
         }
-        guard (200..<300).contains(answer.status) else {
-            let refusal = await requests.refusal(answer)
-            if answer.status == 409 { return nil }
-            if case .refused(_, let words, _) = refusal, words.lowercased().contains("already exists") { return nil }
-            throw refusal
+        guard (200..<300).contains(response.status) else {
+            let responseError = await requests.responseError(response)
+            if response.status == 409 { return nil }
+            if case .httpStatus(_, let message, _) = responseError, message.lowercased().contains("already exists") { return nil }
+            throw responseError
         }
-        let json = try await requests.body(of: answer)
+        let json = try await requests.body(of: response)
         let decoder = JSONDecoder()
         decoder.keyDecodingStrategy = .convertFromSnakeCase
-        guard let decoded = try? decoder.decode(Answer.self, from: Data(json)) else {
-            throw CacheStoreError.malformed("\(method) has an answer that is no JSON", place: requests.place)
+        guard let decoded = try? decoder.decode(Response.self, from: Data(json)) else {
+            throw RemoteCacheError.malformed("\(method) has an answer that is no JSON", backend: requests.backend)
         }
         return decoded
     }
@@ -119,12 +119,12 @@ struct GitHubService: Sendable {
     }
 
     private func put(_ url: String, _ body: HTTPBody, isBlob: Bool) async throws {
-        let answer = try await requests.send {
+        let response = try await requests.send {
             var request = HTTPRequest("PUT", url: url, body: body)
             request.transfersBlob = true
             if isBlob { request.set("x-ms-blob-type", "BlockBlob") }
             return request
         }
-        guard answer.status == 201 || answer.status == 200 else { throw await requests.refusal(answer) }
+        guard response.status == 201 || response.status == 200 else { throw await requests.responseError(response) }
     }
 }

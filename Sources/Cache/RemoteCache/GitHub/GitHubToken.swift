@@ -43,10 +43,10 @@ struct GitHubToken: Sendable, Hashable {
         let parts = text.split(separator: ".", omittingEmptySubsequences: false)
         guard parts.count == 3, let payload = Self.decoded(parts[1]),
             let claims = try? JSONDecoder().decode(Claims.self, from: payload)
-        else { throw Self.fault("it is no JSON web token") }
-        guard let list = claims.ac else { throw Self.fault("invalid token without access controls") }
+        else { throw Self.invalidToken("it is no JSON web token") }
+        guard let list = claims.ac else { throw Self.invalidToken("invalid token without access controls") }
         guard let scopes = try? JSONDecoder().decode([Scope].self, from: Data(list.utf8)) else {
-            throw Self.fault("failed to parse token access controls")
+            throw Self.invalidToken("failed to parse token access controls")
         }
         self.scopes = Array(scopes.prefix(Self.scopesMax))
     }
@@ -54,8 +54,8 @@ struct GitHubToken: Sendable, Hashable {
     /// The last scope that the job may write; empty if there is none, as BuildKit has it.
     var writableScope: String { scopes.last(where: \.isWritable)?.name ?? "" }
 
-    private static func fault(_ why: String) -> CacheOptionError {
-        .missing("unusable token for github actions cache: \(why)", remedy: "pass ACTIONS_RUNTIME_TOKEN as it is")
+    private static func invalidToken(_ reason: String) -> CacheOptionError {
+        .missing("unusable token for github actions cache: \(reason)", remedy: "pass ACTIONS_RUNTIME_TOKEN as it is")
     }
 
     /// Base64 of URLs, without padding (RFC 7515 §2).

@@ -6,20 +6,20 @@ internal import Solver
 extension BuildKitKey {
     init(_ exec: Pb_ExecOp, platform: Platform, inputs count: Int) {
         let inputs = (0..<count).map { Self.input($0, of: exec) }
-        let key = JSONValue(["Type": "buildkit.exec.v0", "Exec": JSONValue(Self.comparable(exec, inputs))])
+        let key = JSONValue(["Type": "buildkit.exec.v0", "Exec": JSONValue(Self.normalized(exec, inputs))])
         self.init(digest: Digest.of((key + JSONValue(keyOf: platform)).compact), inputs: inputs)
     }
 
     /// The operation without what changes no result.
-    private static func comparable(_ exec: Pb_ExecOp, _ inputs: [Input]) -> Pb_ExecOp {
-        let unclear = Set(inputs.indices.filter { inputs[$0].content != nil && !isClear($0, of: exec) }.map(Int64.init))
+    private static func normalized(_ exec: Pb_ExecOp, _ inputs: [Input]) -> Pb_ExecOp {
+        let ambiguous = Set(inputs.indices.filter { inputs[$0].content != nil && !isUnambiguous($0, of: exec) }.map(Int64.init))
         var exec = exec
         exec.meta.clearProxyEnv()
         for index in exec.meta.extraHosts.indices { exec.meta.extraHosts[index].ip = "" }
         for index in exec.mounts.indices {
             let mount = exec.mounts[index]
-            exec.mounts[index].selector = unclear.contains(mount.input) ? GoPath.rooted(mount.selector) : ""
-            if !isDefaultVolume(exec.mounts[index]) {
+            exec.mounts[index].selector = ambiguous.contains(mount.input) ? GoPath.rooted(mount.selector) : ""
+            if !isDefaultCacheMount(exec.mounts[index]) {
                 exec.mounts[index].cacheOpt.id = ""
                 exec.mounts[index].cacheOpt.sharing = .shared
             }
@@ -35,7 +35,7 @@ extension BuildKitKey {
     }
 
     /// Whether the mount has no cache volume, or one whose name a Dockerfile gives by default: that one counts.
-    private static func isDefaultVolume(_ mount: Pb_Mount) -> Bool {
+    private static func isDefaultCacheMount(_ mount: Pb_Mount) -> Bool {
         guard mount.hasCacheOpt else { return true }
         guard mount.cacheOpt.sharing == .shared else { return false }
         let id = mount.cacheOpt.id
@@ -47,17 +47,17 @@ extension BuildKitKey {
     ///
     /// They do when parts of one input lie to each other as they do there. A buildkitd leaves selectors out always, and may
     /// take the result of other files: what is unclear is not exchanged with it.
-    private static func isClear(_ index: Int, of exec: Pb_ExecOp) -> Bool {
+    private static func isUnambiguous(_ index: Int, of exec: Pb_ExecOp) -> Bool {
         let mounts = mounts(of: index, in: exec)
         let parts = mounts.map { names(in: $0.selector) }
-        let places = mounts.map { names(in: $0.dest) }
-        guard mounts.count > 1, var part = parts.first, var place = places.first else { return true }
+        let destinations = mounts.map { names(in: $0.dest) }
+        guard mounts.count > 1, var part = parts.first, var destination = destinations.first else { return true }
         guard withoutNested(mounts.map { GoPath.rooted($0.selector) }).count == mounts.count else { return false }
-        while let name = part.last, name == place.last {
+        while let name = part.last, name == destination.last {
             part.removeLast()
-            place.removeLast()
+            destination.removeLast()
         }
-        return zip(parts, places).allSatisfy { $0.starts(with: part) && place + $0.dropFirst(part.count) == $1 }
+        return zip(parts, destinations).allSatisfy { $0.starts(with: part) && destination + $0.dropFirst(part.count) == $1 }
     }
 
     private static func mounts(of index: Int, in exec: Pb_ExecOp) -> [Pb_Mount] {

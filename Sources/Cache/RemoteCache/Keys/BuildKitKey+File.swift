@@ -8,9 +8,9 @@ extension BuildKitKey {
     init(_ file: Pb_FileOp, inputs count: Int) {
         let reads = (0..<count).map { Self.reads($0, of: file) }
         let actions = file.actions.map { Data(Self.text(of: $0, reads)).base64EncodedString() }
-        let places = file.actions.map { [$0.input, $0.secondaryInput, $0.output] }
+        let actionIndexes = file.actions.map { [$0.input, $0.secondaryInput, $0.output] }
         let key = JSONValue(omittingEmpty: [
-            "Type": "buildkit.file.v0", "Actions": actions, "indexes": Self.isUsual(places) ? nil : places,
+            "Type": "buildkit.file.v0", "Actions": actions, "indexes": Self.hasDefaultIndexes(actionIndexes) ? nil : actionIndexes,
         ])
         self.init(digest: Digest.of(key.compact), inputs: reads.map(Self.input))
     }
@@ -22,7 +22,7 @@ extension BuildKitKey {
             // The path counts by what is there, and only its last name by itself, if that tells which content is whose.
             // Else the whole path counts, though a buildkitd leaves it out and may take the wrong result.
             let source = Int(action.secondaryInput)
-            if reads.indices.contains(source), isClear(reads[source]) {
+            if reads.indices.contains(source), isUnambiguous(reads[source]) {
                 copy.src = GoPath.base(copy.src)
             }
             return JSONValue(copy).compact
@@ -37,7 +37,7 @@ extension BuildKitKey {
     }
 
     /// Whether the last names of what is read tell which content is whose; nothing is read of a tree that is changed.
-    private static func isClear(_ read: [ContentSelection]) -> Bool {
+    private static func isUnambiguous(_ read: [ContentSelection]) -> Bool {
         guard read.count > 1 else { return !read.isEmpty }
         let parts = withoutNested(read)
         // Contents are in the order of their paths: it has to be that of the names.
@@ -49,12 +49,12 @@ extension BuildKitKey {
 
     /// Whether each action changes the result of the one before, and copies come from the second input: such keys are
     /// older than the places in them, and stayed as they were.
-    private static func isUsual(_ places: [[Int64]]) -> Bool {
-        guard !places.isEmpty else { return false }
-        return places.enumerated().allSatisfy { index, place in
-            let before = index == 0 ? 0 : Int64(places.count + index - 1)
-            return place[0] == before && (place[1] == -1 || place[1] == 1)
-                && place[2] == (index == places.count - 1 ? 0 : -1)
+    private static func hasDefaultIndexes(_ actionIndexes: [[Int64]]) -> Bool {
+        guard !actionIndexes.isEmpty else { return false }
+        return actionIndexes.enumerated().allSatisfy { index, indexes in
+            let before = index == 0 ? 0 : Int64(actionIndexes.count + index - 1)
+            return indexes[0] == before && (indexes[1] == -1 || indexes[1] == 1)
+                && indexes[2] == (index == actionIndexes.count - 1 ? 0 : -1)
         }
     }
 
@@ -69,7 +69,7 @@ extension BuildKitKey {
         for action in file.actions {
             // What is changed counts by its own key alone.
             if action.input == Int64(index) { return [] }
-            read += accounts(of: action, inInput: index)
+            read += userDatabaseReads(of: action, inInput: index)
             guard case .copy(let copy) = action.action, action.secondaryInput == Int64(index) else { continue }
             read.append(
                 ContentSelection(
@@ -81,7 +81,7 @@ extension BuildKitKey {
     }
 
     /// Files in which the action looks up names of users and groups.
-    private static func accounts(of action: Pb_FileAction, inInput index: Int) -> [ContentSelection] {
+    private static func userDatabaseReads(of action: Pb_FileAction, inInput index: Int) -> [ContentSelection] {
         let owner: Pb_ChownOpt
         switch action.action {
         case .copy(let copy): owner = copy.owner

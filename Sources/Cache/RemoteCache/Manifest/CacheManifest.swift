@@ -18,10 +18,10 @@ struct CacheManifest {
     }
 
     /// Reads a manifest or index of any kind; its media type is often unknown.
-    init(json: [UInt8], place: String) throws(CacheStoreError) {
+    init(json: [UInt8], backend: String) throws(RemoteCacheError) {
         guard let document = try? JSONDecoder().decode(Document.self, from: Data(json)),
             document.manifests != nil || document.config != nil
-        else { throw .malformed("unsupported or uninferrable manifest type", place: place) }
+        else { throw .malformed("unsupported or uninferrable manifest type", backend: backend) }
         if let entries = document.manifests {
             config = entries.first { $0.mediaType == CacheConfig.mediaType }
             blobs = entries.filter { $0.mediaType != CacheConfig.mediaType }
@@ -34,7 +34,7 @@ struct CacheManifest {
     }
 
     /// A document that is to be written, with its descriptor.
-    struct Written {
+    struct EncodedDocument {
         var descriptor: Descriptor
         var bytes: [UInt8]
 
@@ -52,21 +52,21 @@ struct CacheManifest {
     /// The config and the manifest of a cache whose blobs are written.
     static func documents(
         _ config: CacheConfig, blobs: [Digest: Descriptor], layout: CacheTarget.Layout
-    ) throws -> (config: Written, manifest: Written) {
+    ) throws -> (config: EncodedDocument, manifest: EncodedDocument) {
         let layers = try config.layers.map { layer in
             guard let blob = blobs[layer.blob] else {
-                throw CacheStoreError.undescribed(layer.blob, "the cache has no descriptor for it")
+                throw RemoteCacheError.missingDescriptor(layer.blob, "the cache has no descriptor for it")
             }
             return entry(blob, oci: layout.usesOCITypes)
         }
-        let written = Written(config.json, mediaType: CacheConfig.mediaType)
+        let written = EncodedDocument(config.json, mediaType: CacheConfig.mediaType)
         if layout.isImageManifest {
             let manifest = ImageManifest(config: written.descriptor, layers: layers)
-            return (written, Written(try text(manifest), mediaType: MediaType.ociManifest))
+            return (written, EncodedDocument(try text(manifest), mediaType: MediaType.ociManifest))
         }
         let type = layout.usesOCITypes ? MediaType.ociIndex : MediaType.dockerIndex
         let index = ImageIndex(mediaType: type, manifests: layers + [written.descriptor])
-        return (written, Written(try text(index), mediaType: type))
+        return (written, EncodedDocument(try text(index), mediaType: type))
     }
 
     /// A layer's descriptor with the type of the manifest's kind, and without what is only known here.

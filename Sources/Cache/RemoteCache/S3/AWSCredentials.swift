@@ -60,8 +60,8 @@ actor AWSCredentials {
         ].map { $0 + "=" + AWSSignature.escaped($1) }.joined(separator: "&")
         var request = HTTPRequest("POST", url: url ?? "https://sts.amazonaws.com", body: HTTPBody(Array(form.utf8)))
         request.set("Content-Type", "application/x-www-form-urlencoded")
-        let xml = try await Self.text(of: request, from: StoreRequests(place: "STS at \(request.url)", limits: limits))
-        return try Self.lease(from: "STS") { StoreRequests.element($0 == "Token" ? "SessionToken" : $0, in: xml) }
+        let xml = try await Self.text(of: request, from: BackendClient(backend: "STS at \(request.url)", limits: limits))
+        return try Self.lease(from: "STS") { BackendClient.element($0 == "Token" ? "SessionToken" : $0, in: xml) }
     }
 
     private func containerKeys(at url: String) async throws -> Lease {
@@ -71,7 +71,7 @@ actor AWSCredentials {
             request.set("Authorization", token)
         }
         let service = Self.metadataService("the container credential endpoint")
-        return try Self.lease(json: await Self.text(of: request, from: service), from: service.place)
+        return try Self.lease(json: await Self.text(of: request, from: service), from: service.backend)
     }
 
     private func instanceKeys(at endpoint: String) async throws -> Lease {
@@ -82,24 +82,24 @@ actor AWSCredentials {
         request.set("X-aws-ec2-metadata-token", try await Self.text(of: session, from: service))
         let roles = try await Self.text(of: request, from: service)
         request.url += roles.prefix { !$0.isNewline }
-        return try Self.lease(json: await Self.text(of: request, from: service), from: service.place)
+        return try Self.lease(json: await Self.text(of: request, from: service), from: service.backend)
     }
 
     /// Without a proxy, which would return the credentials of its own machine.
-    private static func metadataService(_ name: String) -> StoreRequests {
-        StoreRequests(place: name, limits: metadataLimits, attemptsMax: 2, environment: HTTPEnvironment([:]))
+    private static func metadataService(_ name: String) -> BackendClient {
+        BackendClient(backend: name, limits: metadataLimits, attemptsMax: 2, environment: HTTPEnvironment([:]))
     }
 
-    private static func text(of request: HTTPRequest, from service: StoreRequests) async throws -> String {
+    private static func text(of request: HTTPRequest, from service: BackendClient) async throws -> String {
         do {
-            let answer = try await service.send {
+            let response = try await service.send {
                 var request = request
                 request.followsRedirects = false
                 return request
             }
-            guard answer.status == 200 else { throw await service.refusal(answer) }
-            return String(decoding: try await service.body(of: answer), as: UTF8.self)
-        } catch let error as CacheStoreError {
+            guard response.status == 200 else { throw await service.responseError(response) }
+            return String(decoding: try await service.body(of: response), as: UTF8.self)
+        } catch let error as RemoteCacheError {
             throw AWSCredentialError(error.description)
         }
     }

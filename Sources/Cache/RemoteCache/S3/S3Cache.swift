@@ -11,41 +11,41 @@ struct S3Cache: CacheReader, CacheWriter {
     /// What S3 takes in one request, and copies in one.
     private static let objectBytesMax: Int64 = 5 << 30
 
-    private let place: S3Options
+    private let backend: S3Options
     private let credentials: AWSCredentials
-    private let requests: StoreRequests
+    private let requests: BackendClient
 
     /// `environment` locates the node's own credentials.
     init(
-        _ place: S3Options, limits: HTTPLimits = HTTPLimits(),
+        _ backend: S3Options, limits: HTTPLimits = HTTPLimits(),
         environment: [String: String] = ProcessInfo.processInfo.environment
     ) {
-        self.place = place
-        credentials = AWSCredentials(given: place.keys, environment: environment, limits: limits)
-        requests = StoreRequests(
-            place: "bucket \(place.bucket) at \(place.origin.host)", limits: limits, attemptsMax: place.attemptsMax)
+        self.backend = backend
+        credentials = AWSCredentials(given: backend.keys, environment: environment, limits: limits)
+        requests = BackendClient(
+            backend: "bucket \(backend.bucket) at \(backend.origin.host)", limits: limits, attemptsMax: backend.attemptsMax)
     }
 
-    var name: String { requests.place }
+    var name: String { requests.backend }
     var layerAnnotations: [String: String] { [:] }
 
     // MARK: Reading
 
-    func caches() async throws -> [FoundCache] {
-        let key = place.manifestsPrefix + (place.names.first ?? "")
-        let answer = try await send("GET", key)
-        guard answer.status != 404 else { return [] }
-        guard answer.status == 200 else { throw await requests.refusal(answer) }
+    func caches() async throws -> [ImportedCache] {
+        let key = backend.manifestsPrefix + (backend.names.first ?? "")
+        let response = try await send("GET", key)
+        guard response.status != 404 else { return [] }
+        guard response.status == 200 else { throw await requests.responseError(response) }
         return [
             try AnnotatedCache.read(
-                try await requests.body(of: answer, bytesMax: CacheConfig.bytesMax), place: "\(name), \(key),")
+                try await requests.body(of: response, bytesMax: CacheConfig.bytesMax), backend: "\(name), \(key),")
         ]
     }
 
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
-        let answer = try await send("GET", key(of: descriptor))
-        guard answer.status == 200 else { throw await requests.refusal(answer) }
-        return try await requests.body(of: answer, bytesMax: bytesMax)
+        let response = try await send("GET", key(of: descriptor))
+        guard response.status == 200 else { throw await requests.responseError(response) }
+        return try await requests.body(of: response, bytesMax: bytesMax)
     }
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
@@ -57,11 +57,11 @@ struct S3Cache: CacheReader, CacheWriter {
     // MARK: Writing
 
     func has(_ blob: Descriptor) async throws -> Bool {
-        let answer = try await send("HEAD", key(of: blob))
-        guard answer.status != 404 else { return false }
-        guard answer.status == 200 else { throw await requests.refusal(answer) }
-        if let written = answer.header("Last-Modified").flatMap(Timestamp.init(httpDate:))?.seconds,
-            Double(written) + place.refresh / .seconds(1) < Date().timeIntervalSince1970,
+        let response = try await send("HEAD", key(of: blob))
+        guard response.status != 404 else { return false }
+        guard response.status == 200 else { throw await requests.responseError(response) }
+        if let written = response.header("Last-Modified").flatMap(Timestamp.init(httpDate:))?.seconds,
+            Double(written) + backend.refresh / .seconds(1) < Date().timeIntervalSince1970,
             blob.size < Self.objectBytesMax
         {
             try await refresh(key(of: blob))
@@ -72,17 +72,17 @@ struct S3Cache: CacheReader, CacheWriter {
     /// Makes an object young again by a copy onto itself, which needs new metadata.
     private func refresh(_ key: String) async throws {
         let headers = [
-            "x-amz-copy-source": AWSSignature.escaped(place.bucket + "/" + key), "x-amz-metadata-directive": "REPLACE",
+            "x-amz-copy-source": AWSSignature.escaped(backend.bucket + "/" + key), "x-amz-metadata-directive": "REPLACE",
             "x-amz-meta-updated-at": Self.now(),
         ]
-        let answer = try await send("PUT", key, headers: headers, body: HTTPBody([]))
-        guard answer.status == 200 else { throw await requests.refusal(answer) }
+        let response = try await send("PUT", key, headers: headers, body: HTTPBody([]))
+        guard response.status == 200 else { throw await requests.responseError(response) }
     }
 
     func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> BlobSource) async throws {
         guard try await !has(blob) else { return }
         guard blob.size <= Self.objectBytesMax else {
-            throw CacheStoreError.undescribed(
+            throw RemoteCacheError.missingDescriptor(
                 blob.digest, "S3 takes no layer of more than \(Self.objectBytesMax) bytes")
         }
         let source = try await source()
@@ -92,18 +92,18 @@ struct S3Cache: CacheReader, CacheWriter {
 
     func finish(_ config: CacheConfig, blobs: [Digest: Descriptor]) async throws -> [String: String] {
         let text = try AnnotatedCache.text(of: config, blobs: blobs)
-        for name in place.names { try await put(place.manifestsPrefix + name, HTTPBody(text), digest: Digest.of(text)) }
+        for name in backend.names { try await put(backend.manifestsPrefix + name, HTTPBody(text), digest: Digest.of(text)) }
         return [:]
     }
 
     private func put(_ key: String, _ body: HTTPBody, digest: Digest) async throws {
-        let answer = try await send("PUT", key, body: body, digest: digest)
-        guard answer.status == 200 else { throw await requests.refusal(answer) }
+        let response = try await send("PUT", key, body: body, digest: digest)
+        guard response.status == 200 else { throw await requests.responseError(response) }
     }
 
     // MARK: Requests
 
-    private func key(of blob: Descriptor) -> String { place.blobsPrefix + blob.digest.description }
+    private func key(of blob: Descriptor) -> String { backend.blobsPrefix + blob.digest.description }
 
     private func send(
         _ method: String, _ key: String, headers: [String: String] = [:], body: HTTPBody? = nil,
@@ -117,8 +117,8 @@ struct S3Cache: CacheReader, CacheWriter {
         _ method: String, _ key: String, headers: [String: String], body: HTTPBody? = nil,
         digest: Digest = Digest.of([])
     ) async throws -> HTTPRequest {
-        let signature = AWSSignature(keys: try await credentials.keys(), region: place.region)
-        let origin = place.origin
+        let signature = AWSSignature(keys: try await credentials.keys(), region: backend.region)
+        let origin = backend.origin
         let path = origin.path + "/" + AWSSignature.escaped(key)
         var signed = headers
         signed["host"] = origin.host

@@ -12,10 +12,10 @@ struct ContextLoader {
         var context: ContextSource
         var excludes: [String]
         /// Why the context's ignore file can't be read; matters only when something is copied from the context.
-        var contextFault: DockerfileError?
+        var ignoreFileError: DockerfileError?
     }
 
-    let options: BuildOptions
+    let options: DockerfileOptions
     let environment: any FrontendEnvironment
     let inputs: [String: Pb_Definition]
 
@@ -31,7 +31,7 @@ struct ContextLoader {
                     local: name, label: "[internal] load .dockerignore", hint: name)
             } catch let error where !(error is CancellationError) {
                 // Many a build has no context at all.
-                loaded.contextFault = error as? DockerfileError ?? DockerfileError(.fileNotFound, "\(error)")
+                loaded.ignoreFileError = error as? DockerfileError ?? DockerfileError(.fileNotFound, "\(error)")
             }
         }
         return loaded
@@ -82,8 +82,8 @@ struct ContextLoader {
             let keeps = options.buildArguments["BUILDKIT_CONTEXT_KEEP_GIT_DIR"]
             if keeps.flatMap(GoBool.parse) == true { reference.keepsGitDirectory = true }
             // Who asks for a reproducible image gets files of one time.
-            let isDated = options.buildArguments[SourceDate.argument]?.isEmpty == false
-            if isDated, reference.fileTimes.isEmpty { reference.fileTimes = "commit" }
+            let hasEpoch = options.buildArguments[SourceDateEpoch.argument]?.isEmpty == false
+            if hasEpoch, reference.fileTimes.isEmpty { reference.fileTimes = "commit" }
             return .git(reference)
         }
         guard Self.isURL(text) else {
@@ -96,7 +96,7 @@ struct ContextLoader {
         let definition = try builder.definition(of: edge)
         guard
             let start = try await environment.readFile(
-                ContextSource.fileName, bytesMax: Self.archiveMarkBytes, in: definition)
+                ContextSource.fileName, bytesMax: Self.archiveHeaderBytes, in: definition)
         else {
             throw DockerfileError(.fileNotFound, "failed to read the downloaded context \(text)")
         }
@@ -114,7 +114,7 @@ struct ContextLoader {
     static func isURL(_ text: String) -> Bool { text.hasPrefix("http://") || text.hasPrefix("https://") }
 
     /// Bytes at the beginning of a file that tell whether it is an archive.
-    static let archiveMarkBytes = 1024
+    static let archiveHeaderBytes = 1024
 
     /// Whether the bytes begin as a tar file, plain or compressed (gzip, bzip2, xz, zstd).
     static func isArchive(_ bytes: [UInt8]) -> Bool {
@@ -157,8 +157,8 @@ struct ContextLoader {
         for name in names {
             guard let bytes = try await environment.readFile(name, in: definition) else { continue }
             let ignore = try await environment.readFile(name + ".dockerignore", in: definition)
-            let shown = name == ContextSource.fileName ? "Dockerfile" : name
-            return (DockerfileSource(filename: shown, bytes: bytes, definition: definition), vertex, ignore)
+            let displayText = name == ContextSource.fileName ? "Dockerfile" : name
+            return (DockerfileSource(filename: displayText, bytes: bytes, definition: definition), vertex, ignore)
         }
         throw missing()
     }

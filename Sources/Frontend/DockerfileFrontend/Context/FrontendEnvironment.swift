@@ -46,7 +46,7 @@ package struct BaseImage: Sendable {
 }
 
 /// A policy has replaced an image by a source that is none, such as a directory of the client.
-package struct SourceReplaced: Error, CustomStringConvertible {
+package struct SourceReplacedError: Error, CustomStringConvertible {
     package var image: String
     /// Identifier of the source that takes its place.
     package var source: String

@@ -35,19 +35,19 @@ struct GitReference: Hashable, Sendable {
         for item in query?.split(separator: "&") ?? [] {
             let parts = item.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
             guard values.updateValue(parts.count == 2 ? parts[1] : "", forKey: parts[0]) == nil else {
-                throw Self.fault("query \(GoText.quoted(parts[0])) has multiple values")
+                throw Self.failure("query \(GoText.quoted(parts[0])) has multiple values")
             }
         }
         for key in values.keys.sorted() { try read(key, values[key] ?? "") }
-        if values["branch"] != nil, values["tag"] != nil { throw Self.fault("branch conflicts with tag") }
+        if values["branch"] != nil, values["tag"] != nil { throw Self.failure("branch conflicts with tag") }
     }
 
-    private static func fault(_ message: String) -> DockerfileError { DockerfileError(.invalidInstruction, message) }
+    private static func failure(_ message: String) -> DockerfileError { DockerfileError(.invalidInstruction, message) }
 
     private mutating func read(_ key: String, _ value: String) throws(DockerfileError) {
         let flags = ["keep-git-dir", "submodules", "fetch-by-commit"]
         guard !value.isEmpty || flags.contains(key) else {
-            throw Self.fault("query \(GoText.quoted(key)) has no value")
+            throw Self.failure("query \(GoText.quoted(key)) has no value")
         }
         switch key {
         case "ref": try Self.set(&ref, value, "ref")
@@ -59,25 +59,25 @@ struct GitReference: Hashable, Sendable {
         case "mtime" where ["checkout", "commit"].contains(value): fileTimes = value
         case _ where flags.contains(key):
             guard let flag = value.isEmpty ? true : GoBool.parse(value) else {
-                throw Self.fault("invalid \(key) value: \(GoText.quoted(value))")
+                throw Self.failure("invalid \(key) value: \(GoText.quoted(value))")
             }
             switch key {
             case "keep-git-dir": keepsGitDirectory = flag
             case "submodules": includesSubmodules = flag
             default: fetchesByCommit = flag
             }
-        case "mtime": throw Self.fault("invalid \(key) value: \(GoText.quoted(value))")
+        case "mtime": throw Self.failure("invalid \(key) value: \(GoText.quoted(value))")
         default:
             let known = flags + ["ref", "branch", "tag", "subdir", "checksum", "commit", "mtime"]
-            throw Self.fault("unexpected query \(GoText.quoted(key))" + GoText.hint(for: key, among: known))
+            throw Self.failure("unexpected query \(GoText.quoted(key))" + GoText.hint(for: key, among: known))
         }
     }
 
-    private static func set(_ place: inout String, _ value: String, _ name: String) throws(DockerfileError) {
-        guard place.isEmpty || place == value else {
-            throw Self.fault("\(name) conflicts: \(GoText.quoted(place)) vs \(GoText.quoted(value))")
+    private static func set(_ location: inout String, _ value: String, _ name: String) throws(DockerfileError) {
+        guard location.isEmpty || location == value else {
+            throw Self.failure("\(name) conflicts: \(GoText.quoted(location)) vs \(GoText.quoted(value))")
         }
-        place = value
+        location = value
     }
 
     private static func cut(_ text: inout Substring, at mark: Character) -> Substring? {
@@ -100,16 +100,16 @@ struct GitReference: Hashable, Sendable {
 
     /// The source identifier: host and path, then `#ref[:directory]`.
     var identifier: String {
-        var place = remote[...]
-        if let scheme = place.firstRange(of: "://") {
-            place = place[scheme.upperBound...]
-        } else if let colon = place.firstIndex(of: ":") {
-            place = place[..<colon] + "/" + place[place.index(after: colon)...]
+        var location = remote[...]
+        if let scheme = location.firstRange(of: "://") {
+            location = location[scheme.upperBound...]
+        } else if let colon = location.firstIndex(of: ":") {
+            location = location[..<colon] + "/" + location[location.index(after: colon)...]
         }
-        if let slash = place.firstIndex(of: "/"), let at = place[..<slash].lastIndex(of: "@") {
-            place = place[place.index(after: at)...]
+        if let slash = location.firstIndex(of: "/"), let at = location[..<slash].lastIndex(of: "@") {
+            location = location[location.index(after: at)...]
         }
-        var text = "git://" + place
+        var text = "git://" + location
         if !ref.isEmpty || !directory.isEmpty { text += "#" + ref }
         if !directory.isEmpty { text += ":" + directory }
         return text

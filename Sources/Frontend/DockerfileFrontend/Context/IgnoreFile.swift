@@ -12,8 +12,8 @@ enum IgnoreFile {
                 .limitExceeded,
                 "the ignore file has \(bytes.count) bytes, at most \(DockerfileLimits.ignoreFileBytesMax) are allowed")
         }
-        let hasMark = bytes.starts(with: [0xEF, 0xBB, 0xBF])
-        let text = String(decoding: hasMark ? bytes[3...] : bytes[...], as: UTF8.self)
+        let hasBOM = bytes.starts(with: [0xEF, 0xBB, 0xBF])
+        let text = String(decoding: hasBOM ? bytes[3...] : bytes[...], as: UTF8.self)
         var result: [String] = []
         for line in text.lines where !line.hasPrefix("#") {
             var pattern = line.trimmed

@@ -7,14 +7,14 @@ struct BaseLoader {
     /// Most replacements of a context, one by the other.
     private static let replacementsMax = 10
 
-    let options: BuildOptions
+    let options: DockerfileOptions
     let loader: ContextLoader
     let target: Platform
     /// Whether the client named no platform, so that a base image may decide.
     let isImplicitTarget: Bool
     var images: ResolvedImages
     var stages: StageGraph
-    var draft: GraphDraft
+    var draft: LLBDraft
 
     /// Loads the bases of all that the target needs, and puts their triggers before the stages' instructions.
     mutating func load() async throws {
@@ -50,7 +50,7 @@ struct BaseLoader {
         }
         do {
             try await images.resolve(unknown, resolveMode: options.resolveMode, loader.environment)
-        } catch let error as SourceReplaced {
+        } catch let error as SourceReplacedError {
             let lines = unknown.first { $0.reference.description == error.image }?.lines
             throw DockerfileError(.imageNotResolved, "\(error)", lines: lines.map { [$0] } ?? [])
         }
@@ -143,8 +143,8 @@ struct BaseLoader {
         _ value: String, name: String, _ platform: Platform, for index: Int, replacements: Int = 0
     ) async throws {
         let short = name.replacingLast(":latest", with: "")
-        let shown = options.isMultiPlatform ? "\(short) \(platform)" : short
-        let label = "[context \(shown)]"
+        let displayText = options.isMultiPlatform ? "\(short) \(platform)" : short
+        let label = "[context \(displayText)]"
         stages.plans[index].isLoaded = true
         // `//` after the colon is usual, and not asked for.
         if let text = value.cutPrefix("docker-image:")?.withoutSlashes {
@@ -159,7 +159,7 @@ struct BaseLoader {
                 if images[request] == nil {
                     try await images.resolve([request], resolveMode: options.resolveMode, loader.environment)
                 }
-            } catch let error as SourceReplaced {
+            } catch let error as SourceReplacedError {
                 guard replacements < Self.replacementsMax else {
                     throw DockerfileError(
                         .invalidAttribute,
@@ -172,7 +172,7 @@ struct BaseLoader {
         } else if let text = value.cutPrefix("oci-layout:")?.withoutSlashes {
             try await useLayout(text, name: name, platform, label, for: index)
         } else {
-            try await useTree(value, name: name, shown: shown, platform, for: index)
+            try await useContext(value, name: name, displayText: displayText, platform, for: index)
         }
     }
 
@@ -191,14 +191,14 @@ struct BaseLoader {
         var attributes = ["oci.store": store]
         if !loader.environment.sessionID.isEmpty { attributes["oci.session"] = loader.environment.sessionID }
         // The image is found by store and digest. Its name is for people, and the store's may be a client's random one.
-        let shown = (try? Reference(parsing: name))?.name ?? String(text[..<at])
+        let displayText = (try? Reference(parsing: name))?.name ?? String(text[..<at])
         stages.plans[index].root = draft.builder.addSource(
-            "oci-layout://\(shown)@\(resolved)", attributes, name: "\(label) OCI load from client",
+            "oci-layout://\(displayText)@\(resolved)", attributes, name: "\(label) OCI load from client",
             platform: platform, locations: draft.locations(stages.plans[index].lines))
     }
 
-    private mutating func useTree(
-        _ value: String, name: String, shown: String, _ platform: Platform, for index: Int
+    private mutating func useContext(
+        _ value: String, name: String, displayText: String, _ platform: Platform, for index: Int
     ) async throws {
         let source = try await loader.source(value, name: name)
         stages.plans[index].beginEmpty(on: platform)
@@ -207,11 +207,11 @@ struct BaseLoader {
         if case .local(let directory) = source {
             session = loader.sessionID(for: directory)
             excludes = try await loader.readIgnoreFile(
-                local: directory, label: "[context \(shown)] load .dockerignore", hint: "context:" + shown)
+                local: directory, label: "[context \(displayText)] load .dockerignore", hint: "context:" + displayText)
         }
         let edge = try source.add(
-            to: &draft.builder, name: "[context \(shown)] load from client",
-            hint: options.attributes["sharedkey:localdir:" + name] ?? "context:" + shown, excludes: excludes,
+            to: &draft.builder, name: "[context \(displayText)] load from client",
+            hint: options.attributes["sharedkey:localdir:" + name] ?? "context:" + displayText, excludes: excludes,
             sessionID: session)
         stages.plans[index].root = edge
         if source.isLocal { stages.plans[index].localSource = edge }

@@ -10,12 +10,12 @@ struct BuildContext {
     /// Patterns of the ignore file.
     let excludes: [String]
     /// Why the ignore file can't be read; matters only when something is read of the context.
-    let fault: DockerfileError?
+    let failure: DockerfileError?
     var usedPaths: Set<String> = []
 
     /// The tree for a step that reads `path` of it.
     mutating func edge(reading path: String) throws(DockerfileError) -> DefinitionBuilder.Edge? {
-        if let fault { throw fault }
+        if let failure { throw failure }
         usedPaths.insert(path)
         return edge
     }

@@ -12,10 +12,10 @@ extension Instruction.Copy {
         action.mode = -1
         if !mode.isEmpty {
             if let number = Int32(mode, radix: 8) {
-                guard (0...0o7777).contains(number) else { throw badMode }
+                guard (0...0o7777).contains(number) else { throw invalidMode }
                 action.mode = number
             } else {
-                guard SymbolicMode.isValid(mode) else { throw badMode }
+                guard SymbolicMode.isValid(mode) else { throw invalidMode }
                 action.mode = 0
                 action.modeStr = mode
             }
@@ -26,7 +26,7 @@ extension Instruction.Copy {
         return action
     }
 
-    private var badMode: DockerfileError {
+    private var invalidMode: DockerfileError {
         DockerfileError(
             .invalidInstruction,
             "invalid chmod parameter: '\(mode)'. it should be octal string and between 0 and 07777, "

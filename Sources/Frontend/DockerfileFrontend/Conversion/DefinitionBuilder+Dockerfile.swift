@@ -14,7 +14,7 @@ extension Pb_OpMetadata {
 }
 
 /// An action of a file op that copies from another vertex, or makes something.
-enum FileStep {
+enum FileAction {
     case copy(Pb_FileActionCopy, source: DefinitionBuilder.Edge?)
     case makeFile(Pb_FileActionMkFile)
     case makeDirectory(Pb_FileActionMkDir)
@@ -70,7 +70,7 @@ extension DefinitionBuilder {
 
     /// One file op of chained actions over `base`; only the last has an output.
     mutating func addFile(
-        _ steps: [FileStep], over base: Edge?, metadata: Pb_OpMetadata, locations: [Pb_Location] = []
+        _ steps: [FileAction], over base: Edge?, metadata: Pb_OpMetadata, locations: [Pb_Location] = []
     ) -> Edge {
         var inputs: [Edge] = base.map { [$0] } ?? []
         for step in steps {
@@ -88,13 +88,13 @@ extension DefinitionBuilder {
             switch step {
             case .copy(var copy, let source):
                 action.secondaryInput = source.flatMap { inputs.firstIndex(of: $0) }.map(Int64.init) ?? -1
-                if copy.hasOwner { copy.owner.nameInput(accounts) }
+                if copy.hasOwner { copy.owner.setNameInput(accounts) }
                 action.action = .copy(copy)
             case .makeFile(var file):
-                if file.hasOwner { file.owner.nameInput(accounts) }
+                if file.hasOwner { file.owner.setNameInput(accounts) }
                 action.action = .mkfile(file)
             case .makeDirectory(var directory):
-                if directory.hasOwner { directory.owner.nameInput(accounts) }
+                if directory.hasOwner { directory.owner.setNameInput(accounts) }
                 action.action = .mkdir(directory)
             }
             op.actions.append(action)
@@ -126,7 +126,7 @@ extension Pb_ChownOpt {
     }
 
     /// Says which input has the passwd and group files.
-    mutating func nameInput(_ input: Int64) {
+    mutating func setNameInput(_ input: Int64) {
         if hasUser, case .byName = user.user { user.byName.input = input }
         if hasGroup, case .byName = group.user { group.byName.input = input }
     }

@@ -3,7 +3,7 @@ internal import OCI
 /// The variables that FROM sees, and stages that declare them: the platforms', then the ARG instructions before FROM.
 struct GlobalArguments {
     /// Build arguments of the request; they win over defaults.
-    private(set) var given: [String: String]
+    private(set) var provided: [String: String]
     private(set) var variables = EnvironmentList()
     /// The ARG instructions before the first FROM, by name.
     private(set) var declared: [String: StageOutline.Argument] = [:]
@@ -11,8 +11,8 @@ struct GlobalArguments {
     let escape: Unicode.Scalar
 
     /// Sets the variables that need no instruction, such as TARGETPLATFORM.
-    init(_ file: ParsedDockerfile, _ options: BuildOptions, build: Platform, target: Platform) {
-        given = options.buildArguments
+    init(_ file: ParsedDockerfile, _ options: DockerfileOptions, build: Platform, target: Platform) {
+        provided = options.buildArguments
         escape = file.directives.escape
         for (prefix, platform) in [("BUILD", build), ("TARGET", target)] {
             setAutomatic(prefix + "PLATFORM", platform.description)
@@ -26,7 +26,7 @@ struct GlobalArguments {
     }
 
     private mutating func setAutomatic(_ name: String, _ value: String) {
-        variables.set(name, given[name] ?? value)
+        variables.set(name, provided[name] ?? value)
     }
 
     /// Reads the ARG instructions before the first FROM.
@@ -42,7 +42,7 @@ struct GlobalArguments {
         _ argument: Instruction.Argument, _ instruction: Instruction
     ) throws(DockerfileError) {
         var needs: Set<String> = []
-        if let value = given[argument.name] {
+        if let value = provided[argument.name] {
             // The default is not even read: it may be one that fails, `${NAME:?is needed}`.
             variables.set(argument.name, value)
         } else if let value = argument.value {
@@ -91,16 +91,16 @@ struct GlobalArguments {
 
     /// Whether an ARG instruction of a stage, by its name alone, takes over a variable of these.
     func provides(_ argument: Instruction.Argument) -> Bool {
-        argument.value == nil && given[argument.name] == nil && variables[argument.name] != nil
+        argument.value == nil && provided[argument.name] == nil && variables[argument.name] != nil
     }
 
     /// Replaces the value of SOURCE_DATE_EPOCH by the seconds that it came to.
     ///
     /// Whoever declares the argument sees the number, or nothing where the source has no time.
     mutating func date(to epoch: Int64?) {
-        let name = SourceDate.argument
+        let name = SourceDateEpoch.argument
         let seconds = epoch.map { String($0) }
-        if given[name] != nil { given[name] = seconds }
+        if provided[name] != nil { provided[name] = seconds }
         guard variables[name] != nil else { return }
         if let seconds { variables.set(name, seconds) } else { variables.remove(name) }
     }

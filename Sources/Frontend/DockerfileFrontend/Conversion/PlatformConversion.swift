@@ -9,7 +9,7 @@ internal import OCI
 /// `StageConversion` walks the instructions.
 struct PlatformConversion {
     private let file: ParsedDockerfile
-    private let options: BuildOptions
+    private let options: DockerfileOptions
     private let loader: ContextLoader
     private let loaded: ContextLoader.Loaded
     private let target: Platform
@@ -18,13 +18,13 @@ struct PlatformConversion {
 
     /// Shared by the platforms of a build, so that a tag means one thing in all of it.
     var images: ResolvedImages
-    private(set) var draft: GraphDraft
+    private(set) var draft: LLBDraft
     private(set) var stages: StageGraph
     private var globals: GlobalArguments
     private var contextEdge: DefinitionBuilder.Edge?
 
     init(
-        file: ParsedDockerfile, options: BuildOptions, loader: ContextLoader, loaded: ContextLoader.Loaded,
+        file: ParsedDockerfile, options: DockerfileOptions, loader: ContextLoader, loaded: ContextLoader.Loaded,
         target: Platform, isImplicitTarget: Bool, linter: Linter, images: ResolvedImages
     ) {
         self.file = file
@@ -34,7 +34,7 @@ struct PlatformConversion {
         self.target = target
         self.isImplicitTarget = isImplicitTarget
         self.images = images
-        draft = GraphDraft(of: loaded.dockerfile, linter)
+        draft = LLBDraft(of: loaded.dockerfile, linter)
         stages = StageGraph(escape: file.directives.escape, coversAllStages: linter.coversAllStages)
         globals = GlobalArguments(
             file, options, build: loader.environment.buildPlatforms.first ?? .host, target: target)
@@ -44,11 +44,11 @@ struct PlatformConversion {
         let context = try addContext()
         contextEdge = context.edge
         try globals.read(file, &draft.linter)
-        let epoch = try await SourceDate(
+        let epoch = try await SourceDateEpoch(
             file: file, options: options, loader: loader, context: loaded.context, globals: globals, target: target
         ).seconds()
         globals.date(to: epoch)
-        try stages.add(file.stages, FromReader(globals: globals, options: options), &draft.linter)
+        try stages.add(file.stages, FromResolver(globals: globals, options: options), &draft.linter)
         try stages.findTarget(options.target)
         try await loadBases()
         try convertStages(context, epoch)
@@ -79,7 +79,7 @@ struct PlatformConversion {
                 [.copy(copy, source: edge)], over: nil, metadata: .named("[internal] load build context"))
         }
         return BuildContext(
-            edge: edge, isLocal: loaded.context.isLocal, excludes: loaded.excludes, fault: loaded.contextFault)
+            edge: edge, isLocal: loaded.context.isLocal, excludes: loaded.excludes, failure: loaded.ignoreFileError)
     }
 
     private mutating func loadBases() async throws {

@@ -9,8 +9,8 @@ enum RemoteSource {
 
     /// Attributes of the source that `ADD URL` downloads.
     static func attributes(ofDownload url: String, checksum: String) -> [String: String] {
-        let place = url.prefix { $0 != "?" && $0 != "#" }
-        let path = place.firstRange(of: "://").map { place[$0.upperBound...].drop { $0 != "/" } } ?? ""
+        let location = url.prefix { $0 != "?" && $0 != "#" }
+        let path = location.firstRange(of: "://").map { location[$0.upperBound...].drop { $0 != "/" } } ?? ""
         let name = GoPath.base(PercentEncoding.decode(path))
         var attributes = ["http.filename": name == "/" || name == "." ? "__unnamed__" : name]
         if !checksum.isEmpty { attributes["http.checksum"] = checksum }

@@ -41,7 +41,7 @@ struct ResolvedImages {
                             request.reference, platform: request.platform, resolveMode: resolveMode,
                             logName: request.logName)
                         return (Key(request), .success(image))
-                    } catch let error where error is CancellationError || error is SourceReplaced {
+                    } catch let error where error is CancellationError || error is SourceReplacedError {
                         return (Key(request), .failure(error))
                     } catch {
                         let text = "\(request.written): \(error)"

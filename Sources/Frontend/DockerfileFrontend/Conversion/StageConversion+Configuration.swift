@@ -22,7 +22,7 @@ extension StageConversion {
             let words = containerCommand(command, instruction)
             stage.image.config.entrypoint = words.isEmpty ? nil : words
             // The base image's CMD was meant for another entry point.
-            if stage.single["CMD"] == nil { stage.image.config.cmd = nil }
+            if stage.lastOccurrences["CMD"] == nil { stage.image.config.cmd = nil }
             text = "ENTRYPOINT " + GoText.quoted(words)
         case .expose(let ports):
             var specs: [String] = []
@@ -48,7 +48,7 @@ extension StageConversion {
             text = "VOLUME " + GoText.listed(expanded)
         case .stopSignal(let name):
             let signal = try expand(name, instruction)
-            guard SignalName.isValid(signal) else {
+            guard StopSignal.isValid(signal) else {
                 throw DockerfileError(.invalidInstruction, "Invalid signal: \(signal)")
             }
             stage.image.config.stopSignal = signal
@@ -73,8 +73,8 @@ extension StageConversion {
 
     /// Warns of an instruction that an earlier one of its kind makes useless.
     private mutating func lintOnce(_ name: String, _ instruction: Instruction) {
-        if let earlier = stage.single[name] { draft.linter.lintRepeated(instruction.keyword, earlier) }
-        stage.single[name] = instruction.lines
+        if let earlier = stage.lastOccurrences[name] { draft.linter.lintRepeated(instruction.keyword, earlier) }
+        stage.lastOccurrences[name] = instruction.lines
     }
 
     /// The words of CMD and ENTRYPOINT; who has a shell of his own chose the shell form on purpose.
@@ -117,22 +117,22 @@ enum PortRange {
     static func expand(_ text: String) throws(DockerfileError) -> [String] {
         let parts = text.split(separator: "/", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
         let name = parts.count == 2 && !parts[1].isEmpty ? parts[1].lowercased() : "tcp"
-        guard ["tcp", "udp", "sctp"].contains(name) else { throw fault(text, "invalid proto: \(name)") }
+        guard ["tcp", "udp", "sctp"].contains(name) else { throw failure(text, "invalid proto: \(name)") }
         let container = String(parts[0].split(separator: ":", omittingEmptySubsequences: false).last ?? "")
         let ends = container.split(separator: "-", omittingEmptySubsequences: false).map { Int($0) }
         guard (1...2).contains(ends.count), let low = ends[0], let high = ends[ends.count - 1], low <= high,
             (0...65_535).contains(low), high <= 65_535
-        else { throw fault(text, "invalid port or range") }
+        else { throw failure(text, "invalid port or range") }
         return (low...high).map { "\($0)/\(name)" }
     }
 
-    private static func fault(_ text: String, _ why: String) -> DockerfileError {
-        DockerfileError(.invalidInstruction, "invalid containerPort: \(text): \(why)")
+    private static func failure(_ text: String, _ reason: String) -> DockerfileError {
+        DockerfileError(.invalidInstruction, "invalid containerPort: \(text): \(reason)")
     }
 }
 
 /// Signals of STOPSIGNAL.
-enum SignalName {
+enum StopSignal {
     private static let names: Set<String> = [
         "ABRT", "ALRM", "BUS", "CHLD", "CLD", "CONT", "FPE", "HUP", "ILL", "INT", "IO", "IOT", "KILL", "PIPE", "POLL",
         "PROF", "PWR", "QUIT", "SEGV", "STKFLT", "STOP", "SYS", "TERM", "TRAP", "TSTP", "TTIN", "TTOU", "URG", "USR1",

@@ -8,14 +8,14 @@ extension StageConversion {
     mutating func convertCopy(_ written: Instruction.Copy, _ step: StagePlan.Step) throws(DockerfileError) {
         let instruction = step.instruction
         let copy = try expanded(written, instruction)
-        let name = stage.variables.shown(instruction.original)
+        let name = stage.variables.displayText(instruction.original)
         let title = stepName(name)
         var template = try copy.action(in: stage.directory)
         if !copy.owner.isEmpty { template.owner = owner(copy.owner) }
         try copy.checkChecksum()
 
-        var steps: [FileStep] = []
-        for source in copy.sources { steps.append(try fileStep(source, copy, template, step, title)) }
+        var steps: [FileAction] = []
+        for source in copy.sources { steps.append(try fileAction(source, copy, template, step, title)) }
         for content in copy.contents {
             var action = template
             action.src = GoPath.rooted(content.name)
@@ -23,22 +23,22 @@ extension StageConversion {
             steps.append(.copy(action, source: made))
         }
 
-        let places = draft.locations(instruction.lines)
+        let locations = draft.locations(instruction.lines)
         let metadata = Pb_OpMetadata.named(
             title, command: instruction.original, ignoresCache: stage.ignoresCache)
         if copy.isLinked, copy.mode.isEmpty, let root = stage.root {
-            stage.root = link(steps, to: root, metadata, title.replacingLast(name, with: "LINK " + name), places)
+            stage.root = link(steps, to: root, metadata, title.replacingLast(name, with: "LINK " + name), locations)
         } else {
             let base = copy.isLinked && copy.mode.isEmpty ? nil : stage.root
-            stage.root = draft.builder.addFile(steps, over: base, metadata: metadata, locations: places)
+            stage.root = draft.builder.addFile(steps, over: base, metadata: metadata, locations: locations)
         }
         history(copy.historyText, makesLayer: true, isBuildKitStep: true)
     }
 
     /// Makes a layer of its own and merges it with `root`; the merge is named `name`.
     private mutating func link(
-        _ steps: [FileStep], to root: DefinitionBuilder.Edge, _ metadata: Pb_OpMetadata, _ name: String,
-        _ places: [Pb_Location]
+        _ steps: [FileAction], to root: DefinitionBuilder.Edge, _ metadata: Pb_OpMetadata, _ name: String,
+        _ locations: [Pb_Location]
     ) -> DefinitionBuilder.Edge {
         var metadata = metadata
         var group = Pb_ProgressGroup()
@@ -48,7 +48,7 @@ extension StageConversion {
         // The copy joins the step's line on the client's screen, the merge makes it appear.
         group.weak = true
         metadata.progressGroup = group
-        let layer = draft.builder.addFile(steps, over: nil, metadata: metadata, locations: places)
+        let layer = draft.builder.addFile(steps, over: nil, metadata: metadata, locations: locations)
         var merge = Pb_MergeOp()
         merge.inputs = [0, 1].map {
             var input = Pb_MergeInput()
@@ -57,7 +57,7 @@ extension StageConversion {
         }
         metadata.progressGroup.weak = false
         metadata.description_p["llb.customname"] = name
-        return draft.builder.add(.merge(merge), inputs: [root, layer], metadata: metadata, locations: places)
+        return draft.builder.add(.merge(merge), inputs: [root, layer], metadata: metadata, locations: locations)
     }
 
     private mutating func expanded(
@@ -69,18 +69,18 @@ extension StageConversion {
         copy.owner = try expand(written.owner, instruction)
         copy.mode = try expand(written.mode, instruction)
         copy.checksum = try expand(written.checksum, instruction)
-        for (place, content) in written.contents.enumerated() where content.expands {
+        for (position, content) in written.contents.enumerated() where content.expands {
             let outcome = try stage.variables.expandDocument(content.data)
             stage.variables.reportUndefined(outcome.unknown, instruction.lines, &draft.linter)
-            copy.contents[place].data = outcome.text
+            copy.contents[position].data = outcome.text
         }
         return copy
     }
 
-    private mutating func fileStep(
+    private mutating func fileAction(
         _ source: String, _ copy: Instruction.Copy, _ template: Pb_FileActionCopy, _ step: StagePlan.Step,
         _ title: String
-    ) throws(DockerfileError) -> FileStep {
+    ) throws(DockerfileError) -> FileAction {
         let instruction = step.instruction
         var action = template
         if let repository = try RemoteSource.repository(source) {
@@ -105,7 +105,7 @@ extension StageConversion {
         copy.complete(&action, for: source)
         let edge = try edge(
             of: step.sources.first ?? .context, reading: GoPath.rooted(source),
-            fault: "cannot copy from stage \(GoText.quoted(copy.from)), it needs to be defined before current stage "
+            failure: "cannot copy from stage \(GoText.quoted(copy.from)), it needs to be defined before current stage "
                 + GoText.quoted(stage.displayName))
         return .copy(action, source: edge)
     }

@@ -9,32 +9,32 @@ extension StageConversion {
         let instruction = step.instruction
         // A command may read anything.
         stages.use("/", of: number)
-        var assembly = ExecAssembly()
+        var execOp = ExecOpBuilder()
         var words = run.command.words
         var title = instruction.original
-        if !run.heredocs.isEmpty { (words, title) = try inlined(run, instruction, &assembly) }
+        if !run.heredocs.isEmpty { (words, title) = try inlined(run, instruction, &execOp) }
         if run.command.isShellForm { words = stage.shell + [words.joined(separator: " ")] }
 
         var mounts: [RunMount] = []
         for text in run.mountTexts { mounts.append(try mount(text, instruction)) }
         for (mount, source) in zip(mounts, step.sources) {
-            stage.outline.note(mount, instruction.lines)
-            try add(mount, source, &assembly)
+            stage.outline.record(mount, instruction.lines)
+            try add(mount, source, &execOp)
         }
         if options.shmBytes > 0 {
-            assembly.mounts.append(ExecAssembly.Mount(target: "/dev/shm", kind: .tmpfs(options.shmBytes)))
+            execOp.mounts.append(ExecOpBuilder.Mount(target: "/dev/shm", kind: .tmpfs(options.shmBytes)))
         }
-        assembly.meta.args = words
-        assembly.meta.env = stage.variables.environment.texts
-        assembly.meta.cwd = stage.directory
-        assembly.meta.user = stage.user
-        assembly.set(run, options)
+        execOp.meta.args = words
+        execOp.meta.env = stage.variables.environment.texts
+        execOp.meta.cwd = stage.directory
+        execOp.meta.user = stage.user
+        execOp.set(run, options)
         let secrets = mounts.compactMap { $0.kind == .secret ? $0.env : nil }
-        let name = stepName(stage.variables.shown(title, asShell: true, masking: secrets))
+        let name = stepName(stage.variables.displayText(title, asShell: true, masking: secrets))
         var metadata = Pb_OpMetadata.named(
             name, command: instruction.original, ignoresCache: stage.ignoresCache)
         if let resources = options.resources { metadata.linuxResources = resources }
-        stage.root = assembly.add(
+        stage.root = execOp.add(
             to: &draft.builder, root: stage.root, platform: stage.platform ?? target, metadata: metadata,
             locations: draft.locations(instruction.lines))
         let text = (stage.variables.argumentTexts + words).joined(separator: " ")
@@ -43,7 +43,7 @@ extension StageConversion {
 
     /// The command of a RUN with here-documents, and its name.
     private mutating func inlined(
-        _ run: Instruction.Run, _ instruction: Instruction, _ assembly: inout ExecAssembly
+        _ run: Instruction.Run, _ instruction: Instruction, _ execOp: inout ExecOpBuilder
     ) throws(DockerfileError) -> ([String], String) {
         guard run.command.isShellForm, let line = run.command.words.first, let first = run.heredocs.first else {
             throw DockerfileError(
@@ -57,8 +57,8 @@ extension StageConversion {
         guard stage.image.os != "windows", first.text.hasPrefix("#!") else { return ([first.text], title) }
         let directory = "/dev/pipes/"
         let script = draft.builder.addInlineFile("/" + first.name, mode: 0o755, text: first.text)
-        assembly.mounts.append(
-            ExecAssembly.Mount(target: directory, kind: .bind, source: script, selector: "/", isReadOnly: true))
+        execOp.mounts.append(
+            ExecOpBuilder.Mount(target: directory, kind: .bind, source: script, selector: "/", isReadOnly: true))
         return ([directory + first.name], title)
     }
 
@@ -81,11 +81,11 @@ extension StageConversion {
     }
 
     private mutating func add(
-        _ mount: RunMount, _ source: StagePlan.StepSource, _ assembly: inout ExecAssembly
+        _ mount: RunMount, _ source: StagePlan.StepSource, _ execOp: inout ExecOpBuilder
     ) throws(DockerfileError) {
         switch mount.kind {
-        case .secret: return assembly.addSecret(mount)
-        case .ssh: return assembly.addAgent(mount)
+        case .secret: return execOp.addSecret(mount)
+        case .ssh: return execOp.addSSHAgent(mount)
         default: break
         }
         // Without a target it is the working directory.
@@ -94,12 +94,12 @@ extension StageConversion {
         guard target != "/" else {
             throw DockerfileError(.invalidInstruction, "invalid mount target \(GoText.quoted(target))")
         }
-        var exec = ExecAssembly.Mount(target: target, kind: .bind, isReadOnly: mount.isReadOnly)
+        var exec = ExecOpBuilder.Mount(target: target, kind: .bind, isReadOnly: mount.isReadOnly)
         let path = GoPath.rooted(mount.source)
         switch mount.kind {
         case .tmpfs:
             exec.kind = .tmpfs(mount.size)
-            assembly.mounts.append(exec)
+            execOp.mounts.append(exec)
             return
         case .cache:
             let id = mount.id.isEmpty ? GoPath.clean(mount.target) : mount.id
@@ -121,7 +121,7 @@ extension StageConversion {
                 metadata: .named("[internal] setting cache mount permissions"))
             exec.selector = "/cache"
         }
-        assembly.mounts.append(exec)
+        execOp.mounts.append(exec)
     }
 
     private mutating func edge(
@@ -129,7 +129,7 @@ extension StageConversion {
     ) throws(DockerfileError) -> DefinitionBuilder.Edge? {
         try edge(
             of: source, reading: path,
-            fault: "cannot mount from stage \(GoText.quoted(mount.from)) to \(GoText.quoted(mount.target)), "
+            failure: "cannot mount from stage \(GoText.quoted(mount.from)) to \(GoText.quoted(mount.target)), "
                 + "stage needs to be defined before current command")
     }
 }

@@ -9,21 +9,21 @@ struct StageConversion {
     /// What a container gets when neither image nor Dockerfile sets PATH.
     private static let defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-    let options: BuildOptions
+    let options: DockerfileOptions
     let globals: GlobalArguments
     let target: Platform
     /// Seconds since 1970 that the result is dated to.
     let epoch: Int64?
     var context: BuildContext
     var stages: StageGraph
-    var draft: GraphDraft
+    var draft: LLBDraft
     /// The stage whose instructions are walked, taken out of `stages` meanwhile, and its number there.
     var stage: StagePlan
     private(set) var number: Int
 
     init(
-        options: BuildOptions, globals: GlobalArguments, target: Platform, epoch: Int64?, context: BuildContext,
-        stages: StageGraph, draft: GraphDraft
+        options: DockerfileOptions, globals: GlobalArguments, target: Platform, epoch: Int64?, context: BuildContext,
+        stages: StageGraph, draft: LLBDraft
     ) {
         self.options = options
         self.globals = globals
@@ -112,14 +112,14 @@ struct StageConversion {
         for written in arguments {
             var argument = written
             draft.linter.lintSecret("ARG", argument.name, instruction.lines)
-            if let given = globals.given[argument.name] {
-                argument.value = given
+            if let provided = globals.provided[argument.name] {
+                argument.value = provided
             } else if let value = argument.value {
                 argument.value = try expand(value, instruction)
             } else {
                 argument.value = globals.variables[argument.name]
             }
-            stage.outline.note(written, argument.value, isGlobal: globals.provides(written), instruction)
+            stage.outline.record(written, argument.value, isGlobal: globals.provides(written), instruction)
             stage.variables.declare(argument)
             texts.append(argument.name + (argument.value.map { "=" + $0 } ?? ""))
         }
@@ -149,7 +149,7 @@ struct StageConversion {
             action.timestamp = epoch.map { $0 * 1_000_000_000 } ?? -1
             let user = stage.image.config.user ?? ""
             if !user.isEmpty { action.owner = owner(user) }
-            let name = stepName(stage.variables.shown(instruction.original))
+            let name = stepName(stage.variables.displayText(instruction.original))
             stage.root = draft.builder.addFile(
                 [.makeDirectory(action)], over: stage.root,
                 metadata: .named(name, command: instruction.original), locations: draft.locations(instruction.lines))
@@ -198,14 +198,14 @@ struct StageConversion {
 
     /// The tree that a step reads `path` of; throws `fault` for a stage that was not walked yet.
     mutating func edge(
-        of source: StagePlan.StepSource, reading path: String, fault: String
+        of source: StagePlan.StepSource, reading path: String, failure: String
     ) throws(DockerfileError) -> DefinitionBuilder.Edge? {
         switch source {
         case .scratch: return nil
         case .context: return try context.edge(reading: path)
         case .plan(let other):
             guard other >= stages.stageCount || stages.plans[other].isDispatched else {
-                throw DockerfileError(.invalidInstruction, fault)
+                throw DockerfileError(.invalidInstruction, failure)
             }
             stages.use(path, of: other)
             return stages.plans[other].root
@@ -222,6 +222,6 @@ struct StageConversion {
     private mutating func follow(_ paths: Set<String>, _ edge: DefinitionBuilder.Edge) {
         guard !paths.isEmpty, !paths.contains("/") else { return }
         let relative = paths.map { String($0.drop { $0 == "/" }) }.sorted()
-        draft.builder.amendSource(edge) { $0["local.followpaths"] = relative.json.text }
+        draft.builder.updateSource(edge) { $0["local.followpaths"] = relative.json.text }
     }
 }

@@ -21,7 +21,7 @@ struct StageGraph {
     }
 
     /// Makes a plan of every stage, then finds out where the files of their steps come from.
-    mutating func add(_ stages: [Stage], _ reader: FromReader, _ linter: inout Linter) throws(DockerfileError) {
+    mutating func add(_ stages: [Stage], _ reader: FromResolver, _ linter: inout Linter) throws(DockerfileError) {
         for (number, stage) in stages.enumerated() {
             do throws(DockerfileError) {
                 var plan = try reader.plan(stage, number: number, &linter)

@@ -13,7 +13,7 @@ struct StageOutline: Hashable, Sendable {
     }
 
     /// A secret or an SSH agent.
-    struct Need: Hashable, Sendable {
+    struct Credential: Hashable, Sendable {
         var name: String
         var isRequired: Bool
         var lines: LineRange
@@ -23,8 +23,8 @@ struct StageOutline: Hashable, Sendable {
     var arguments: [String: Argument] = [:]
     /// Names that it uses: in FROM, or by declaring them.
     var used: Set<String> = []
-    var secrets: [Need] = []
-    var agents: [Need] = []
+    var secrets: [Credential] = []
+    var sshAgents: [Credential] = []
 
     /// What a comment above a definition says of `name`: the text after `# name `.
     static func description(of name: String, in comments: [String]) -> String {
@@ -45,11 +45,11 @@ struct StageOutline: Hashable, Sendable {
         for secret in other.secrets where !secrets.contains(where: { $0.name == secret.name }) {
             secrets.append(secret)
         }
-        for agent in other.agents where !agents.contains(where: { $0.name == agent.name }) { agents.append(agent) }
+        for agent in other.sshAgents where !sshAgents.contains(where: { $0.name == agent.name }) { sshAgents.append(agent) }
     }
 
     /// Notes an ARG instruction, `value` being the one in force; `isGlobal` says that the global argument is meant.
-    mutating func note(
+    mutating func record(
         _ argument: Instruction.Argument, _ value: String?, isGlobal: Bool, _ instruction: Instruction
     ) {
         used.insert(argument.name)
@@ -60,17 +60,17 @@ struct StageOutline: Hashable, Sendable {
     }
 
     /// Notes the secret or agent that a mount asks for; of several with one name the first one stays.
-    mutating func note(_ mount: RunMount, _ lines: LineRange) {
+    mutating func record(_ mount: RunMount, _ lines: LineRange) {
         switch mount.kind {
         case .secret:
             let base = mount.source.isEmpty ? mount.id : mount.source
             let name = base.isEmpty ? GoPath.base(mount.target) : base
             guard !secrets.contains(where: { $0.name == name }) else { return }
-            secrets.append(Need(name: name, isRequired: mount.isRequired, lines: lines))
+            secrets.append(Credential(name: name, isRequired: mount.isRequired, lines: lines))
         case .ssh:
             let name = mount.id.isEmpty ? "default" : mount.id
-            guard !agents.contains(where: { $0.name == name }) else { return }
-            agents.append(Need(name: name, isRequired: mount.isRequired, lines: lines))
+            guard !sshAgents.contains(where: { $0.name == name }) else { return }
+            sshAgents.append(Credential(name: name, isRequired: mount.isRequired, lines: lines))
         default: break
         }
     }

@@ -55,7 +55,7 @@ struct StagePlan {
     var isInTrigger = false
     var outline = StageOutline()
     /// Where CMD, ENTRYPOINT and HEALTHCHECK last stood: only the last one counts.
-    var single: [String: LineRange] = [:]
+    var lastOccurrences: [String: LineRange] = [:]
     var hasWorkdir = false
     /// The local directory that this stands for: its `followpaths` are set at the end.
     var localSource: DefinitionBuilder.Edge?
@@ -129,8 +129,8 @@ struct StagePlan {
     mutating func setImageVariable(_ pair: Instruction.Pair) {
         var variables = image.config.env ?? []
         let text = pair.key + "=" + pair.value
-        if let place = variables.firstIndex(where: { $0.hasPrefix(pair.key + "=") || $0 == pair.key }) {
-            variables[place] = text
+        if let position = variables.firstIndex(where: { $0.hasPrefix(pair.key + "=") || $0 == pair.key }) {
+            variables[position] = text
         } else {
             variables.append(text)
         }

@@ -16,8 +16,8 @@ struct StageVariables {
         if let value = argument.value, !ScanTargets.arguments.contains(argument.name) {
             environment.set(argument.name, value)
         }
-        if let place = arguments.firstIndex(where: { $0.name == argument.name }) {
-            arguments[place] = argument
+        if let position = arguments.firstIndex(where: { $0.name == argument.name }) {
+            arguments[position] = argument
         } else {
             arguments.append(argument)
         }
@@ -41,7 +41,7 @@ struct StageVariables {
     }
 
     /// A text for vertex names: expanded as far as that is possible.
-    func shown(_ text: String, asShell: Bool = false, masking: [String] = []) -> String {
+    func displayText(_ text: String, asShell: Bool = false, masking: [String] = []) -> String {
         var variables = environment
         for name in masking { variables.set(name, "****") }
         var options = WordExpander.Options(escape: escape)

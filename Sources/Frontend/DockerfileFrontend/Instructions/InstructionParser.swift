@@ -11,7 +11,7 @@ struct InstructionParser {
         "ONBUILD", "RUN", "SHELL", "STOPSIGNAL", "USER", "VOLUME", "WORKDIR",
     ]
 
-    func fault(_ message: String) -> DockerfileError { DockerfileError(.syntax, message) }
+    func failure(_ message: String) -> DockerfileError { DockerfileError(.syntax, message) }
 
     func instruction(_ raw: RawInstruction) throws(DockerfileError) -> Instruction {
         Instruction(
@@ -50,20 +50,20 @@ struct InstructionParser {
             let volumes = try execForm(raw.arguments) ?? Self.words(raw.arguments)
             guard !volumes.isEmpty else { throw atLeastOne(raw) }
             guard !volumes.contains(where: \.trimmed.isEmpty) else {
-                throw fault("VOLUME specified can not be an empty string")
+                throw failure("VOLUME specified can not be an empty string")
             }
             return .volume(volumes.map { String($0.trimmed) })
         case "SHELL":
             try noFlags(raw)
             guard case .strings(let words) = ExecForm.parse(raw.arguments) else {
-                throw fault("SHELL requires the arguments to be in JSON form")
+                throw failure("SHELL requires the arguments to be in JSON form")
             }
             guard !words.isEmpty else { throw atLeastOne(raw) }
             return .shell(words)
         case "HEALTHCHECK": return .healthcheck(try healthcheck(raw))
         case "ONBUILD": return .onBuild(try onBuild(raw))
         default:
-            throw fault(
+            throw failure(
                 "unknown instruction: \(raw.keyword)"
                     + GoText.hint(for: raw.keyword, among: Self.names, ignoresCase: true))
         }
@@ -73,7 +73,7 @@ struct InstructionParser {
         let flags = try InstructionFlags(raw.flags, allowed: [("platform", .text)])
         let words = Self.words(raw.arguments)
         guard words.count == 1 || (words.count == 3 && words[1].lowercased() == "as") else {
-            throw fault("FROM requires either one or three arguments")
+            throw failure("FROM requires either one or three arguments")
         }
         let name = words.count == 3 ? words[2].lowercased() : ""
         if words.count == 3 {
@@ -84,7 +84,7 @@ struct InstructionParser {
                         || (UInt8(ascii: "0")...UInt8(ascii: "9")).contains($0) || "-_.".utf8.contains($0)
                 }
             guard isValid else {
-                throw fault(
+                throw failure(
                     "invalid name for build stage: \(GoText.quoted(words[2])), "
                         + "name can't start with a number or contain symbols")
             }
@@ -99,12 +99,12 @@ struct InstructionParser {
     }
 
     private func atLeastOne(_ raw: RawInstruction) -> DockerfileError {
-        fault("\(raw.name) requires at least one argument")
+        failure("\(raw.name) requires at least one argument")
     }
 
     private func oneArgument(_ raw: RawInstruction) throws(DockerfileError) -> String {
         try noFlags(raw)
-        guard !raw.arguments.isEmpty else { throw fault("\(raw.name) requires exactly one argument") }
+        guard !raw.arguments.isEmpty else { throw failure("\(raw.name) requires exactly one argument") }
         return raw.arguments
     }
 
@@ -114,7 +114,7 @@ struct InstructionParser {
         guard !words.isEmpty else { throw atLeastOne(raw) }
         return try words.map { (word) throws(DockerfileError) in
             let parts = word.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            guard !parts[0].isEmpty else { throw fault("ARG names can not be blank") }
+            guard !parts[0].isEmpty else { throw failure("ARG names can not be blank") }
             return Instruction.Argument(name: parts[0], value: parts.count == 2 ? parts[1] : nil)
         }
     }
@@ -126,16 +126,16 @@ struct InstructionParser {
         guard first.contains("=") else {
             let key = raw.arguments.prefix { !$0.isWhitespace }
             let value = raw.arguments.dropFirst(key.count).trimmed
-            guard !value.isEmpty else { throw fault("\(raw.name) must have two arguments") }
+            guard !value.isEmpty else { throw failure("\(raw.name) must have two arguments") }
             return ([Instruction.Pair(key: String(key), value: String(value))], true)
         }
         let pairs = try words.map { (word) throws(DockerfileError) in
             let parts = word.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
             guard parts.count == 2 else {
-                throw fault(
+                throw failure(
                     "Syntax error - can't find = in \(GoText.quoted(word)). Must be of the form: name=value")
             }
-            guard !parts[0].isEmpty else { throw fault("\(raw.name) names can not be blank") }
+            guard !parts[0].isEmpty else { throw failure("\(raw.name) names can not be blank") }
             return Instruction.Pair(key: parts[0], value: parts[1])
         }
         return (pairs, false)
@@ -151,7 +151,7 @@ struct InstructionParser {
     func execForm(_ text: String) throws(DockerfileError) -> [String]? {
         switch ExecForm.parse(text) {
         case .strings(let words): words
-        case .otherElements: throw fault("when using JSON array syntax, arrays must be comprised of strings only")
+        case .otherElements: throw failure("when using JSON array syntax, arrays must be comprised of strings only")
         case .noArray: nil
         }
     }
@@ -163,11 +163,11 @@ struct InstructionParser {
         guard !command.words.isEmpty else { throw atLeastOne(raw) }
         let networkName = flags.isGiven("network") ? flags.text("network") : "default"
         guard let network = Instruction.Network(rawValue: networkName) else {
-            throw fault("invalid network mode \(GoText.quoted(networkName))")
+            throw failure("invalid network mode \(GoText.quoted(networkName))")
         }
         let security = flags.isGiven("security") ? flags.text("security") : "sandbox"
         guard ["sandbox", "insecure"].contains(security) else {
-            throw fault("security \(GoText.quoted(security)) is not valid")
+            throw failure("security \(GoText.quoted(security)) is not valid")
         }
         // The rest of a mount may hold variables: it is read when the step is made.
         for text in flags.list("mount") { _ = try RunMount.sourceName(in: text) }
@@ -186,21 +186,21 @@ struct InstructionParser {
             switch key {
             case "required":
                 guard let value = GoBool.parse(parts.count == 2 ? parts[1] : "true") else {
-                    throw fault("invalid value for \(key): \(parts[1])")
+                    throw failure("invalid value for \(key): \(parts[1])")
                 }
                 device.isRequired = value
             case "name" where parts.count == 2:
-                guard device.name.isEmpty else { throw fault("device name already set to \(device.name)") }
+                guard device.name.isEmpty else { throw failure("device name already set to \(device.name)") }
                 device.name = parts[1]
             default:
                 guard device.name.isEmpty else {
-                    throw fault(
+                    throw failure(
                         "unexpected key '\(key)' in '\(field)'" + GoText.hint(for: key, among: ["name", "required"]))
                 }
                 device.name = field
             }
         }
-        guard !device.name.isEmpty else { throw fault("invalid device '\(text)': a name is required") }
+        guard !device.name.isEmpty else { throw failure("invalid device '\(text)': a name is required") }
         return device
     }
 
@@ -208,9 +208,9 @@ struct InstructionParser {
         try noFlags(raw)
         guard !raw.arguments.isEmpty else { throw atLeastOne(raw) }
         let trigger = raw.arguments.prefix { !$0.isWhitespace }.uppercased()
-        if trigger == "ONBUILD" { throw fault("Chaining ONBUILD via `ONBUILD ONBUILD` isn't allowed") }
+        if trigger == "ONBUILD" { throw failure("Chaining ONBUILD via `ONBUILD ONBUILD` isn't allowed") }
         if trigger == "MAINTAINER" || trigger == "FROM" {
-            throw fault("\(trigger) isn't allowed as an ONBUILD trigger")
+            throw failure("\(trigger) isn't allowed as an ONBUILD trigger")
         }
         if ["RUN", "CMD", "ENTRYPOINT", "COPY", "ADD", "VOLUME", "SHELL"].contains(trigger) {
             // What is no exec form now never will be.
@@ -267,14 +267,14 @@ struct InstructionParser {
 
     private func sources(_ raw: RawInstruction, isAdd: Bool) throws(DockerfileError) -> Instruction.Copy {
         let words = try execForm(raw.arguments) ?? (raw.heredocs.isEmpty ? Self.words(raw.arguments) : Heredoc.words(in: raw.arguments))
-        guard let destination = words.last else { throw fault("\(raw.name) requires at least one argument") }
+        guard let destination = words.last else { throw failure("\(raw.name) requires at least one argument") }
         guard words.count > 1 else {
-            throw fault(
+            throw failure(
                 "\(raw.name) requires at least two arguments, but only one was provided. "
                     + "Destination could not be determined")
         }
         if Heredoc(word: destination) != nil, !raw.heredocs.isEmpty {
-            throw fault("\(raw.name) cannot accept a heredoc as a destination")
+            throw failure("\(raw.name) cannot accept a heredoc as a destination")
         }
         var copy = Instruction.Copy(isAdd: isAdd, sources: [], contents: [], destination: destination)
         var pending = raw.heredocs[...]
@@ -302,13 +302,13 @@ struct InstructionParser {
         let kind = raw.arguments.prefix { !$0.isWhitespace }
         let rest = String(raw.arguments.dropFirst(kind.count).trimmed)
         switch kind.uppercased() {
-        case "": throw fault("HEALTHCHECK requires at least one argument")
+        case "": throw failure("HEALTHCHECK requires at least one argument")
         case "NONE":
-            guard rest.isEmpty else { throw fault("HEALTHCHECK NONE takes no arguments") }
+            guard rest.isEmpty else { throw failure("HEALTHCHECK NONE takes no arguments") }
             return Instruction.Healthcheck(test: ["NONE"])
         case "CMD":
             let command = try command(rest)
-            guard !command.words.isEmpty else { throw fault("Missing command after HEALTHCHECK CMD") }
+            guard !command.words.isEmpty else { throw failure("Missing command after HEALTHCHECK CMD") }
             var health = Instruction.Healthcheck(test: [command.isShellForm ? "CMD-SHELL" : "CMD"] + command.words)
             health.interval = try duration(flags, "interval")
             health.timeout = try duration(flags, "timeout")
@@ -317,21 +317,21 @@ struct InstructionParser {
             let retries = flags.text("retries")
             if !retries.isEmpty {
                 guard let count = Int(retries), count >= 0 else {
-                    throw fault("--retries must be a whole number and not negative (got \(retries))")
+                    throw failure("--retries must be a whole number and not negative (got \(retries))")
                 }
                 health.retries = count
             }
             return health
-        default: throw fault("Unknown type \(GoText.quoted(kind.uppercased())) in HEALTHCHECK (try CMD)")
+        default: throw failure("Unknown type \(GoText.quoted(kind.uppercased())) in HEALTHCHECK (try CMD)")
         }
     }
 
     private func duration(_ flags: InstructionFlags, _ name: String) throws(DockerfileError) -> Int64 {
         let text = flags.text(name)
         guard !text.isEmpty else { return 0 }
-        guard let value = GoDuration.nanoseconds(text) else { throw fault("invalid duration \(GoText.quoted(text))") }
+        guard let value = GoDuration.nanoseconds(text) else { throw failure("invalid duration \(GoText.quoted(text))") }
         guard value >= 0, value == 0 || value >= Self.intervalMin else {
-            throw fault("Interval \(GoText.quoted(name)) cannot be less than 1ms")
+            throw failure("Interval \(GoText.quoted(name)) cannot be less than 1ms")
         }
         return value
     }

@@ -46,7 +46,7 @@ struct RunMount: Hashable, Sendable {
                 case "readwrite", "rw": explicitReadOnly = false
                 case "required": try require(true)
                 default:
-                    throw Self.fault("invalid field '\(field)' must be a key=value pair")
+                    throw Self.failure("invalid field '\(field)' must be a key=value pair")
                 }
                 continue
             }
@@ -68,7 +68,7 @@ struct RunMount: Hashable, Sendable {
         for field in try fields(of: text) where field.lowercased().hasPrefix("from=") {
             name = String(field.dropFirst("from=".count))
             guard !name.dropLast().contains("$") else {
-                throw fault("'from' doesn't support variable expansion, define alias stage instead")
+                throw failure("'from' doesn't support variable expansion, define alias stage instead")
             }
         }
         return name
@@ -80,14 +80,14 @@ struct RunMount: Hashable, Sendable {
     }
 
     private func unexpected(_ key: String) -> DockerfileError {
-        Self.fault("unexpected key '\(key)' for mount type '\(kind.rawValue)'")
+        Self.failure("unexpected key '\(key)' for mount type '\(kind.rawValue)'")
     }
 
     private mutating func set(_ key: String, _ value: String, field: String) throws(DockerfileError) {
         switch key {
         case "type":
             guard let parsed = Kind(rawValue: value.lowercased()) else {
-                throw Self.fault(
+                throw Self.failure(
                     "unsupported mount type \(GoText.quoted(value))"
                         + GoText.hint(for: value, among: Kind.allCases.map(\.rawValue)))
             }
@@ -98,14 +98,14 @@ struct RunMount: Hashable, Sendable {
         case "id": id = value
         case "sharing":
             guard let parsed = Sharing(rawValue: value.lowercased()) else {
-                throw Self.fault(
+                throw Self.failure(
                     "unsupported sharing value \(GoText.quoted(value))"
                         + GoText.hint(for: value, among: Sharing.allCases.map(\.rawValue)))
             }
             sharing = parsed
         case "mode":
             guard let parsed = UInt32(value, radix: 8), parsed <= 0o7777 else {
-                throw Self.fault("invalid value \(value) for mode")
+                throw Self.failure("invalid value \(value) for mode")
             }
             mode = parsed
         case "uid": uid = try Self.number(value, key)
@@ -114,46 +114,46 @@ struct RunMount: Hashable, Sendable {
         case "size":
             // Other mounts have no limit, so one that is asked for must not be dropped.
             guard kind == .tmpfs else { throw unexpected(key) }
-            guard let bytes = ByteSize.parse(value) else { throw Self.fault("invalid value for size: \(value)") }
+            guard let bytes = ByteSize.parse(value) else { throw Self.failure("invalid value for size: \(value)") }
             size = bytes
         default:
-            throw Self.fault("unexpected key '\(key)' in '\(field)'" + GoText.hint(for: key, among: Self.keys))
+            throw Self.failure("unexpected key '\(key)' in '\(field)'" + GoText.hint(for: key, among: Self.keys))
         }
     }
 
     private func validate() throws(DockerfileError) {
         if kind == .bind || kind == .tmpfs, mode != nil || uid != nil || gid != nil {
             let name = mode != nil ? "mode" : uid != nil ? "uid" : "gid"
-            throw Self.fault("\(name) not allowed for \(GoText.quoted(kind.rawValue)) type mounts")
+            throw Self.failure("\(name) not allowed for \(GoText.quoted(kind.rawValue)) type mounts")
         }
-        if sharing != nil, kind != .cache { throw Self.fault("invalid cache sharing set for \(kind.rawValue) mount") }
+        if sharing != nil, kind != .cache { throw Self.failure("invalid cache sharing set for \(kind.rawValue) mount") }
         if env != nil, kind != .secret {
-            throw Self.fault("env not allowed for \(GoText.quoted(kind.rawValue)) type mounts")
+            throw Self.failure("env not allowed for \(GoText.quoted(kind.rawValue)) type mounts")
         }
-        if kind == .ssh, !source.isEmpty { throw Self.fault("ssh does not support source") }
+        if kind == .ssh, !source.isEmpty { throw Self.failure("ssh does not support source") }
         guard kind == .secret else { return }
-        if !from.isEmpty { throw Self.fault("secret mount should not have a from") }
+        if !from.isEmpty { throw Self.failure("secret mount should not have a from") }
         if source.isEmpty, target.isEmpty, id.isEmpty {
-            throw Self.fault("invalid secret mount. one of source, target required")
+            throw Self.failure("invalid secret mount. one of source, target required")
         }
-        if !source.isEmpty, !id.isEmpty { throw Self.fault("both source and id can't be set") }
+        if !source.isEmpty, !id.isEmpty { throw Self.failure("both source and id can't be set") }
     }
 
-    private static func fault(_ message: String) -> DockerfileError { DockerfileError(.invalidInstruction, message) }
+    private static func failure(_ message: String) -> DockerfileError { DockerfileError(.invalidInstruction, message) }
 
     private static func boolean(_ value: String, _ key: String) throws(DockerfileError) -> Bool {
-        guard let parsed = GoBool.parse(value) else { throw fault("invalid value for \(key): \(value)") }
+        guard let parsed = GoBool.parse(value) else { throw failure("invalid value for \(key): \(value)") }
         return parsed
     }
 
     private static func number(_ value: String, _ key: String) throws(DockerfileError) -> UInt32 {
-        guard let parsed = UInt32(value) else { throw fault("invalid value \(value) for \(key)") }
+        guard let parsed = UInt32(value) else { throw failure("invalid value \(value) for \(key)") }
         return parsed
     }
 
     /// The fields of one CSV line.
     static func fields(of text: String) throws(DockerfileError) -> [String] {
-        guard let fields = CSVRecord.fields(of: text) else { throw fault("failed to parse csv: unclosed quote in \(text)") }
+        guard let fields = CSVRecord.fields(of: text) else { throw failure("failed to parse csv: unclosed quote in \(text)") }
         return fields
     }
 }

@@ -14,7 +14,7 @@ struct LintConfiguration: Hashable, Sendable {
         // More than three options are a fault of the third: there are only three.
         for part in text.trimmed.split(separator: ";", maxSplits: 2, omittingEmptySubsequences: false) {
             let pieces = part.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-            guard pieces.count == 2 else { throw Self.fault("invalid check option \(GoText.quoted(String(part)))") }
+            guard pieces.count == 2 else { throw Self.failure("invalid check option \(GoText.quoted(String(part)))") }
             let value = String(pieces[1].trimmed)
             let names = value.split(separator: ",", omittingEmptySubsequences: false).map { String($0.trimmed) }
             switch pieces[0].trimmed {
@@ -22,16 +22,16 @@ struct LintConfiguration: Hashable, Sendable {
             case "experimental": if value == "all" { hasAllExperimental = true } else { experimental = Set(names) }
             case "error":
                 guard let flag = GoBool.parse(value) else {
-                    throw Self.fault(
+                    throw Self.failure(
                         "failed to parse check option \(GoText.quoted(String(part))): \(value) is no boolean")
                 }
                 isError = flag
-            default: throw Self.fault("invalid check option \(GoText.quoted(String(pieces[0].trimmed)))")
+            default: throw Self.failure("invalid check option \(GoText.quoted(String(pieces[0].trimmed)))")
             }
         }
     }
 
-    private static func fault(_ message: String) -> DockerfileError { DockerfileError(.syntax, message) }
+    private static func failure(_ message: String) -> DockerfileError { DockerfileError(.syntax, message) }
 
     /// With what the first `check=…` among the comments above an instruction adds; a broken one adds nothing.
     func merged(with comments: [String]) -> LintConfiguration {

@@ -117,7 +117,7 @@ struct Linter: Sendable {
         "apikey", "auth", "credential", "credentials", "key", "password", "pword", "passwd", "secret", "token",
     ]
     /// Words that say that a name holds no secret after all.
-    private static let harmlessWords: Set<String> = ["public", "file", "version"]
+    private static let allowedWords: Set<String> = ["public", "file", "version"]
 
     mutating func lintLegacy(_ name: String, _ lines: LineRange) {
         report(
@@ -128,7 +128,7 @@ struct Linter: Sendable {
     /// `TOKEN`, `GITHUB_TOKEN`, but not `TOKEN_PUBLIC_KEY`, `TOKEN_FILE`, `KEYBOARD`.
     mutating func lintSecret(_ name: String, _ variable: String, _ lines: LineRange) {
         let parts = Set(variable.lowercased().split(separator: "_").map(String.init))
-        guard !parts.isDisjoint(with: Self.secretWords), parts.isDisjoint(with: Self.harmlessWords) else { return }
+        guard !parts.isDisjoint(with: Self.secretWords), parts.isDisjoint(with: Self.allowedWords) else { return }
         report(
             .secretsUsedInArgOrEnv,
             "Do not use ARG or ENV instructions for sensitive data (\(name) \(GoText.quoted(variable)))", lines)

@@ -13,7 +13,7 @@ enum Subrequest: String {
     /// Reads the `requestid` of a request; nil for a build.
     ///
     /// Throws for a question that is not known.
-    static func of(_ options: BuildOptions) throws(DockerfileError) -> Subrequest? {
+    static func of(_ options: DockerfileOptions) throws(DockerfileError) -> Subrequest? {
         guard let name = options.attributes["requestid"], !name.isEmpty else { return nil }
         guard let request = Subrequest(rawValue: name) else {
             throw DockerfileError(.unsupportedSubrequest(name), "unsupported request \(name)")
@@ -62,11 +62,11 @@ enum Subrequest: String {
     ) throws -> FrontendOutput {
         let arguments = outline.arguments.values.sorted { ($0.lines.start, $0.name) < ($1.lines.start, $1.name) }
         let secrets = outline.secrets.sorted { $0.lines.start < $1.lines.start }
-        let agents = outline.agents.sorted { $0.lines.start < $1.lines.start }
+        let sshAgents = outline.sshAgents.sorted { $0.lines.start < $1.lines.start }
         let description = StageOutline.description(of: name, in: comments)
         let json = JSONValue(omittingEmpty: [
             "name": name, "description": description, "args": arguments.map(parameter),
-            "secrets": secrets.map(parameter), "ssh": agents.map(parameter), "sources": [base64(source)],
+            "secrets": secrets.map(parameter), "ssh": sshAgents.map(parameter), "sources": [base64(source)],
         ])
         var text = ""
         if !name.isEmpty {
@@ -77,7 +77,7 @@ enum Subrequest: String {
             let rows = arguments.map { [$0.name, $0.value, $0.description] }
             text += table([["BUILD ARG", "VALUE", "DESCRIPTION"]] + rows, gap: 3) + "\n"
         }
-        for (title, needs) in [("SECRET", secrets), ("SSH", agents)] where !needs.isEmpty {
+        for (title, needs) in [("SECRET", secrets), ("SSH", sshAgents)] where !needs.isEmpty {
             let rows = needs.map { [$0.name, $0.isRequired ? "true" : ""] }
             text += table([[title, "REQUIRED"]] + rows, gap: 3) + "\n"
         }
@@ -114,7 +114,7 @@ enum Subrequest: String {
         ])
     }
 
-    private static func parameter(_ need: StageOutline.Need) -> JSONValue {
+    private static func parameter(_ need: StageOutline.Credential) -> JSONValue {
         JSONValue(["name": need.name, "required": need.isRequired ? true : nil, "location": location([need.lines])])
     }
 

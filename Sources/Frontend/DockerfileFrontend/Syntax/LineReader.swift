@@ -36,8 +36,8 @@ struct LineReader {
                 .limitExceeded,
                 "the Dockerfile has \(bytes.count) bytes, at most \(DockerfileLimits.dockerfileBytesMax) are allowed")
         }
-        let hasMark = bytes.starts(with: [0xEF, 0xBB, 0xBF])
-        let text = String(decoding: hasMark ? bytes[3...] : bytes[...], as: UTF8.self)
+        let hasBOM = bytes.starts(with: [0xEF, 0xBB, 0xBF])
+        let text = String(decoding: hasBOM ? bytes[3...] : bytes[...], as: UTF8.self)
         var lines: [Substring] = []
         var start = text.startIndex
         let view = text.utf8

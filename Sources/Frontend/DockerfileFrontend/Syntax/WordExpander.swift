@@ -64,7 +64,7 @@ struct WordExpander {
 
     var current: Unicode.Scalar? { position < scalars.count ? scalars[position] : nil }
 
-    func fault(_ message: String) -> DockerfileError { DockerfileError(.invalidInstruction, message) }
+    func failure(_ message: String) -> DockerfileError { DockerfileError(.invalidInstruction, message) }
 
     /// Empty words, such as `""`, are no words.
     private mutating func endWord() {
@@ -94,7 +94,7 @@ struct WordExpander {
             self.keepsEscapes = outerKeepsEscapes
         }
         guard depth <= DockerfileLimits.expansionDepthMax else {
-            throw fault("more than \(DockerfileLimits.expansionDepthMax) nested substitutions")
+            throw failure("more than \(DockerfileLimits.expansionDepthMax) nested substitutions")
         }
         var result = String.UnicodeScalarView()
         while let scalar = current {
@@ -108,7 +108,7 @@ struct WordExpander {
             result.append(contentsOf: piece)
             try charge(piece.count)
         }
-        if let stop { throw fault("unexpected end of statement while looking for matching \(stop)") }
+        if let stop { throw failure("unexpected end of statement while looking for matching \(stop)") }
         return result
     }
 
@@ -119,7 +119,7 @@ struct WordExpander {
         case "'" where !options.ignoresQuotes: return (try singleQuoted(), false)
         case "\"" where !options.ignoresQuotes: return (try doubleQuoted(), false)
         case "$": return (try dollar(), true)
-        case "<": return (hereMark(), false)
+        case "<": return (heredocOperator(), false)
         case options.escape:
             var piece = String.UnicodeScalarView()
             if keepsEscapes { piece.append(scalar) }
@@ -136,7 +136,7 @@ struct WordExpander {
     }
 
     /// `<<` takes the blanks after it along: the end word of a here-document may stand apart.
-    private mutating func hereMark() -> String.UnicodeScalarView {
+    private mutating func heredocOperator() -> String.UnicodeScalarView {
         var piece = String.UnicodeScalarView("<".unicodeScalars)
         position += 1
         guard current == "<" else { return piece }
@@ -151,7 +151,7 @@ struct WordExpander {
 
     func checkCount(_ count: Int) throws(DockerfileError) {
         guard outputCount + count <= DockerfileLimits.expansionBytesMax else {
-            throw fault("the expansion is longer than \(DockerfileLimits.expansionBytesMax) characters")
+            throw failure("the expansion is longer than \(DockerfileLimits.expansionBytesMax) characters")
         }
     }
 
@@ -172,7 +172,7 @@ struct WordExpander {
             }
             result.append(scalar)
         }
-        throw fault("unexpected end of statement while looking for matching single-quote")
+        throw failure("unexpected end of statement while looking for matching single-quote")
     }
 
     private mutating func doubleQuoted() throws(DockerfileError) -> String.UnicodeScalarView {
@@ -199,7 +199,7 @@ struct WordExpander {
                 position += 1
             }
         }
-        throw fault("unexpected end of statement while looking for matching double-quote")
+        throw failure("unexpected end of statement while looking for matching double-quote")
     }
 
     /// At a `$`.
@@ -249,20 +249,20 @@ struct WordExpander {
 
     /// After `${`.
     private mutating func braced() throws(DockerfileError) -> String.UnicodeScalarView {
-        guard let first = current else { throw fault("syntax error: missing '}'") }
-        guard !"{}:".unicodeScalars.contains(first) else { throw fault("syntax error: bad substitution") }
+        guard let first = current else { throw failure("syntax error: missing '}'") }
+        guard !"{}:".unicodeScalars.contains(first) else { throw failure("syntax error: bad substitution") }
         let name = readName()
-        guard let next = current else { throw fault("syntax error: missing '}'") }
+        guard let next = current else { throw failure("syntax error: missing '}'") }
         position += 1
         switch next {
         case "}": return (find(name) ?? (options.keepsUnknown ? "${" + name + "}" : "")).unicodeScalars
         case ":":
-            guard let modifier = current else { throw fault("syntax error: missing '}'") }
+            guard let modifier = current else { throw failure("syntax error: missing '}'") }
             position += 1
             return try modified(name, modifier, treatsEmptyAsUnset: true)
         case "+", "-", "?", "#", "%": return try modified(name, next, treatsEmptyAsUnset: false)
         case "/": return try replaced(name)
-        default: throw fault("unsupported modifier (\(next)) in substitution")
+        default: throw failure("unsupported modifier (\(next)) in substitution")
         }
     }
 
@@ -271,7 +271,7 @@ struct WordExpander {
         until stop: Unicode.Scalar, keepsEscapes: Bool, missing: String
     ) throws(DockerfileError) -> String {
         do { return String(try run(until: stop, keepsEscapes: keepsEscapes)) } catch {
-            throw current == nil ? fault("syntax error: missing \(missing)") : error
+            throw current == nil ? failure("syntax error: missing \(missing)") : error
         }
     }
 
@@ -281,7 +281,7 @@ struct WordExpander {
         let mark = (treatsEmptyAsUnset ? ":" : "") + String(modifier)
         let trims = modifier == "#" || modifier == "%"
         guard trims ? !treatsEmptyAsUnset : "+-?".unicodeScalars.contains(modifier) else {
-            throw fault("unsupported modifier (\(mark)) in substitution")
+            throw failure("unsupported modifier (\(mark)) in substitution")
         }
         let word = try part(until: "}", keepsEscapes: trims, missing: "'}'")
         let value = find(name)
@@ -293,7 +293,7 @@ struct WordExpander {
         case "?":
             guard !isSet else { return (value ?? "").unicodeScalars }
             let reason = value == nil ? "is not allowed to be unset" : "is not allowed to be empty"
-            throw fault("\(name): \(word.isEmpty ? reason : word)")
+            throw failure("\(name): \(word.isEmpty ? reason : word)")
         default:
             // Doubled, the mark asks for the longest match.
             let isLongest = word.unicodeScalars.first == modifier
@@ -306,7 +306,7 @@ struct WordExpander {
         _ pattern: GlobMatcher, _ text: [Unicode.Scalar], from start: Int
     ) throws(DockerfileError) -> [Int] {
         guard let ends = pattern.ends(in: text, from: start, steps: &steps) else {
-            throw fault("a pattern takes too long to match")
+            throw failure("a pattern takes too long to match")
         }
         return ends
     }

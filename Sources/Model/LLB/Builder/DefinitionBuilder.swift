@@ -54,7 +54,7 @@ package struct DefinitionBuilder: Sendable {
     }
 
     /// Changes the attributes of a source vertex of this builder; other vertices are left as they are.
-    package mutating func amendSource(_ edge: Edge, _ change: (inout [String: String]) -> Void) {
+    package mutating func updateSource(_ edge: Edge, _ change: (inout [String: String]) -> Void) {
         guard case .op(.source(var source), let platform) = vertices[edge.vertex].body else { return }
         change(&source.attrs)
         vertices[edge.vertex].body = .op(.source(source), platform)
@@ -218,8 +218,8 @@ package enum DefinitionBuilderError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .undecodable(let why): "an op of the definition can't be decoded: \(why)"
-        case .unencodable(let why): "an op can't be encoded: \(why)"
+        case .undecodable(let reason): "an op of the definition can't be decoded: \(reason)"
+        case .unencodable(let reason): "an op can't be encoded: \(reason)"
         case .unknownInput(let digest): "an op refers to input \(digest), which does not precede it"
         case .malformedTerminal(let count):
             "the last op of a definition must have 1 input and no body, it has \(count) inputs"

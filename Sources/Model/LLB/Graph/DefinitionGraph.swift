@@ -41,7 +41,7 @@ package struct DefinitionGraph: Sendable {
                 throw .invalid("invalid LLB: op \(vertex.digest) has the unknown input \(input.vertex)")
             }
             guard positions[vertex.digest] == nil else { continue }
-            try OperationCheck.check(vertex)
+            try OperationValidator.check(vertex)
             positions[vertex.digest] = vertices.count
             vertices.append(vertex)
         }
@@ -99,7 +99,7 @@ package enum DefinitionError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .invalid(let why): why
+        case .invalid(let reason): reason
         }
     }
 }

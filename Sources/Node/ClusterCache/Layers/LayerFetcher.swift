@@ -90,7 +90,7 @@ package struct LayerFetcher: Sendable {
     }
 
     /// Makes a part of a layer local, under the part's own name.
-    package func pull(_ part: LayerPart, from holders: [PeerID]) async throws {
+    package func pull(_ part: PartialLayer, from holders: [PeerID]) async throws {
         if evicts { await disk.makeRoom(for: part.manifest.contentBytes) }
         try await reporting(part.whole) {
             try await puller.pull(
@@ -200,7 +200,7 @@ package struct LayerFetcher: Sendable {
                 throw CancellationError()
             } catch TransferError.busy {
                 turns.append((peer: peer, waits: true))
-            } catch TransferError.wrongBlob {
+            } catch TransferError.blobMismatch {
                 await integrity.report(blob.digest, to: [peer])
             } catch {
                 continue
@@ -286,7 +286,7 @@ extension LayerFetcher {
                 layers.append(layer)
                 continue
             }
-            let part = try LayerPart(of: manifest, footprint)
+            let part = try PartialLayer(of: manifest, footprint)
             if part.manifest.contentBytes * 100 > manifest.contentBytes * Self.partPercentMax
                 || part.manifest.entries.count == manifest.entries.count
             {

@@ -92,7 +92,7 @@ package final class BuildController: BuildBackend {
             SolverShell.Client(
                 identity: request.identity, session: request.session, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [], failures: build.failures,
-                firstRuns: StepPlaces(options: request.attributes), limits: limits, traits: request.client,
+                firstRuns: StepAntiAffinity(options: request.attributes), limits: limits, traits: request.client,
                 link: build.link, copies: request.client.hasOtherNodes ? coordinator.resultCopies(request.reference) : nil,
                 crashes: crashes(of: build)))
         if let timeout = limits.timeout { stop(build, after: timeout) }

@@ -21,7 +21,7 @@ struct BuildPolicy: Sendable {
     /// The checked graph of a definition, with the sources that its policies and `more` leave in it.
     func pass(_ definition: Pb_Definition, _ more: [SourcePolicy]) async throws -> DefinitionGraph {
         let graph = try DefinitionGraph(definition)
-        let rules = SourceRules(request.sourcePolicies + more)
+        let rules = SourcePolicyEngine(request.sourcePolicies + more)
         guard isNeeded(rules) else { return graph }
         let sources = graph.vertices.filter { if case .source = $0.operation.op { true } else { false } }
         let replaced = try await withThrowingTaskGroup(of: (Vertex, Pb_SourceOp).self) { group in
@@ -41,7 +41,7 @@ struct BuildPolicy: Sendable {
         return replaced.isEmpty ? graph : try DefinitionGraph(try definition.replacing(replaced))
     }
 
-    private func pass(_ vertex: Vertex, in graph: DefinitionGraph, _ rules: SourceRules) async throws -> Pb_SourceOp {
+    private func pass(_ vertex: Vertex, in graph: DefinitionGraph, _ rules: SourcePolicyEngine) async throws -> Pb_SourceOp {
         do {
             return try await pass(SourceQuery(vertex.operation.source, platform: vertex.platform), rules)
         } catch {
@@ -57,7 +57,7 @@ struct BuildPolicy: Sendable {
 
     /// What is read in place of a source that is asked for by itself.
     func pass(_ query: SourceQuery, _ more: [SourcePolicy]) async throws -> Pb_SourceOp {
-        let rules = SourceRules(request.sourcePolicies + more)
+        let rules = SourcePolicyEngine(request.sourcePolicies + more)
         guard isNeeded(rules) else { return query.source }
         do {
             return try await pass(query, rules)
@@ -69,9 +69,9 @@ struct BuildPolicy: Sendable {
         }
     }
 
-    private func isNeeded(_ rules: SourceRules) -> Bool { !rules.isEmpty || !request.policySession.isEmpty }
+    private func isNeeded(_ rules: SourcePolicyEngine) -> Bool { !rules.isEmpty || !request.policySession.isEmpty }
 
-    private func pass(_ query: SourceQuery, _ rules: SourceRules) async throws -> Pb_SourceOp {
+    private func pass(_ query: SourceQuery, _ rules: SourcePolicyEngine) async throws -> Pb_SourceOp {
         var source = try Self.apply(rules, to: query.source)
         guard !request.policySession.isEmpty else { return source }
         let client = try await client()
@@ -110,7 +110,7 @@ struct BuildPolicy: Sendable {
     }
 
     /// What the rules make of a source by each of its names: one that refuses it is enough.
-    private static func apply(_ rules: SourceRules, to source: Pb_SourceOp) throws -> Pb_SourceOp {
+    private static func apply(_ rules: SourcePolicyEngine, to source: Pb_SourceOp) throws -> Pb_SourceOp {
         var names = spellings(of: source)
         let last = names.removeLast()
         for name in names {

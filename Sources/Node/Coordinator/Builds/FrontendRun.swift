@@ -182,7 +182,7 @@ private final class Environment: FrontendEnvironment {
         query.resolveMode = resolveMode
         let found = try await resolve(query, "\(reference) \(platform)", logName: logName)
         guard found.source.identifier.hasPrefix(Self.imageScheme) else {
-            throw SourceReplaced(image: reference.description, source: found.source.identifier)
+            throw SourceReplacedError(image: reference.description, source: found.source.identifier)
         }
         guard let digest = found.digest else { throw BuildError("\(reference): no digest") }
         let name = String(found.source.identifier.dropFirst(Self.imageScheme.count))

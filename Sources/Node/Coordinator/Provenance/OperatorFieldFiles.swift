@@ -6,8 +6,8 @@ package enum OperatorFieldFiles {
     /// Merges all files `*.json` of a directory in the order of their names; none if it does not exist.
     ///
     /// - Throws: `ProvenanceError.fields` with the file that cannot be used.
-    package static func read(_ directory: String?) throws -> OperatorFields {
-        var fields = OperatorFields()
+    package static func read(_ directory: String?) throws -> CustomProvenanceFields {
+        var fields = CustomProvenanceFields()
         guard let directory, FileManager.default.fileExists(atPath: directory) else { return fields }
         let names: [String]
         do { names = try FileManager.default.contentsOfDirectory(atPath: directory) } catch {

@@ -77,8 +77,8 @@ struct ProvenanceWriter: Sendable {
     private func writing(of result: BuildResult, as options: ProvenanceOptions) async throws -> Writing {
         if case .none = result.references { return { [:] } }
         let platforms = try ResultPlatforms(result.metadata).entries
-        let journal = await journal(isWhole: options.detail == .max)
-        var known: [String: (facts: BuildFacts, reference: BuildReference)] = [:]
+        let journal = await journal(isWhole: options.mode == .max)
+        var known: [String: (facts: ProvenanceCapture, reference: BuildReference)] = [:]
         for entry in platforms {
             let reference: BuildReference? =
                 switch result.references {
@@ -95,7 +95,7 @@ struct ProvenanceWriter: Sendable {
 
     /// With `mode=max`, what would be too long is told as with `mode=min`, and the build's progress says so.
     private func text(
-        _ facts: BuildFacts, of reference: BuildReference, _ journal: Journal, as options: ProvenanceOptions
+        _ facts: ProvenanceCapture, of reference: BuildReference, _ journal: Journal, as options: ProvenanceOptions
     ) throws -> [UInt8] {
         func write(_ options: ProvenanceOptions) throws -> [UInt8] {
             do {
@@ -106,14 +106,14 @@ struct ProvenanceWriter: Sendable {
             }
         }
         var options = options
-        if options.detail == .max {
+        if options.mode == .max {
             var excess = "the build's graph has more than \(Self.stepsMax) steps or \(Self.graphBytesMax >> 20) MiB"
             if Self.isShort(reference.definition) {
                 let whole = try write(options)
                 if whole.count <= bytesMax { return whole }
                 excess = "it would have \(whole.count >> 20) MiB, more than the \(bytesMax >> 20) MiB allowed"
             }
-            options.detail = .min
+            options.mode = .min
             let text = "the provenance has neither steps, source files nor build arguments, as with mode=min: "
             if isAskedFor { build.progress.warn("writing the provenance", text + excess) }
         }
@@ -144,33 +144,33 @@ struct ProvenanceWriter: Sendable {
 
     /// What the results of a build have in common.
     private struct Journal: Sendable {
-        var run: BuildRun
+        var run: BuildInvocation
         /// What the build read, by reference, for those that were carried out.
-        var facts: [String: BuildFacts] = [:]
+        var facts: [String: ProvenanceCapture] = [:]
     }
 
     /// `isWhole` asks for what only `mode=max` tells.
     private func journal(isWhole: Bool) async -> Journal {
-        var run = BuildRun(
+        var run = BuildInvocation(
             id: build.request.reference, started: build.progress.started, finished: UnixTime.now(),
             platform: node.platforms.first ?? .host, dockerfileVersion: DockerfileBuild.version)
-        run.added = node.provenanceFields
+        run.customFields = node.provenanceFields
         run.compatibilityVersion = build.request.compatibility.rawValue
         let report = build.progress.report(reference: build.request.reference, coordinator: "", name: { _ in "" })
         for vertex in report.vertices {
             guard let digest = Digest(vertex.digest) else { continue }
-            run.places[digest] = BuildRun.Place(node: vertex.node, outcome: vertex.outcome.rawValue)
+            run.placements[digest] = BuildInvocation.StepPlacement(node: vertex.node, outcome: vertex.outcome.rawValue)
         }
         let outcomes = await node.solver.outcomes(for: build.id)
         if isWhole { run.outputs = await outputs(outcomes) }
         var journal = Journal(run: run)
-        var pins: [Digest: BuildFacts.Pin] = [:]
+        var pins: [Digest: ProvenanceCapture.Pin] = [:]
         for (id, graph) in build.graphs {
             guard let target = graph.target, outcomes[target.vertex]?.result != nil else { continue }
             for vertex in graph.vertices where pins[vertex.digest] == nil {
                 pins[vertex.digest] = await pin(of: vertex)
             }
-            var facts = BuildFacts()
+            var facts = ProvenanceCapture()
             facts.add(graph, pins: pins)
             journal.facts[id] = facts
         }
@@ -183,7 +183,7 @@ struct ProvenanceWriter: Sendable {
     /// provenance too, and must not cost a round trip per step.
     private func outputs(
         _ outcomes: [Digest: (key: CacheKey?, result: VertexResult?)]
-    ) async -> [Digest: [[BuildRun.Layer]?]] {
+    ) async -> [Digest: [[BuildInvocation.Layer]?]] {
         guard outcomes.count <= Self.stepsMax else { return [:] }
         var results = outcomes.compactMapValues { $0.result ?? $0.key.flatMap(node.solver.recorded) }
         let missing = isAskedFor ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
@@ -197,12 +197,12 @@ struct ProvenanceWriter: Sendable {
             for await (done, result) in group { results[done] = result }
         }
         return results.mapValues { result in
-            result.outputs.map { $0?.layers.map { BuildRun.Layer(name: $0.id, blob: $0.blob) } }
+            result.outputs.map { $0?.layers.map { BuildInvocation.Layer(name: $0.id, blob: $0.blob) } }
         }
     }
 
     /// What a source was when the build read it, as its session remembers; nil for what needs no pin, or has none.
-    private func pin(of vertex: Vertex) async -> BuildFacts.Pin? {
+    private func pin(of vertex: Vertex) async -> ProvenanceCapture.Pin? {
         guard case .source(let source) = vertex.operation.op,
             ["docker-image://", "http://", "https://", "git://"].contains(where: source.identifier.hasPrefix),
             !source.identifier.hasPrefix("http://buildkit-session/"), Digest(inNameOf: source) == nil
@@ -217,19 +217,19 @@ struct ProvenanceWriter: Sendable {
     private func facts(
         of reference: BuildReference, in result: BuildResult, for platform: Platform, of platforms: [Platform],
         _ journal: Journal
-    ) -> BuildFacts {
+    ) -> ProvenanceCapture {
         let origin = build.requests.origin(of: reference.id)
-        var facts = journal.facts[reference.id] ?? BuildFacts()
+        var facts = journal.facts[reference.id] ?? ProvenanceCapture()
         // Other results of the build have a provenance of their own.
         let results = Set(result.allReferences.map(\.id))
         for id in Set(origin.references).subtracting(results).sorted() {
             if let other = journal.facts[id] { facts.merge(other) }
         }
-        var lookedUp = SourceRecord()
+        var lookedUp = ProvenanceSources()
         for image in origin.images { lookedUp.add(image) }
         if !platforms.isEmpty { lookedUp.keepImages(for: platform, of: platforms) }
         facts.sources.merge(lookedUp)
-        facts.sources.dropPinnedTwins()
+        facts.sources.removePinnedDuplicates()
         guard let call = origin.call else { return facts }
         facts.request = call.description(facts.sources)
         // The client's own request, where a frontend that it ran made the result.

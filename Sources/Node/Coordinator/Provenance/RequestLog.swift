@@ -14,7 +14,7 @@ final class RequestLog: Sendable {
         var inputs: [String: RequestDescription]?
 
         /// The call as a predicate has it; `sources` give its context a digest.
-        func description(_ sources: SourceRecord = SourceRecord()) -> RequestDescription {
+        func description(_ sources: ProvenanceSources = ProvenanceSources()) -> RequestDescription {
             var description = RequestDescription(frontend: frontend, attributes: attributes, sources: sources)
             description.request.inputs = inputs
             return description
@@ -27,7 +27,7 @@ final class RequestLog: Sendable {
         var call: Call?
         var parent: Int?
         var references: [String] = []
-        var images: [SourceRecord.Image] = []
+        var images: [ProvenanceSources.Image] = []
     }
 
     /// A scope of one log.
@@ -68,7 +68,7 @@ final class RequestLog: Sendable {
         guard source.source.identifier.hasPrefix(scheme), let digest = source.digest,
             let reference = try? Reference(parsing: String(source.source.identifier.dropFirst(scheme.count)))
         else { return }
-        let image = SourceRecord.Image(reference: reference, platform: platform, digest: digest)
+        let image = ProvenanceSources.Image(reference: reference, platform: platform, digest: digest)
         scopes.withLock { $0[current].images.append(image) }
     }
 

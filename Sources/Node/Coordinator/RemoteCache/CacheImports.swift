@@ -25,11 +25,11 @@ actor CacheImports {
         /// What the place is called.
         let place: String
         let reader: any CacheReader
-        let found: FoundCache
+        let found: ImportedCache
         /// When the highest layer of each tree was made, by the tree's name.
         let times: [Digest: Int64]
 
-        init(place: String, reader: any CacheReader, found: FoundCache) {
+        init(place: String, reader: any CacheReader, found: ImportedCache) {
             self.place = place
             self.reader = reader
             self.found = found

@@ -15,11 +15,11 @@ struct CacheLookup: Sendable {
         var reads = Lineage()
     }
 
-    let cache: FoundCache
+    let cache: ImportedCache
     let matches: CacheMatches
     private(set) var vertices: [VertexID: Match] = [:]
 
-    init(_ cache: FoundCache) {
+    init(_ cache: ImportedCache) {
         self.cache = cache
         matches = CacheMatches(cache.config)
     }

@@ -33,7 +33,7 @@ extension Coordinator {
     func imports(
         _ options: [CacheOption], session: (any ClientSession)?, keys: VertexKeys, progress: BuildProgress
     ) -> CacheImports {
-        let stores = CacheStores(registry: exports.runner.registry, session: session)
+        let stores = CacheBackends(registry: exports.runner.registry, session: session)
         let places = options.map { option in
             CacheImports.Place(
                 name: option.attributes["ref"] ?? option.attributes["src"] ?? option.type,
@@ -45,13 +45,13 @@ extension Coordinator {
     /// Checks a `--cache-to`, before anything runs for it.
     func destination(_ option: CacheOption, of session: (any ClientSession)?) throws -> CacheDestination {
         let target = try CacheTarget(exporting: option)
-        let stores = CacheStores(registry: exports.runner.registry, session: session)
+        let stores = CacheBackends(registry: exports.runner.registry, session: session)
         return CacheDestination(
-            title: target.place.exportTitle, isInline: target.place == .inline, hasEverything: target.mode == .max,
+            title: target.backend.exportTitle, isInline: target.backend == .inline, hasEverything: target.mode == .max,
             ignoresErrors: target.ignoresErrors,
             forcedCompression: target.isCompressionForced ? target.compression : nil,
-            isCoordinatorOnly: target.place.isOfClient || target.place.isOnLoopback && !dialer.sharesLoopback, option: option,
-            remarks: target.remarks
+            isCoordinatorOnly: target.backend.isOfClient || target.backend.isOnLoopback && !dialer.sharesLoopback, option: option,
+            remarks: target.warnings
         ) {
             guard let writer = try stores.writer(to: target) else {
                 throw BuildError("a cache of type \(option.type) has no place of its own")
@@ -61,7 +61,7 @@ extension Coordinator {
     }
 }
 
-extension CacheTarget.Place {
+extension CacheTarget.Backend {
     fileprivate var isOfClient: Bool { if case .directory = self { true } else { false } }
 
     fileprivate var isOnLoopback: Bool {

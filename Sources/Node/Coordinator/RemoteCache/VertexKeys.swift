@@ -61,7 +61,7 @@ actor VertexKeys {
                 part = learned[view.id]?[index] == nil ? await bring(SnapshotSelection(tree: tree, selections: read)) : nil
             }
             guard let part else { continue }
-            digests[index] = await digest(read, of: part, isDirectoryOfClient: directories.contains(index))
+            digests[index] = await digest(read, of: part, isLocalSource: directories.contains(index))
                 .map { (tree.chain.id, $0) }
         }
         contents[view.id] = digests
@@ -112,12 +112,12 @@ actor VertexKeys {
 
     /// Nil when what is read is not there: the vertex is known by its other keys then.
     private func digest(
-        _ read: [ContentSelection], of chain: LayerChain, isDirectoryOfClient: Bool
+        _ read: [ContentSelection], of chain: LayerChain, isLocalSource: Bool
     ) async -> Digest? {
         try? await BlockingThread.run { [snapshots] in
             // Images have programs with hundreds of names: each is read once.
             var known: [FileContent: Digest] = [:]
-            let digests = BuildKitDigest(try snapshots.tree(of: chain), isDirectoryOfClient: isDirectoryOfClient) {
+            let digests = BuildKitDigest(try snapshots.tree(of: chain), isLocalSource: isLocalSource) {
                 guard case .file(_, let content) = $0.kind else {
                     return try Self.digest(of: $0, header: $1, in: snapshots)
                 }
@@ -178,7 +178,7 @@ extension Solver.View {
     }
 
     /// Whether it is a directory of the client's.
-    var isDirectoryOfClient: Bool {
+    var isLocalSource: Bool {
         guard case .source(let source) = vertex.operation.op else { return false }
         return source.identifier.hasPrefix("local://")
     }
@@ -192,7 +192,7 @@ extension [VertexID: Solver.View] {
         for (index, edge) in view.inputs.enumerated() {
             guard let input = self[edge.vertex] else { continue }
             if let tree = input.tree(output: edge.output) { trees[index] = tree }
-            if input.isDirectoryOfClient { directories.insert(index) }
+            if input.isLocalSource { directories.insert(index) }
         }
         return (trees, directories)
     }

@@ -58,7 +58,7 @@ extension Dispatcher {
         }
         return switch outcome {
         case .failed: true
-        case .refused(let refusal): refusal.failure.blame == .unclear
+        case .refused(let refusal): refusal.failure.blame == .unknown
         case .finished, .lost, .unplaceable, .inputLost: false
         }
     }

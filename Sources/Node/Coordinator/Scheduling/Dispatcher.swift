@@ -245,7 +245,7 @@ struct Dispatcher: Sendable {
             return await finish(work, outcome, on: node)
         } catch {
             guard node != dialer.selfID else {
-                return .ended(failed(VertexFailure("\(error)", blame: .unclear), on: node))
+                return .ended(failed(VertexFailure("\(error)", blame: .unknown), on: node))
             }
             logger.info(
                 "a peer did not finish a step", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])

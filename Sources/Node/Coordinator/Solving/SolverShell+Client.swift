@@ -17,7 +17,7 @@ extension SolverShell {
         /// What its client may still look into.
         var failures = DebugSnapshots()
         /// Where its steps ran before, so that others run them now.
-        var firstRuns = StepPlaces()
+        var firstRuns = StepAntiAffinity()
         /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
         var resetMounts: Set<String> = []
         var limits = BuildLimits()

@@ -80,7 +80,7 @@ final class Doctor: Sendable {
                 Finding(.ok, .overlayfs, "layers can be mounted"), Finding(.ok, .runtime, "a container starts"),
             ]
         }
-        let checks: [NodeFault: Finding.Check] = [.overlay: .overlayfs, .disk: .disk, .controlGroups: .cgroups]
+        let checks: [NodeFault: Finding.Check] = [.overlay: .overlayfs, .disk: .disk, .cgroups: .cgroups]
         var finding = Finding(.error, checks[lack.fault] ?? .runtime, describing: lack.fault.description)
         finding.message += " (\(lack.reason))"
         findings.append(finding)

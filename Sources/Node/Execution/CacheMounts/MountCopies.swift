@@ -123,7 +123,7 @@ struct MountCopies: Sendable {
         /// Returns a pinned layer that has these files of the other snapshot.
         func fetch(_ isSelected: ([UInt8], ChunkedContent) -> Bool) async throws -> Digest {
             guard !isLocal else { return other.id }
-            let part = try LayerPart(of: whole, files: isSelected)
+            let part = try PartialLayer(of: whole, files: isSelected)
             temporary.append(part.manifest.id)
             try await fetcher.pull(part, from: holders)
             guard held.hold([part.manifest.id]) else { throw LayersUnavailable(layer: other.id, asked: holders.count) }

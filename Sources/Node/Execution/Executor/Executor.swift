@@ -190,7 +190,7 @@ package struct Executor: Sendable {
             } catch let full as Slots.Full {
                 let text =
                     "\(full.waiting) steps wait at this node already, which takes no more; add nodes, or build later"
-                return .failed(VertexFailure(text, blame: .unclear))
+                return .failed(VertexFailure(text, blame: .unknown))
             } catch {
                 try Task.checkCancellation()
                 if await capabilities.lostNetwork(during: execution, since: admitted, error) { return rejection }
@@ -208,9 +208,9 @@ package struct Executor: Sendable {
         if await disk.isForWantOfRoom(error) {
             failure.message += "; without what it wrote, \(await disk.shortage)"
         }
-        guard failure.blame != .work, !failure.blame.isOfSpecialNeed else { return failure }
+        guard failure.blame != .work, !failure.blame.isMissingCapability else { return failure }
         let lack = await fitness.check()
-        guard failure.blame == .unclear, case .exec(let step) = execution.operation.op else { return failure }
+        guard failure.blame == .unknown, case .exec(let step) = execution.operation.op else { return failure }
         if let lack {
             failure.blame = .node(lack.fault)
         } else if case OperationError.notStarted = error, execution.resources == nil, step.network == .unset,

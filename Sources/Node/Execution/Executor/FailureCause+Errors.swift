@@ -25,11 +25,11 @@ extension FailureCause {
         case let error as SystemError: self = Self.of(error)
         case ContentStoreError.diskFull: self = .node(.disk)
         case ContentStoreError.system(_, _, let code): self = Self.ofDisk(code)
-        case let error as RegistryError: self = error.isPassing || error.kind == .tls ? .unclear : .work
-        case ExportError.file, ExportError.missingBlob: self = .unclear
-        case ImageError.unresolved, ImageError.missing: self = .unclear
+        case let error as RegistryError: self = error.isPassing || error.kind == .tls ? .unknown : .work
+        case ExportError.file, ExportError.missingBlob: self = .unknown
+        case ImageError.unresolved, ImageError.missing: self = .unknown
         case is ImageError, is ExportError, is HTTPSourceError: self = .work
-        default: self = .unclear
+        default: self = .unknown
         }
     }
 
@@ -44,7 +44,7 @@ extension FailureCause {
         case .runtimeMissing: .node(.runtime)
         case .deviceMissing: .node(.device)
         case .needsRoot: .node(.privileges)
-        case .notStarted, .platformUnsupported: .unclear
+        case .notStarted, .platformUnsupported: .unknown
         case .system(let error): isOfPaths(error.code) ? .work : of(error)
         }
     }
@@ -54,7 +54,7 @@ extension FailureCause {
         case .diskFull: .node(.disk)
         case .system(let call, _, let code): of(SystemError(call, code: code))
         case .tooManyLayers, .unsupported: .work
-        case .unknownLayer, .layerInUse, .corruptLayer, .manifest: .unclear
+        case .unknownLayer, .layerInUse, .corruptLayer, .manifest: .unknown
         }
     }
 
@@ -63,7 +63,7 @@ extension FailureCause {
     }
 
     private static func ofDisk(_ code: Int32) -> FailureCause {
-        [ENOSPC, EDQUOT, EROFS, EIO].contains(code) ? .node(.disk) : .unclear
+        [ENOSPC, EDQUOT, EROFS, EIO].contains(code) ? .node(.disk) : .unknown
     }
 
     /// Errors that come of the trees that an operation works on: the same everywhere.

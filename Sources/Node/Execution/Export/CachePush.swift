@@ -47,7 +47,7 @@ package struct CachePush: Sendable {
     package func run(
         _ request: Request, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
-        let stores = CacheStores(registry: parts.registry, session: request.session)
+        let stores = CacheBackends(registry: parts.registry, session: request.session)
         let target = try CacheTarget(exporting: request.cache)
         guard let writer = try stores.writer(to: target) else { return [:] }
         let held = LayerPins(parts.fetcher.snapshots)
@@ -94,7 +94,7 @@ package struct CachePush: Sendable {
 
     /// Which blobs the cache has, as this node sees it.
     package func present(_ blobs: [Descriptor], in request: Request) async throws -> Set<Digest> {
-        let stores = CacheStores(registry: parts.registry, session: request.session)
+        let stores = CacheBackends(registry: parts.registry, session: request.session)
         guard let writer = try stores.writer(to: try CacheTarget(exporting: request.cache)) else { return [] }
         return try await withThrowingTaskGroup(of: Digest?.self) { group in
             var present: Set<Digest> = []
@@ -110,7 +110,7 @@ package struct CachePush: Sendable {
     private static func described(_ blob: ImageWriter.Blob) -> Descriptor {
         var descriptor = blob.descriptor
         descriptor.annotations = (descriptor.annotations ?? [:]).merging([
-            FoundCache.diffIDAnnotation: blob.diffID.description, FoundCache.createdAnnotation: blob.created,
+            ImportedCache.diffIDAnnotation: blob.diffID.description, ImportedCache.createdAnnotation: blob.created,
         ]) { $1 }
         return descriptor
     }

@@ -116,7 +116,7 @@ package struct ExecutionService: Sendable {
     ) throws -> StepRequest {
         guard request.inputs.count <= inputsMax else { throw PeerCallError.malformed("\(request.inputs.count) inputs") }
         let operation = try Pb_Op(serializedBytes: request.operation)
-        try OperationCheck.check(operation, inputs: request.inputs.count, name: request.name)
+        try OperationValidator.check(operation, inputs: request.inputs.count, name: request.name)
         var execution = StepRequest(
             requester: try PeerMessage.requester(request.requester), build: PeerMessage.identity(request.build),
             coordinator: PeerID(rawValue: request.coordinator),

@@ -108,7 +108,7 @@ extension ChunkedContent {
 
 extension ChecksumCache {
     /// Wraps a hash function so that the checksum of everything that it hashes is stored.
-    func recording(_ hash: @escaping ContentCutter.HashRanges) -> ContentCutter.HashRanges {
+    func recording(_ hash: @escaping ContentChunker.HashRanges) -> ContentChunker.HashRanges {
         { [self] bytes, ranges in
             let digests = hash(bytes, ranges)
             for (range, digest) in zip(ranges, digests) {

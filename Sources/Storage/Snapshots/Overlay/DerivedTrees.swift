@@ -61,7 +61,7 @@ package struct DerivedTrees: Sendable {
     }
 
     private func joined(_ layers: [LayerDescriptor]) throws -> LayerDescriptor {
-        let difference = TreeDifference(from: MergedTree(), to: try store.tree(of: LayerChain(layers)))
+        let difference = TreeDiff(from: MergedTree(), to: try store.tree(of: LayerChain(layers)))
         // The root counts also where it looks like that of an empty tree.
         let root = try layers.compactMap { try store.manifest(of: $0.id).entries.first }.last { $0.path.isEmpty }
         let manifest = try layerManifest((root.map { [$0] } ?? []) + difference.entries.filter { !$0.path.isEmpty })
@@ -84,7 +84,7 @@ package struct DerivedTrees: Sendable {
         let pinned = upper.layers.map(\.id)
         try store.pin(pinned)
         defer { store.unpin(pinned) }
-        let difference = TreeDifference(from: try store.tree(of: lower), to: try store.tree(of: upper))
+        let difference = TreeDiff(from: try store.tree(of: lower), to: try store.tree(of: upper))
         guard !difference.entries.isEmpty else { return .scratch }
         let manifest = try layerManifest(difference.entries)
         try build(manifest) { difference.origins[$0.path] }
@@ -109,7 +109,7 @@ package struct DerivedTrees: Sendable {
             let kept = manifest.entries.enumerated().filter { !touched.contains($0.offset) }.map(\.element)
             guard !kept.isEmpty else { continue }
             let fresh = try layerManifest(kept)
-            try build(fresh) { TreeDifference.Origin(layer: manifest.id, path: $0.path) }
+            try build(fresh) { TreeDiff.Origin(layer: manifest.id, path: $0.path) }
             var layer = LayerDescriptor(id: fresh.id, bytes: fresh.contentBytes)
             layer.created = chain.layers[position].created
             layers.append(layer)
@@ -118,7 +118,7 @@ package struct DerivedTrees: Sendable {
     }
 
     /// Makes a layer whose files are all in other layers of this node.
-    private func build(_ manifest: LayerManifest, from origin: (LayerEntry) -> TreeDifference.Origin?) throws {
+    private func build(_ manifest: LayerManifest, from origin: (LayerEntry) -> TreeDiff.Origin?) throws {
         guard !store.contains(manifest.id) else { return }
         let staging = try store.makeStaging()
         defer { staging.remove() }
@@ -164,7 +164,7 @@ package struct DerivedTrees: Sendable {
             let entries = manifest.entries.enumerated().filter { !stray.contains($0.offset) }.map(\.element)
             let settled = try layerManifest(entries)
             let id = manifest.id
-            try build(settled) { TreeDifference.Origin(layer: id, path: $0.path) }
+            try build(settled) { TreeDiff.Origin(layer: id, path: $0.path) }
             layers[position] = settled.id
         }
         return layers

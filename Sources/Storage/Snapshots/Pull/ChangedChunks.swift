@@ -24,10 +24,10 @@ struct ChangedChunks: Sendable {
         var start = 0
         while start < missing.count {
             // The chunks of one file, as many as a batch takes.
-            let entry = table.chunks[missing[start]].place.entry
+            let entry = table.chunks[missing[start]].location.entry
             var end = start
             var bytes = 0
-            while end < missing.count, table.chunks[missing[end]].place.entry == entry,
+            while end < missing.count, table.chunks[missing[end]].location.entry == entry,
                 bytes + table.chunks[missing[end]].length <= TransferMessage.packBytesMax
             {
                 bytes += table.chunks[missing[end]].length
@@ -51,18 +51,18 @@ struct ChangedChunks: Sendable {
 
     private func takes(_ other: ChangedChunks) -> Bool {
         bytes + other.bytes <= TransferMessage.packBytesMax && base.bytes + other.base.bytes <= PatchBase.bytesMax
-            && ordinals.count + other.ordinals.count <= PatchBase.stretchesMax
-            && base.stretches.count + other.base.stretches.count <= PatchBase.stretchesMax
+            && ordinals.count + other.ordinals.count <= PatchBase.extentsMax
+            && base.extents.count + other.base.extents.count <= PatchBase.extentsMax
     }
 
     private mutating func append(_ other: ChangedChunks) {
         ordinals += other.ordinals
-        for stretch in other.base.stretches { base.append(stretch) }
+        for stretch in other.base.extents { base.append(stretch) }
         bytes += other.bytes
     }
 
     /// The holder's ordinals of the chunks; `part` is set when only a part of its layer is pulled.
-    func ranges(_ part: LayerPart?) -> [Range<Int>] {
+    func ranges(_ part: PartialLayer?) -> [Range<Int>] {
         var ranges: [Range<Int>] = []
         for ordinal in part?.ordinalsOfWhole(ordinals) ?? ordinals {
             if let last = ranges.last, last.upperBound == ordinal {
@@ -75,7 +75,7 @@ struct ChangedChunks: Sendable {
     }
 
     /// The chunks in the order in which the holder has them.
-    func ownOrdinals(_ part: LayerPart?) -> [Int] {
+    func ownOrdinals(_ part: PartialLayer?) -> [Int] {
         guard let part else { return ordinals }
         return Array(part.ownRanges(ranges(part)).joined())
     }

@@ -27,8 +27,8 @@ enum ChunkIndexFile {
         guard !table.chunks.isEmpty else { return }
         let records = table.chunks.map { chunk in
             Record(
-                key: key(chunk.digest), entry: UInt32(chunk.place.entry), length: UInt32(chunk.length),
-                offset: UInt64(chunk.place.offset))
+                key: key(chunk.digest), entry: UInt32(chunk.location.entry), length: UInt32(chunk.length),
+                offset: UInt64(chunk.location.offset))
         }.sorted { $0.key < $1.key }
         var bytes = [UInt8](repeating: 0, count: magic.count + records.count * recordBytes)
         bytes.withUnsafeMutableBytes { raw in

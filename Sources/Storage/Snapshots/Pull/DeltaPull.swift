@@ -14,11 +14,11 @@ struct DeltaPull: ChangePull {
 
     private let target: PulledLayer
     private let old: OldVersions
-    private let part: LayerPart?
+    private let part: PartialLayer?
     private let batches: [ChangedChunks]
 
     /// Nil when there is not enough to gain.
-    init?(_ missing: [Int], of target: PulledLayer, _ old: OldVersions, part: LayerPart?) {
+    init?(_ missing: [Int], of target: PulledLayer, _ old: OldVersions, part: PartialLayer?) {
         self.target = target
         self.old = old
         self.part = part
@@ -65,7 +65,7 @@ struct DeltaPull: ChangePull {
     }
 
     private func ask(_ number: Int, on stream: any PeerStream) async throws {
-        try await stream.send(TransferMessage.askOutline(request: number, batches[number].ranges(part)).encoded())
+        try await stream.send(TransferMessage.getOutline(request: number, batches[number].ranges(part)).encoded())
     }
 
     private func outline(
@@ -101,7 +101,7 @@ struct DeltaPull: ChangePull {
     }
 
     private func store(_ batch: ChangedChunks, _ merge: ChunkMerge, _ new: ReceivedPack?) throws -> [Int] {
-        let bytes = ReceivedPack.inOnePiece(try new?.plainParts() ?? [])
+        let bytes = ReceivedPack.concatenated(try new?.plainParts() ?? [])
         var chunks = try PulledLayer.WholeChunks(of: target)
         var stored: [Int] = []
         for (ordinal, chunk) in zip(batch.ownOrdinals(part), merge.chunks(with: bytes)) {

@@ -44,7 +44,7 @@ package final class LayerPuller: Sendable {
     ///
     /// In all else as for a whole layer.
     package func pull(
-        _ part: LayerPart, from holders: [LayerHolder], observer: PullObserver = PullObserver()
+        _ part: PartialLayer, from holders: [LayerHolder], observer: PullObserver = PullObserver()
     ) async throws {
         try await once(part.manifest.id) { directory in
             try await pull(part.whole, part, from: holders, in: directory, observer)
@@ -59,7 +59,7 @@ package final class LayerPuller: Sendable {
     ) async throws -> LayerManifest {
         if let known = told.withLock({ $0[id] }) { return known }
         var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
-        let answer = try await askManifest(of: id, from: &candidates, asked: holders.count, observer)
+        let answer = try await getManifest(of: id, from: &candidates, asked: holders.count, observer)
         answer.stream.reset()
         told.withLock { $0.insert(answer.manifest) }
         return answer.manifest
@@ -88,7 +88,7 @@ package final class LayerPuller: Sendable {
 
     /// Pulls layer `id`, or the part of it, into `directory` and puts it in its place.
     private func pull(
-        _ id: Digest, _ part: LayerPart?, from holders: [LayerHolder], in directory: String,
+        _ id: Digest, _ part: PartialLayer?, from holders: [LayerHolder], in directory: String,
         _ observer: PullObserver
     ) async throws {
         var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
@@ -99,7 +99,7 @@ package final class LayerPuller: Sendable {
         } else if let known = stagedManifest(id, in: directory) ?? told.withLock({ $0[id] }) {
             manifest = known
         } else {
-            let answer = try await askManifest(
+            let answer = try await getManifest(
                 of: id, from: &candidates, asked: holders.count, observer)
             manifest = answer.manifest
             first = (answer.holder, answer.stream)
@@ -109,7 +109,7 @@ package final class LayerPuller: Sendable {
             let target = try await BlockingThread.runPooled { [self] in try stage(manifest, in: directory) }
             async let marked: Void = BlockingThread.runPooled { [store] in try target.mark(store.disk) }
             var (missing, old) = try await BlockingThread.runPooled { [self] in try settle(target, observer) }
-            if let idle = first, ContinuousClock.now - answered > limits.servedIdle / 2 {
+            if let idle = first, ContinuousClock.now - answered > limits.servingIdleTimeout / 2 {
                 // The holder may be about to end a stream on which nothing was asked for that long.
                 idle.stream.reset()
                 candidates.insert(idle.holder, at: 0)
@@ -174,7 +174,7 @@ package final class LayerPuller: Sendable {
             try Task.checkCancellation()
             current.stream.reset()
             first = nil
-            if let error = error as? TransferError, error.isLie {
+            if let error = error as? TransferError, error.isProtocolViolation {
                 observer.lied(current.holder.id)
                 candidates.append(current.holder)
             } else {
@@ -215,7 +215,7 @@ package final class LayerPuller: Sendable {
     /// Asks one holder after the other for the manifest; those that were asked are taken from `candidates`.
     ///
     /// One that serves others first is waited for when no other is left that is known to hold the layer.
-    private func askManifest(
+    private func getManifest(
         of id: Digest, from candidates: inout [LayerHolder], asked: Int, _ observer: PullObserver
     ) async throws -> (manifest: LayerManifest, holder: LayerHolder, stream: any PeerStream) {
         var reason = "no known holder"
@@ -227,7 +227,7 @@ package final class LayerPuller: Sendable {
             do {
                 let stream = try await holder.open()
                 do {
-                    let manifest = try await askManifest(of: id, on: stream, waits: waits)
+                    let manifest = try await getManifest(of: id, on: stream, waits: waits)
                     return (manifest, holder, stream)
                 } catch {
                     stream.reset()
@@ -239,7 +239,7 @@ package final class LayerPuller: Sendable {
                 candidates.insert(holder, at: place)
             } catch {
                 try Task.checkCancellation()
-                if let error = error as? TransferError, error.isLie { observer.lied(holder.id) }
+                if let error = error as? TransferError, error.isProtocolViolation { observer.lied(holder.id) }
                 reason = "\(error)"
                 observer.failed(holder.id, reason)
             }
@@ -247,12 +247,12 @@ package final class LayerPuller: Sendable {
         throw PullFailure(asked: asked, reason: reason)
     }
 
-    private func askManifest(
+    private func getManifest(
         of id: Digest, on stream: any PeerStream, waits: Bool
     ) async throws -> LayerManifest {
         let limits = limits
         return try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { heard in
-            try await stream.send(TransferMessage.askManifest.encoded())
+            try await stream.send(TransferMessage.getManifest.encoded())
             var inbox = HolderInbox(stream, waits: waits)
             var pull = ManifestPull(id)
             var assembler = PackAssembler()
@@ -267,7 +267,7 @@ package final class LayerPuller: Sendable {
                     continue
                 }
                 heard(.answer)
-                if let manifest = try pull.receive(ReceivedPack.inOnePiece(pack.plainParts())) { return manifest }
+                if let manifest = try pull.receive(ReceivedPack.concatenated(pack.plainParts())) { return manifest }
             }
             throw TransferError.endedEarly
         }

@@ -8,7 +8,7 @@ struct LocalChunks: Sendable {
     struct Source: Sendable {
         var ordinal: Int
         var layer: Digest
-        var place: ChunkTable.Place
+        var place: ChunkTable.Location
     }
 
     /// In the order of layers and files, so that neighbours are read together.
@@ -26,7 +26,7 @@ struct LocalChunks: Sendable {
                 let ordinal = wanted[position].ordinal
                 guard Int(record.length) == table.chunks[ordinal].length else { return }
                 found.insert(ordinal)
-                let place = ChunkTable.Place(entry: Int(record.entry), offset: Int64(clamping: record.offset))
+                let place = ChunkTable.Location(entry: Int(record.entry), offset: Int64(clamping: record.offset))
                 sources.append(Source(ordinal: ordinal, layer: layer, place: place))
             }
             if !found.isEmpty { wanted.removeAll { found.contains($0.ordinal) } }

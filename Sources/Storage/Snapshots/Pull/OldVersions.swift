@@ -45,18 +45,18 @@ struct OldVersions: Sendable {
             guard let entry = isThere ? there : renamed[layer]?.predecessor(of: file),
                 case .file(let size, let content) = manifest.entries[entry].kind
             else { continue }
-            var changed: [PatchBase.Stretch] = []
+            var changed: [PatchBase.Extent] = []
             content.forEachChunk(size: size) { _, offset, length, digest in
                 guard !unchanged.contains(digest) else { return }
-                changed.append(PatchBase.Stretch(place: ChunkTable.Place(entry: entry, offset: offset), length: length))
+                changed.append(PatchBase.Extent(location: ChunkTable.Location(entry: entry, offset: offset), length: length))
             }
             // A program that was built anew has grown or shrunk all over; a file that was edited keeps its places.
             let isRebuilt = changed.reduce(0) { $0 + Int64($1.length) } > size / 2
             let scale = isRebuilt ? min(Double(size) / Double(newSize), Self.scaleMax) : 1
-            let low = Int64(Double(first.place.offset) * scale) - Self.shiftMax
-            let high = Int64(Double(last.place.offset + Int64(last.length)) * scale) + Self.shiftMax
+            let low = Int64(Double(first.location.offset) * scale) - Self.shiftMax
+            let high = Int64(Double(last.location.offset + Int64(last.length)) * scale) + Self.shiftMax
             var base = PatchBase(layer: layer)
-            for chunk in changed where chunk.place.offset < high && chunk.place.offset + Int64(chunk.length) > low {
+            for chunk in changed where chunk.location.offset < high && chunk.location.offset + Int64(chunk.length) > low {
                 base.append(chunk)
             }
             if base.bytes > 0 { return base }
@@ -72,18 +72,18 @@ struct OldVersions: Sendable {
         else { return known }
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
         defer { buffer.deallocate() }
-        for stretch in base.stretches {
-            guard case .file(let size, let content) = manifest.entries[stretch.place.entry].kind else { continue }
-            let range = stretch.place.offset..<stretch.place.offset + Int64(stretch.length)
-            var chunks: [PatchBase.Stretch] = []
+        for stretch in base.extents {
+            guard case .file(let size, let content) = manifest.entries[stretch.location.entry].kind else { continue }
+            let range = stretch.location.offset..<stretch.location.offset + Int64(stretch.length)
+            var chunks: [PatchBase.Extent] = []
             content.forEachChunk(size: size) { _, offset, length, _ in
                 guard range.contains(offset) else { return }
                 chunks.append(
-                    .init(place: ChunkTable.Place(entry: stretch.place.entry, offset: offset), length: length))
+                    .init(location: ChunkTable.Location(entry: stretch.location.entry, offset: offset), length: length))
             }
             for chunk in chunks {
                 let bytes = UnsafeMutableRawBufferPointer(rebasing: buffer[..<chunk.length])
-                do throws(SnapshotError) { try reader.read(into: bytes, from: chunk.place) } catch { continue }
+                do throws(SnapshotError) { try reader.read(into: bytes, from: chunk.location) } catch { continue }
                 known.add(UnsafeRawBufferPointer(bytes))
             }
         }

@@ -11,12 +11,12 @@ struct PatchPull: ChangePull {
     private static let requestsMax = 2
 
     private let target: PulledLayer
-    private let part: LayerPart?
+    private let part: PartialLayer?
     private let batches: [ChangedChunks]
     private let coder = ZstdCoder()
 
     /// Nil when there is not enough to gain.
-    init?(_ missing: [Int], of target: PulledLayer, _ old: OldVersions, part: LayerPart?) {
+    init?(_ missing: [Int], of target: PulledLayer, _ old: OldVersions, part: PartialLayer?) {
         self.target = target
         self.part = part
         batches = ChangedChunks.batches(missing, of: target, old)
@@ -105,9 +105,9 @@ extension SnapshotStore {
         do throws(SnapshotError) {
             var reader = try ChunkReader(manifest, at: contentPath(of: base.layer))
             var start = 0
-            for stretch in base.stretches {
+            for stretch in base.extents {
                 let room = UnsafeMutableRawBufferPointer(rebasing: buffer[start..<start + stretch.length])
-                try reader.read(into: room, from: stretch.place)
+                try reader.read(into: room, from: stretch.location)
                 start += stretch.length
             }
         } catch { return false }

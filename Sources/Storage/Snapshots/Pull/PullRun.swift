@@ -36,13 +36,13 @@ final class PullRun: Sendable {
 
     private let target: PulledLayer
     /// Set when what is pulled is a part of the layer that is asked for.
-    private let part: LayerPart?
+    private let part: PartialLayer?
     private let observer: PullObserver
     private let state: Mutex<State>
     private let clock = ContinuousClock()
     private let start: ContinuousClock.Instant
 
-    init(_ plan: PullPlan, _ target: PulledLayer, _ observer: PullObserver, part: LayerPart? = nil) {
+    init(_ plan: PullPlan, _ target: PulledLayer, _ observer: PullObserver, part: PartialLayer? = nil) {
         self.target = target
         self.part = part
         self.observer = observer
@@ -117,7 +117,7 @@ final class PullRun: Sendable {
         var checks: [PullPlan.Request] = []
         for effect in effects {
             switch effect {
-            case .ask(let holder, let request):
+            case .send(let holder, let request):
                 _ = state.withLock { $0.sessions[holder] }?.requests.yield(request)
             case .check(_, let request): checks.append(request)
             case .drop(let number, let reason):
@@ -126,7 +126,7 @@ final class PullRun: Sendable {
                     return state.sessions.removeValue(forKey: number)
                 }
                 guard let session else { continue }
-                if reason == .lied { observer.lied(session.holder) }
+                if reason == .corrupt { observer.lied(session.holder) }
                 session.stream.reset()
             case .finished: stop(nil)
             // Sessions that end make room for other holders.
@@ -165,11 +165,11 @@ final class PullRun: Sendable {
             let (isOver, works, why) = state.withLock { state in
                 let why = state.dropped[number].map { "\($0)" } ?? "\(error)"
                 if !state.isOver { state.reason = why }
-                return (state.isOver, state.plan.works(number), why)
+                return (state.isOver, state.plan.isActive(number), why)
             }
             if !isOver {
                 // One that the plan has dropped is not expected to send anything; if it lied, that has been told.
-                if works, let error = error as? TransferError, error.isLie { observer.lied(holder.id) }
+                if works, let error = error as? TransferError, error.isProtocolViolation { observer.lied(holder.id) }
                 observer.failed(holder.id, why)
             }
         }
@@ -182,9 +182,9 @@ final class PullRun: Sendable {
             var running = 0
             var assembler = PackAssembler()
             var inbox = messages
-            while let (message, bytes) = try await inbox.next({ handle(.heard(number, .waiting)) }) {
+            while let (message, bytes) = try await inbox.next({ handle(.progressed(number, .waiting)) }) {
                 guard let pack = try assembler.receive(message, expected: { self.expected($0, of: number) }) else {
-                    handle(.heard(number, .part(bytes: bytes)))
+                    handle(.progressed(number, .part(bytes: bytes)))
                     continue
                 }
                 observer.received(holder, Int64(pack.plainBytes), Int64(pack.encodedBytes))
@@ -213,13 +213,13 @@ final class PullRun: Sendable {
             try await BlockingThread.runPooled { [target] in
                 guard let wrong = try target.store(ranges, pack.plainParts()) else { return }
                 let chunk = target.table.chunks[wrong]
-                throw TransferError.wrongChunk(
-                    path: target.manifest.entries[chunk.place.entry].displayPath, expected: chunk.digest)
+                throw TransferError.chunkMismatch(
+                    path: target.manifest.entries[chunk.location.entry].displayPath, expected: chunk.digest)
             }
             handle(.stored(request: request.number))
         } catch let error as TransferError {
             state.withLock { $0.dropped[number] = error }
-            handle(.refuted(number, request: request.number))
+            handle(.rejected(number, request: request.number))
             throw error
         } catch {
             stop(error)

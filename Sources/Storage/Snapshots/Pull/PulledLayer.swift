@@ -46,7 +46,7 @@ final class PulledLayer: Sendable {
         guard !isFresh else { return [Bool](repeating: false, count: table.chunks.count) }
         var places: [[(ordinal: Int, offset: Int64)]] = Array(repeating: [], count: manifest.entries.count)
         for ordinal in table.chunks.indices {
-            for place in table.places(of: ordinal) { places[place.entry].append((ordinal, place.offset)) }
+            for place in table.locations(of: ordinal) { places[place.entry].append((ordinal, place.offset)) }
         }
         let files = places.indices.filter { !places[$0].isEmpty }
         let work = places
@@ -133,7 +133,7 @@ final class PulledLayer: Sendable {
         mutating func store(_ ordinal: Int, _ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Bool {
             guard Digest.of(bytes) == target.table.chunks[ordinal].digest else { return false }
             target.checksums?.insert(bytes, for: target.table.chunks[ordinal].digest)
-            for place in target.table.places(of: ordinal) {
+            for place in target.table.locations(of: ordinal) {
                 try writer.write(bytes, at: place, 0)
                 if try writer.complete(place) { target.settled.withLock { $0[place.entry] = true } }
             }
@@ -171,7 +171,7 @@ final class PulledLayer: Sendable {
                 if let digest = digest(with: piece, isWhole), digest != chunk.digest { return ordinals[index] }
                 checksum = ChecksumCache.checksum(piece, after: done == 0 ? 0 : checksum)
                 if isWhole { target.checksums?.insert(checksum, for: chunk.digest) }
-                for place in target.table.places(of: ordinals[index]) {
+                for place in target.table.locations(of: ordinals[index]) {
                     try writer.write(piece, at: place, Int64(done))
                     if isWhole, try writer.complete(place) { target.settled.withLock { $0[place.entry] = true } }
                 }
@@ -219,14 +219,14 @@ private struct ChunkWriter: ~Copyable {
 
     /// Writes a piece of the chunk at `place`, `offset` bytes behind its start.
     mutating func write(
-        _ bytes: UnsafeRawBufferPointer, at place: ChunkTable.Place, _ offset: Int64
+        _ bytes: UnsafeRawBufferPointer, at place: ChunkTable.Location, _ offset: Int64
     ) throws(SnapshotError) {
         let file = try open(place.entry)
         try file.write(bytes, at: place.offset + offset, manifest.entries[place.entry].displayPath)
     }
 
     /// The chunk at `place` is written and right; returns whether its file is whole now, metadata included.
-    mutating func complete(_ place: ChunkTable.Place) throws(SnapshotError) -> Bool {
+    mutating func complete(_ place: ChunkTable.Location) throws(SnapshotError) -> Bool {
         let entry = manifest.entries[place.entry]
         guard case .file(let size, let content) = entry.kind, content.pieces.isEmpty else { return false }
         let file = try open(place.entry)

@@ -3,7 +3,7 @@ internal import Synchronization
 internal import Transfer
 
 /// Is told each sign of progress that a peer gives.
-typealias ProgressReport = @Sendable (ProgressWatch.Sign) -> Void
+typealias ProgressReport = @Sendable (StallDetector.Progress) -> Void
 
 /// Runs an exchange; resets its stream and throws `failure` when the peer stalls by `limits`.
 func withStallGuard<Value: Sendable>(
@@ -36,22 +36,22 @@ private final class SignsOfProgress: Sendable {
 
     private let clock = ContinuousClock()
     private let start = ContinuousClock().now
-    private let watch: Mutex<ProgressWatch>
+    private let watch: Mutex<StallDetector>
 
-    init(_ limits: TransferLimits) { watch = Mutex(ProgressWatch(limits, at: .zero)) }
+    init(_ limits: TransferLimits) { watch = Mutex(StallDetector(limits, at: .zero)) }
 
     private var now: MonotonicInstant { .zero + (clock.now - start) }
 
-    func note(_ sign: ProgressWatch.Sign) {
+    func note(_ sign: StallDetector.Progress) {
         let now = now
-        watch.withLock { $0.note(sign, at: now) }
+        watch.withLock { $0.record(sign, at: now) }
     }
 
     /// Nil when the peer has stalled.
     func untilNextLook() -> Duration? {
         let now = now
         return watch.withLock { watch in
-            watch.isStalled(at: now) ? nil : max(Self.pauseMin, watch.nextLook - now)
+            watch.isStalled(at: now) ? nil : max(Self.pauseMin, watch.nextCheck - now)
         }
     }
 }

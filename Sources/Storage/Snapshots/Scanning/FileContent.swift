@@ -15,9 +15,9 @@ enum FileContent {
     /// - Throws: `.unsupported` when it has another size, since someone writes to it.
     static func chunked(
         _ file: FileDescriptor, size: Int64, _ path: [UInt8],
-        hashing hashRanges: @escaping ContentCutter.HashRanges = ContentCutter.hash
+        hashing hashRanges: @escaping ContentChunker.HashRanges = ContentChunker.hash
     ) throws(SnapshotError) -> ChunkedContent {
-        var cutter = ContentCutter(size: size, hashRanges: hashRanges)
+        var cutter = ContentChunker(size: size, hashRanges: hashRanges)
         var position: Int64 = 0
         while position < size {
             let data =
@@ -25,7 +25,7 @@ enum FileContent {
             cutter.update(zeros: data.lowerBound - position)
             position = data.lowerBound
             while position < data.upperBound {
-                let room = cutter.room
+                let room = cutter.freeSpace
                 let wanted = Int(min(Int64(room.count), data.upperBound - position))
                 let count = try file.read(
                     into: UnsafeMutableRawBufferPointer(rebasing: room[..<wanted]), at: position, display(path))

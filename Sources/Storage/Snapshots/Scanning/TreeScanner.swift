@@ -230,7 +230,7 @@ struct TreeScanner {
         guard !unread.isEmpty else { return }
         let (files, checksums) = (unread, checksums)
         let contents = Mutex([ChunkedContent?](repeating: nil, count: files.count))
-        @Sendable func read(_ index: Int, _ hash: @escaping ContentCutter.HashRanges) throws(SnapshotError) {
+        @Sendable func read(_ index: Int, _ hash: @escaping ContentChunker.HashRanges) throws(SnapshotError) {
             let file = files[index]
             let opened = try root.file(beneath: file.path, O_RDONLY | O_NONBLOCK)
             let content = try FileContent.chunked(
@@ -242,7 +242,7 @@ struct TreeScanner {
         let batch = 16
         try ParallelWork.forEach((small.count + batch - 1) / batch) { turn throws(SnapshotError) in
             for index in small[(turn * batch)..<min(small.count, (turn + 1) * batch)] {
-                try read(index, ContentCutter.hash)
+                try read(index, ContentChunker.hash)
             }
         }
         for index in files.indices where files[index].size >= Self.largeBytes { try read(index, ParallelWork.hash) }

@@ -52,7 +52,7 @@ struct WrittenChanges: ~Copyable {
         let marked = entries.filter { $0.kind == .directory(isOpaque: true) }
         guard !marked.isEmpty else { return }
         let count = entries.count
-        entries = SpelledDeletions.of(entries, over: try tree())
+        entries = ExplicitWhiteouts.of(entries, over: try tree())
         for entry in marked {
             let (parent, name) = split(entry.path)
             let directory = try upper.directory(beneath: parent)

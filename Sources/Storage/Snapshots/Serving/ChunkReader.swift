@@ -19,11 +19,11 @@ struct ChunkReader: ~Copyable {
     ///
     /// - Throws: `.corruptLayer` when the file is gone or too short.
     mutating func read(
-        into buffer: UnsafeMutableRawBufferPointer, from place: ChunkTable.Place
+        into buffer: UnsafeMutableRawBufferPointer, from location: ChunkTable.Location
     ) throws(SnapshotError) {
-        let file = try open(place.entry)
-        guard try file.fill(buffer, at: place.offset, manifest.entries[place.entry].displayPath) else {
-            throw .corruptLayer(manifest.id, "\(manifest.entries[place.entry].displayPath) is too short")
+        let file = try open(location.entry)
+        guard try file.fill(buffer, at: location.offset, manifest.entries[location.entry].displayPath) else {
+            throw .corruptLayer(manifest.id, "\(manifest.entries[location.entry].displayPath) is too short")
         }
     }
 
@@ -40,8 +40,8 @@ struct ChunkReader: ~Copyable {
     ) throws(SnapshotError) {
         var filled = 0
         while filled < buffer.count {
-            let (place, length) = runs.next(atMost: buffer.count - filled)
-            try read(into: UnsafeMutableRawBufferPointer(rebasing: buffer[filled..<filled + length]), from: place)
+            let (location, length) = runs.next(atMost: buffer.count - filled)
+            try read(into: UnsafeMutableRawBufferPointer(rebasing: buffer[filled..<filled + length]), from: location)
             filled += length
         }
     }
@@ -73,7 +73,7 @@ struct ChunkReader: ~Copyable {
 
     /// The stretches of files that chunks are in, neighbours joined.
     private struct Runs {
-        private var runs: [(place: ChunkTable.Place, length: Int)] = []
+        private var runs: [(location: ChunkTable.Location, length: Int)] = []
         private var index = 0
         private var done = 0
         /// Bytes that have not been handed out.
@@ -82,21 +82,21 @@ struct ChunkReader: ~Copyable {
         init(_ chunks: [ChunkTable.Chunk]) {
             for chunk in chunks {
                 rest += chunk.length
-                if let last = runs.last, last.place.entry == chunk.place.entry,
-                    last.place.offset + Int64(last.length) == chunk.place.offset
+                if let last = runs.last, last.location.entry == chunk.location.entry,
+                    last.location.offset + Int64(last.length) == chunk.location.offset
                 {
                     runs[runs.count - 1].length += chunk.length
                 } else {
-                    runs.append((chunk.place, chunk.length))
+                    runs.append((chunk.location, chunk.length))
                 }
             }
         }
 
         /// The next stretch; there must be a rest.
-        mutating func next(atMost maximum: Int) -> (place: ChunkTable.Place, length: Int) {
-            let (place, whole) = runs[index]
+        mutating func next(atMost maximum: Int) -> (location: ChunkTable.Location, length: Int) {
+            let (location, whole) = runs[index]
             let length = min(maximum, whole - done)
-            let start = ChunkTable.Place(entry: place.entry, offset: place.offset + Int64(done))
+            let start = ChunkTable.Location(entry: location.entry, offset: location.offset + Int64(done))
             done += length
             rest -= length
             if done == whole { (index, done) = (index + 1, 0) }

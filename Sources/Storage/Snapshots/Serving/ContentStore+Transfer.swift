@@ -17,7 +17,7 @@ extension ContentStore {
             await stream.finish()
             throw error
         }
-        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servedIdle)) { heard in
+        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servingIdleTimeout)) { heard in
             var position: Int64 = 0
             repeat {
                 let bytes = try reader.bytes(at: position, count: TransferMessage.payloadBytesMax)

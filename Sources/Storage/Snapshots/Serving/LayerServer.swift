@@ -42,7 +42,7 @@ package struct LayerServer: Sendable {
     private func serve(
         _ id: Digest, on stream: any PeerStream, _ counting: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servedIdle)) { heard in
+        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servingIdleTimeout)) { heard in
             try await answer(id, on: stream, heard, counting)
         }
         await stream.finish()
@@ -64,7 +64,7 @@ package struct LayerServer: Sendable {
                         guard try await handoff.send(reply) else { return }
                     }
                     // The chunk table is built while the puller decodes the manifest.
-                    if case .askManifest = request { try await BlockingThread.runPooled { try packer.prepare() } }
+                    if case .getManifest = request { try await BlockingThread.runPooled { try packer.prepare() } }
                 }
             }
             group.addTask {

@@ -16,7 +16,7 @@ final class OutgoingPacker: Sendable {
     private let store: SnapshotStore
     private let served = Mutex<ServedChunks?>(nil)
     private let coder = ZstdCoder()
-    private let choice = Mutex(CompressionChoice())
+    private let choice = Mutex(CompressionPolicy())
     /// Of a manifest's bytes half are digests: more effort gives nothing.
     private static let manifestLevel: Int32 = 1
     /// It only says how zstd codes a patch's matches: `PatchSearch` finds them.
@@ -29,9 +29,9 @@ final class OutgoingPacker: Sendable {
 
     func replies(to message: TransferMessage) throws -> [Outgoing] {
         switch message {
-        case .askManifest: try manifestMessages()
+        case .getManifest: try manifestMessages()
         case .want(let request, let ranges): [try pack(request, ranges)]
-        case .askOutline(let request, let ranges): [try outline(request, ranges)]
+        case .getOutline(let request, let ranges): [try outline(request, ranges)]
         case .wantPieces(let request, let ranges, let wanted): [try pieces(request, ranges, wanted)]
         case .wantPatch(let request, let ranges, let base): [try patch(request, ranges, base)]
         default: throw TransferError.unexpectedMessage("a message that only holders send")
@@ -121,7 +121,7 @@ final class OutgoingPacker: Sendable {
         var lengths: [Int] = []
         let plain = try outlined(ranges) { lengths += ChunkOutline.lengths(of: $0) }
         var bytes: [UInt8] = []
-        for stretch in try ServedChunks.stretches(of: wanted, lengths: lengths) { bytes += plain[stretch] }
+        for stretch in try ServedChunks.extents(of: wanted, lengths: lengths) { bytes += plain[stretch] }
         return try encode(request, bytes[...], level: choice.withLock { $0.nextLevel() }, contentBytes: bytes.count)
     }
 

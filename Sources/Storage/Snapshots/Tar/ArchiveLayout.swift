@@ -82,7 +82,7 @@ struct ArchiveLayout {
         if name.starts(with: Self.metadataPrefix) { return }
         if name.starts(with: Self.whiteoutPrefix) {
             let target = Array(name.dropFirst(Self.whiteoutPrefix.count))
-            if let why = LayerManifest.fault(inName: target) { throw refuse(member, why) }
+            if let why = LayerManifest.validationError(inName: target) { throw refuse(member, why) }
             try child(target, of: parent, at: Self.pathBytes(path, target), for: member).isWhiteout = true
             return
         }
@@ -163,7 +163,7 @@ struct ArchiveLayout {
         guard path.count <= LayerManifest.pathBytesMax else { throw refuse(member, "its path is too long") }
         var components: [[UInt8]] = []
         for part in path.split(separator: UInt8(ascii: "/")) where !part.elementsEqual([UInt8(ascii: ".")]) {
-            if let why = LayerManifest.fault(inName: part) { throw refuse(member, why) }
+            if let why = LayerManifest.validationError(inName: part) { throw refuse(member, why) }
             components.append(Array(part))
         }
         return components
@@ -308,7 +308,7 @@ struct ArchiveLayout {
             contents[entries[sorted[0]].path] = inodes[sorted[0]]?.content
             for index in sorted.dropFirst() { entries[index].kind = .hardlink(target: entries[sorted[0]].path) }
         }
-        return try layerManifest(SpelledDeletions.of(entries, over: lower))
+        return try layerManifest(ExplicitWhiteouts.of(entries, over: lower))
     }
 
     private func enter(

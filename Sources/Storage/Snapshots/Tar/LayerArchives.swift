@@ -70,7 +70,7 @@ package struct LayerArchives: Sendable {
     /// Writes a member's content to a file of its own, and cuts and hashes it on the way.
     private func write(_ member: TarEntry, from reader: inout TarReader, to path: String) throws -> ChunkedContent {
         let file = try FileDescriptor.file(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600)
-        var cutter = ContentCutter(size: member.size, hashRanges: store.checksums.recording(ContentCutter.hash))
+        var cutter = ContentChunker(size: member.size, hashRanges: store.checksums.recording(ContentChunker.hash))
         var position: Int64 = 0
         try reader.content(of: member) { piece, offset in
             cutter.update(zeros: offset - position)

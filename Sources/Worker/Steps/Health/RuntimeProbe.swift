@@ -108,7 +108,7 @@ package final class RuntimeProbe: Sendable {
         case OperationError.diskFull, SnapshotError.diskFull: MissingCapability(.disk, reason: "\(error)")
         default:
             MissingCapability(
-                steps.canMakeGroups ? .runtime : .controlGroups, reason: Self.reason(error) + steps.maskedProcRemedy)
+                steps.canMakeGroups ? .runtime : .cgroups, reason: Self.reason(error) + steps.maskedProcRemedy)
         }
     }
 

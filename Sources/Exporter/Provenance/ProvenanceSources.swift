@@ -1,7 +1,7 @@
 package import OCI
 
 /// What a build was made from, each source once, with the digest that it had.
-package struct SourceRecord: Sendable, Hashable {
+package struct ProvenanceSources: Sendable, Hashable {
     /// An image, or one of the client's layouts.
     package struct Image: Sendable, Hashable {
         package var reference: Reference
@@ -71,7 +71,7 @@ package struct SourceRecord: Sendable, Hashable {
 
     package mutating func addDirectory(_ name: String) { directories.insert(name) }
 
-    package mutating func merge(_ other: SourceRecord) {
+    package mutating func merge(_ other: ProvenanceSources) {
         for image in other.images { add(image) }
         for blob in other.blobs { add(blob) }
         repositories.merge(other.repositories) { own, _ in own }
@@ -81,7 +81,7 @@ package struct SourceRecord: Sendable, Hashable {
     }
 
     /// Leaves out an image by digest where the same one is there by its tag: a frontend pins what it has looked up.
-    package mutating func dropPinnedTwins() {
+    package mutating func removePinnedDuplicates() {
         func name(_ image: Image) -> String { image.reference.name + ":" + (image.reference.tag ?? "latest") }
         let tagged = Set(images.filter { $0.reference.digest == nil }.map(name))
         images.removeAll { $0.reference.digest != nil && tagged.contains(name($0)) }

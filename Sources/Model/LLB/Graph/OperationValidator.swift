@@ -1,5 +1,5 @@
 /// The checks of one op, so that everything behind may rely on its indexes: at load, and where a peer sends one.
-package enum OperationCheck {
+package enum OperationValidator {
     static func check(_ vertex: Vertex) throws(DefinitionError) {
         try check(vertex.operation, inputs: vertex.inputs.count, name: "\(vertex.digest)")
     }
@@ -10,57 +10,57 @@ package enum OperationCheck {
         switch operation.op {
         case .source(let source):
             guard source.identifier.contains("://") else {
-                throw refuse(name, "source \"\(source.identifier)\" has no scheme")
+                throw invalid(name, "source \"\(source.identifier)\" has no scheme")
             }
         case .exec(let exec): try check(exec, of: name, inputs: count)
         case .file(let file): try check(file, of: name, inputs: count)
         case .merge(let merge):
             guard merge.inputs.allSatisfy({ (0..<count).contains($0.input) }) else {
-                throw refuse(name, "merge input out of range")
+                throw invalid(name, "merge input out of range")
             }
         case .diff(let diff):
-            guard diff.hasLower, diff.hasUpper else { throw refuse(name, "diff needs a lower and an upper side") }
+            guard diff.hasLower, diff.hasUpper else { throw invalid(name, "diff needs a lower and an upper side") }
             guard (-1..<count).contains(diff.lower.input), (-1..<count).contains(diff.upper.input) else {
-                throw refuse(name, "diff input out of range")
+                throw invalid(name, "diff input out of range")
             }
-        case .build: throw refuse(name, "nested builds are not supported")
+        case .build: throw invalid(name, "nested builds are not supported")
         case .passthrough(let passthrough):
             guard !passthrough.id.isEmpty, !passthrough.outputs.isEmpty else {
-                throw refuse(name, "a pass-through op needs an id and an output")
+                throw invalid(name, "a pass-through op needs an id and an output")
             }
             guard passthrough.outputs.allSatisfy({ (0..<count).contains($0) }) else {
-                throw refuse(name, "pass-through output out of range")
+                throw invalid(name, "pass-through output out of range")
             }
-        case nil: throw refuse(name, "it has no operation")
+        case nil: throw invalid(name, "it has no operation")
         }
     }
 
     private static func check(_ exec: Pb_ExecOp, of name: String, inputs: Int64) throws(DefinitionError) {
-        guard exec.hasMeta, !exec.meta.args.isEmpty else { throw refuse(name, "exec needs arguments") }
-        guard exec.mounts.contains(where: { $0.dest == "/" }) else { throw refuse(name, "exec needs a mount at /") }
+        guard exec.hasMeta, !exec.meta.args.isEmpty else { throw invalid(name, "exec needs arguments") }
+        guard exec.mounts.contains(where: { $0.dest == "/" }) else { throw invalid(name, "exec needs a mount at /") }
         for mount in exec.mounts where !(-1..<inputs).contains(mount.input) {
-            throw refuse(name, "mount at \(mount.dest) takes input \(mount.input) of \(inputs)")
+            throw invalid(name, "mount at \(mount.dest) takes input \(mount.input) of \(inputs)")
         }
         for mount in exec.mounts where mount.output < -1 || mount.output >= Int64(exec.mounts.count) {
-            throw refuse(name, "mount at \(mount.dest) has output \(mount.output)")
+            throw invalid(name, "mount at \(mount.dest) has output \(mount.output)")
         }
     }
 
     private static func check(_ file: Pb_FileOp, of name: String, inputs: Int64) throws(DefinitionError) {
-        guard !file.actions.isEmpty else { throw refuse(name, "file op without actions") }
+        guard !file.actions.isEmpty else { throw invalid(name, "file op without actions") }
         for (index, action) in file.actions.enumerated() {
-            guard action.action != nil else { throw refuse(name, "file action \(index) does nothing") }
+            guard action.action != nil else { throw invalid(name, "file action \(index) does nothing") }
             let limit = inputs + Int64(index)
             guard (-1..<limit).contains(action.input), (-1..<limit).contains(action.secondaryInput) else {
-                throw refuse(name, "file action \(index) takes an input out of range")
+                throw invalid(name, "file action \(index) takes an input out of range")
             }
             guard action.output >= -1, action.output < Int64(file.actions.count) else {
-                throw refuse(name, "file action \(index) has output \(action.output)")
+                throw invalid(name, "file action \(index) has output \(action.output)")
             }
         }
     }
 
-    private static func refuse(_ name: String, _ why: String) -> DefinitionError {
-        .invalid("invalid LLB: op \(name): \(why)")
+    private static func invalid(_ name: String, _ reason: String) -> DefinitionError {
+        .invalid("invalid LLB: op \(name): \(reason)")
     }
 }

@@ -1,8 +1,8 @@
 package import ClusterModel
 
 /// Whether a peer that owes an answer is giving it: neither silent for long, nor drop by drop.
-package struct ProgressWatch: Sendable {
-    package enum Sign: Sendable, Hashable {
+package struct StallDetector: Sendable {
+    package enum Progress: Sendable, Hashable {
         /// The peer serves others first: it lives, and nothing more is asked of it.
         case waiting
         /// Bytes, as they crossed the link, of an answer that is not whole yet.
@@ -12,21 +12,21 @@ package struct ProgressWatch: Sendable {
     }
 
     private let limits: TransferLimits
-    private var lastHeard: MonotonicInstant
+    private var lastProgress: MonotonicInstant
     private var periodStart: MonotonicInstant
     /// Of the answer that is under way.
     private var periodBytes = 0
 
     /// Begins when the peer is asked.
     package init(_ limits: TransferLimits, at now: MonotonicInstant) {
-        precondition(limits.silence > .zero && limits.ratePeriod > .zero, "a peer has no time to answer: \(limits)")
+        precondition(limits.idleTimeout > .zero && limits.rateInterval > .zero, "a peer has no time to answer: \(limits)")
         self.limits = limits
-        (lastHeard, periodStart) = (now, now)
+        (lastProgress, periodStart) = (now, now)
     }
 
-    package mutating func note(_ sign: Sign, at now: MonotonicInstant) {
-        lastHeard = now
-        switch sign {
+    package mutating func record(_ progress: Progress, at now: MonotonicInstant) {
+        lastProgress = now
+        switch progress {
         case .part(let bytes):
             precondition(bytes > 0, "a part of an answer crossed the link in \(bytes) bytes")
             periodBytes += bytes
@@ -36,13 +36,13 @@ package struct ProgressWatch: Sendable {
 
     /// Whether the peer is to be given up; where a period is over, the next one begins.
     package mutating func isStalled(at now: MonotonicInstant) -> Bool {
-        if now - lastHeard > limits.silence { return true }
-        guard now - periodStart > limits.ratePeriod else { return false }
-        let isTooSlow = Double(periodBytes) < Double(limits.leastRate) * limits.ratePeriod.inSeconds
+        if now - lastProgress > limits.idleTimeout { return true }
+        guard now - periodStart > limits.rateInterval else { return false }
+        let isTooSlow = Double(periodBytes) < Double(limits.rateMin) * limits.rateInterval.inSeconds
         (periodStart, periodBytes) = (now, 0)
         return isTooSlow
     }
 
     /// Until then `isStalled` says no, unless it has said yes.
-    package var nextLook: MonotonicInstant { min(lastHeard + limits.silence, periodStart + limits.ratePeriod) }
+    package var nextCheck: MonotonicInstant { min(lastProgress + limits.idleTimeout, periodStart + limits.rateInterval) }
 }

@@ -2,14 +2,14 @@ package import LLB
 package import OCI
 
 /// What is known of how one platform's result was made.
-package struct BuildFacts: Sendable {
+package struct ProvenanceCapture: Sendable {
     /// What a source turned out to be when the build read it.
     package enum Pin: Sendable, Hashable {
         case digest(Digest)
         case commit(String)
     }
 
-    package var sources = SourceRecord()
+    package var sources = ProvenanceSources()
     /// What the frontend was asked for; empty when a client made the graph itself.
     package var request = RequestDescription()
     /// Whether steps had a network: what they took from it is not known.
@@ -18,7 +18,7 @@ package struct BuildFacts: Sendable {
     package var hasUnknownSources = false
 
     private var secrets: [String: Bool] = [:]
-    private var agents: [String: Bool] = [:]
+    private var sshAgents: [String: Bool] = [:]
 
     package init() {}
 
@@ -44,12 +44,12 @@ package struct BuildFacts: Sendable {
             guard let reference = try? Reference(parsing: name) else { return hasUnknownSources = true }
             let platform = vertex.operation.hasPlatform ? Platform(vertex.operation.platform) : nil
             sources.add(
-                SourceRecord.Image(
+                ProvenanceSources.Image(
                     reference: reference, platform: platform, digest: digest ?? reference.digest,
                     isLocal: scheme == "oci-layout"))
         case "docker-image+blob", "oci-layout+blob":
             guard let reference = try? Reference(parsing: name) else { return hasUnknownSources = true }
-            sources.add(SourceRecord.Blob(reference: reference, isLocal: scheme == "oci-layout+blob"))
+            sources.add(ProvenanceSources.Blob(reference: reference, isLocal: scheme == "oci-layout+blob"))
         case "http", "https":
             // What a client uploads is a directory of its own in another form.
             if name.hasPrefix("buildkit-session/") { return sources.addDirectory("context") }
@@ -65,14 +65,14 @@ package struct BuildFacts: Sendable {
         let parts = name.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
         let address = source.attrs["git.fullurl"] ?? "https://" + parts[0]
         let revision = parts.count > 1 ? parts[1].prefix { $0 != ":" } : ""
-        let place = address + (revision.isEmpty ? "" : "#" + revision)
-        sources.addRepository(place, commit: commit)
-        if let text = source.attrs["git.bundle"], !text.isEmpty { addBundle(text, of: place) }
+        let location = address + (revision.isEmpty ? "" : "#" + revision)
+        sources.addRepository(location, commit: commit)
+        if let text = source.attrs["git.bundle"], !text.isEmpty { addBundle(text, of: location) }
         for (key, standard) in [("git.authtokensecret", "GIT_AUTH_TOKEN"), ("git.authheadersecret", "GIT_AUTH_HEADER")]
         {
-            if let id = source.attrs[key] { Self.note(id.isEmpty ? standard : id, isOptional: true, in: &secrets) }
+            if let id = source.attrs[key] { Self.record(id.isEmpty ? standard : id, isOptional: true, in: &secrets) }
         }
-        if let id = source.attrs["git.mountsshsock"] { Self.note(id, isOptional: true, in: &agents) }
+        if let id = source.attrs["git.mountsshsock"] { Self.record(id, isOptional: true, in: &sshAgents) }
     }
 
     /// `text` names the blob that was read in place of the repository.
@@ -81,33 +81,33 @@ package struct BuildFacts: Sendable {
         guard parts.count == 2, let reference = try? Reference(parsing: String(parts[1])) else {
             return hasUnknownSources = true
         }
-        sources.add(SourceRecord.Bundle(reference: reference, isLocal: parts[0] == "oci-layout+blob", address: address))
+        sources.add(ProvenanceSources.Bundle(reference: reference, isLocal: parts[0] == "oci-layout+blob", address: address))
     }
 
     private mutating func add(_ exec: Pb_ExecOp) {
         for mount in exec.mounts {
             switch mount.mountType {
-            case .secret: Self.note(mount.secretOpt.id, isOptional: mount.secretOpt.optional, in: &secrets)
+            case .secret: Self.record(mount.secretOpt.id, isOptional: mount.secretOpt.optional, in: &secrets)
             case .ssh:
                 let id = mount.sshopt.id
-                Self.note(id.isEmpty ? "default" : id, isOptional: mount.sshopt.optional, in: &agents)
+                Self.record(id.isEmpty ? "default" : id, isOptional: mount.sshopt.optional, in: &sshAgents)
             default: continue
             }
         }
-        for variable in exec.secretenv { Self.note(variable.id, isOptional: variable.optional, in: &secrets) }
+        for variable in exec.secretenv { Self.record(variable.id, isOptional: variable.optional, in: &secrets) }
         if exec.network != .none { usesNetwork = true }
     }
 
     /// One that a step cannot do without is not optional.
-    private static func note(_ id: String, isOptional: Bool, in list: inout [String: Bool]) {
+    private static func record(_ id: String, isOptional: Bool, in list: inout [String: Bool]) {
         list[id] = (list[id] ?? true) && isOptional
     }
 
     /// Adds what other parts of the same build read.
-    package mutating func merge(_ other: BuildFacts) {
+    package mutating func merge(_ other: ProvenanceCapture) {
         sources.merge(other.sources)
-        for (id, isOptional) in other.secrets { Self.note(id, isOptional: isOptional, in: &secrets) }
-        for (id, isOptional) in other.agents { Self.note(id, isOptional: isOptional, in: &agents) }
+        for (id, isOptional) in other.secrets { Self.record(id, isOptional: isOptional, in: &secrets) }
+        for (id, isOptional) in other.sshAgents { Self.record(id, isOptional: isOptional, in: &sshAgents) }
         usesNetwork = usesNetwork || other.usesNetwork
         hasUnknownSources = hasUnknownSources || other.hasUnknownSources
     }
@@ -120,12 +120,12 @@ package struct BuildFacts: Sendable {
         }
         var request = request
         request.request.secrets = list(secrets)
-        request.request.ssh = list(agents)
+        request.request.ssh = list(sshAgents)
         let directories = sources.directories.sorted().map { RequestDescription.Directory(name: $0) }
         request.request.locals = directories.isEmpty ? nil : directories
         return request
     }
 
     /// Whether others could fetch all that the build read; what steps took from a network does not count.
-    var namesAllSources: Bool { !hasUnknownSources && sources.directories.isEmpty }
+    var hasCompleteMaterials: Bool { !hasUnknownSources && sources.directories.isEmpty }
 }

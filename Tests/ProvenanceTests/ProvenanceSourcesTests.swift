@@ -6,19 +6,19 @@ import Testing
 @testable import Provenance
 
 /// How sources are named so that others find them.
-@Suite struct SourceRecordTests {
+@Suite struct ProvenanceSourcesTests {
     private let digest = Digest.of([1])
     private let amd64 = Platform(os: "linux", architecture: "amd64")
     private let arm64 = Platform(os: "linux", architecture: "arm64")
 
-    private func image(_ name: String, _ platform: Platform? = nil, isLocal: Bool = false) throws -> SourceRecord.Image
+    private func image(_ name: String, _ platform: Platform? = nil, isLocal: Bool = false) throws -> ProvenanceSources.Image
     {
-        SourceRecord.Image(
+        ProvenanceSources.Image(
             reference: try Reference(parsing: name), platform: platform, digest: digest, isLocal: isLocal)
     }
 
     @Test func `images are package addresses with platform and digest`() throws {
-        var sources = SourceRecord()
+        var sources = ProvenanceSources()
         sources.add(try image("busybox", amd64))
         sources.add(try image("busybox", amd64))
         sources.add(try image("localhost:5000/team/tool:1.2", arm64))
@@ -33,11 +33,11 @@ import Testing
     }
 
     @Test func `an image that was looked up by tag and then read by digest is named once, by tag`() throws {
-        var sources = SourceRecord()
+        var sources = ProvenanceSources()
         sources.add(try image("busybox:latest@\(digest)", amd64))
         sources.add(try image("busybox", amd64))
         sources.add(try image("alpine@\(digest)", amd64))
-        sources.dropPinnedTwins()
+        sources.removePinnedDuplicates()
         #expect(
             sources.images.map(\.reference.description) == [
                 "docker.io/library/busybox:latest", "docker.io/library/alpine@\(digest)",
@@ -45,7 +45,7 @@ import Testing
     }
 
     @Test func `of an image that every platform builds on, a platform names its own`() throws {
-        var sources = SourceRecord()
+        var sources = ProvenanceSources()
         for platform in [amd64, arm64] { sources.add(try image("busybox", platform)) }
         sources.add(try image("tool", amd64))
         sources.keepImages(for: arm64, of: [amd64, arm64])
@@ -67,9 +67,9 @@ import Testing
                     ]
                 }))
         let graph = try DefinitionGraph(try builder.definition(of: source))
-        var facts = BuildFacts()
+        var facts = ProvenanceCapture()
         facts.add(graph, pins: Dictionary(uniqueKeysWithValues: graph.vertices.map { ($0.digest, .commit(commit)) }))
-        #expect(facts.namesAllSources)
+        #expect(facts.hasCompleteMaterials)
         let address = "https://xxxxx:xxxxx@host/x.git?a=1&b#main"
         #expect(
             facts.sources.materials == [
@@ -82,7 +82,7 @@ import Testing
     }
 
     @Test func `repositories have their commit, files their digest, and no address a password`() {
-        var sources = SourceRecord()
+        var sources = ProvenanceSources()
         sources.addRepository("https://me:secret@host/x.git#main", commit: String(repeating: "a", count: 40))
         sources.addFile("https://token@host/file", digest: digest)
         #expect(

@@ -1,14 +1,14 @@
 internal import GoFormats
 
 /// The attributes of a cache option, read as Go's `strconv` and `time` read them.
-struct CacheAttributes {
+struct RemoteCacheAttributes {
     let values: [String: String]
 
     subscript(name: String) -> String? { values[name] }
 
     /// The value of a name that has to be there and not empty.
-    func required(_ name: String, _ sentence: String, remedy: String) throws(CacheOptionError) -> String {
-        guard let value = values[name], !value.isEmpty else { throw .missing(sentence, remedy: remedy) }
+    func required(_ name: String, _ message: String, remedy: String) throws(CacheOptionError) -> String {
+        guard let value = values[name], !value.isEmpty else { throw .missing(message, remedy: remedy) }
         return value
     }
 

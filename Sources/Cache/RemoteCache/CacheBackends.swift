@@ -8,7 +8,7 @@ package import Registry
 ///
 /// A node that has a blob and not the client opens the same `CacheTarget` with its proxy of the session; only
 /// directories of the client's are open at its home node alone.
-package struct CacheStores: Sendable {
+package struct CacheBackends: Sendable {
     private let registry: RegistryClient
     private let session: (any StepSession)?
 
@@ -19,10 +19,10 @@ package struct CacheStores: Sendable {
 
     /// The place that a `--cache-from` names.
     package func reader(of target: CacheTarget) throws -> any CacheReader {
-        switch target.place {
+        switch target.backend {
         case .registry(let reference, let isInsecure):
             let repository = repository(reference, isInsecure)
-            return ManifestCache(blobs: RegistryBlobs(repository)) { try await repository.resolve() }
+            return ManifestCacheReader(blobs: RegistryBlobs(repository)) { try await repository.resolve() }
         case .directory(let path, let manifest):
             guard let manifest else {
                 throw CacheOptionError.missing(
@@ -30,27 +30,27 @@ package struct CacheStores: Sendable {
             }
             let store = try directory(path)
             let name = "the directory \(path) of the client"
-            return ManifestCache(blobs: SessionBlobs(store, name: name)) {
+            return ManifestCacheReader(blobs: SessionBlobs(store, name: name)) {
                 guard let size = try await store.size(of: manifest) else {
-                    throw CacheStoreError.missing(manifest, place: name)
+                    throw RemoteCacheError.missing(manifest, backend: name)
                 }
                 return Descriptor(mediaType: MediaType.ociIndex, digest: manifest, size: size)
             }
         case .inline: throw CacheOptionError.unknownType("inline", isExport: false)
-        case .github(let place): return try GitHubCache(place, limits: registry.limits)
-        case .bucket(let place): return S3Cache(place, limits: registry.limits)
+        case .github(let backend): return try GitHubCache(backend, limits: registry.limits)
+        case .bucket(let backend): return S3Cache(backend, limits: registry.limits)
         }
     }
 
     /// The place that a `--cache-to` names; nil for `inline`, whose cache goes into the images themselves.
     package func writer(to target: CacheTarget) throws -> (any CacheWriter)? {
-        switch target.place {
+        switch target.backend {
         case .registry(let reference, let isInsecure):
             RegistryCacheWriter(repository: repository(reference, isInsecure), layout: target.layout)
         case .directory(let path, _): DirectoryCacheWriter(store: try directory(path), layout: target.layout)
         case .inline: nil
-        case .github(let place): try GitHubCache(place, limits: registry.limits)
-        case .bucket(let place): S3Cache(place, limits: registry.limits)
+        case .github(let backend): try GitHubCache(backend, limits: registry.limits)
+        case .bucket(let backend): S3Cache(backend, limits: registry.limits)
         }
     }
 
@@ -59,7 +59,7 @@ package struct CacheStores: Sendable {
     }
 
     private func directory(_ path: String) throws -> any SessionContentStore {
-        guard let client = session as? any ClientSession else { throw CacheStoreError.noSession }
+        guard let client = session as? any ClientSession else { throw RemoteCacheError.noSession }
         return client.contentStore("local:" + path)
     }
 }

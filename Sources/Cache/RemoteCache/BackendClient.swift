@@ -2,19 +2,19 @@ internal import Foundation
 internal import HTTP
 
 /// Requests to the service behind a cache: repeated while it is busy or does not answer, within a bound.
-struct StoreRequests: Sendable {
+struct BackendClient: Sendable {
     /// Largest answer that is no blob.
     static let documentBytesMax = 1 << 20
-    private static let wordsMax = 500
+    private static let messageLengthMax = 500
 
     /// For messages.
-    let place: String
+    let backend: String
     private let client: HTTPClient
     private let backoff: Backoff
 
     /// `attemptsMax` bounds the attempts of one request, in addition to `limits.retry`.
-    init(place: String, limits: HTTPLimits, attemptsMax: Int = .max, environment: HTTPEnvironment = .process) {
-        self.place = place
+    init(backend: String, limits: HTTPLimits, attemptsMax: Int = .max, environment: HTTPEnvironment = .process) {
+        self.backend = backend
         client = HTTPClient(limits: limits, environment: environment)
         backoff = Backoff(limits, attemptsMax: attemptsMax)
     }
@@ -24,42 +24,42 @@ struct StoreRequests: Sendable {
         do {
             return try await client.send(retrying: backoff, make)
         } catch let failure as HTTPFailure {
-            throw CacheStoreError.unreachable(failure.description, place: place)
+            throw RemoteCacheError.unreachable(failure.description, backend: backend)
         }
     }
 
     /// The body of an answer whole, within a bound.
-    func body(of answer: HTTPAnswer, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
+    func body(of response: HTTPAnswer, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
         var bytes: [UInt8] = []
         do {
-            for try await piece in answer.body {
+            for try await piece in response.body {
                 bytes += piece
                 guard bytes.count <= bytesMax else {
-                    throw CacheStoreError.malformed("an answer of more than \(bytesMax) bytes", place: place)
+                    throw RemoteCacheError.malformed("an answer of more than \(bytesMax) bytes", backend: backend)
                 }
             }
         } catch let failure as HTTPFailure {
-            throw CacheStoreError.unreachable(failure.description, place: place)
+            throw RemoteCacheError.unreachable(failure.description, backend: backend)
         }
         return bytes
     }
 
     /// An answer that is no success, as an error.
-    func refusal(_ answer: HTTPAnswer) async -> CacheStoreError {
-        let body = (try? await body(of: answer)) ?? []
-        let text = Self.words(in: String(decoding: body, as: UTF8.self))
-        return .refused(status: answer.status, words: String(text.prefix(Self.wordsMax)), place: place)
+    func responseError(_ response: HTTPAnswer) async -> RemoteCacheError {
+        let body = (try? await body(of: response)) ?? []
+        let text = Self.message(in: String(decoding: body, as: UTF8.self))
+        return .httpStatus(status: response.status, message: String(text.prefix(Self.messageLengthMax)), backend: backend)
     }
 
     /// What a person wants to read of an error in XML or JSON.
-    static func words(in body: String) -> String {
+    static func message(in body: String) -> String {
         if let code = element("Code", in: body) {
             return [code, element("Message", in: body)].compactMap(\.self).joined(separator: ": ")
         }
         if let object = try? JSONDecoder().decode([String: String].self, from: Data(body.utf8)),
-            let words = object["msg"] ?? object["message"] ?? object["code"]
+            let message = object["msg"] ?? object["message"] ?? object["code"]
         {
-            return words
+            return message
         }
         return body.trimmingCharacters(in: .whitespacesAndNewlines)
     }
@@ -85,26 +85,26 @@ struct StoreRequests: Sendable {
         var resumes = backoff
         while offset < size {
             let start = offset
-            let answer = try await send {
+            let response = try await send {
                 var request = try await make(start)
                 request.transfersBlob = true
                 return request
             }
             // A server may ignore the range.
             var skip: Int64
-            switch answer.status {
+            switch response.status {
             case 206: skip = 0
             case 200: skip = offset
-            default: throw await refusal(answer)
+            default: throw await responseError(response)
             }
             do {
-                for try await bytes in answer.body {
+                for try await bytes in response.body {
                     let drop = min(skip, Int64(bytes.count))
                     skip -= drop
                     guard drop < Int64(bytes.count) else { continue }
                     let rest = drop == 0 ? bytes : Array(bytes.dropFirst(Int(drop)))
                     guard offset + Int64(rest.count) <= size else {
-                        throw CacheStoreError.malformed("a blob longer than its \(size) bytes", place: place)
+                        throw RemoteCacheError.malformed("a blob longer than its \(size) bytes", backend: backend)
                     }
                     try await piece(rest)
                     offset += Int64(rest.count)
@@ -112,12 +112,12 @@ struct StoreRequests: Sendable {
             } catch let failure as HTTPFailure {
                 if offset > start { resumes = backoff }
                 guard try await resumes.wait(after: failure.retryReason) else {
-                    throw CacheStoreError.unreachable(failure.description, place: place)
+                    throw RemoteCacheError.unreachable(failure.description, backend: backend)
                 }
                 continue
             }
             guard offset == size else {
-                throw CacheStoreError.malformed("a blob of \(offset) instead of \(size) bytes", place: place)
+                throw RemoteCacheError.malformed("a blob of \(offset) instead of \(size) bytes", backend: backend)
             }
         }
     }

@@ -2,7 +2,7 @@
 ///
 /// An opaque mark hides whatever is below, also what the layer never saw, once the layer is put on another tree (merge
 /// and diff in LLB, rebased images). BuildKit's own layers have no such marks either.
-package enum SpelledDeletions {
+package enum ExplicitWhiteouts {
     /// The entries with plain directories only, then a whiteout for each name of `lower` that an opaque one hid.
     package static func of(_ entries: [LayerEntry], over lower: MergedTree) -> [LayerEntry] {
         guard entries.contains(where: { $0.kind == .directory(isOpaque: true) }) else { return entries }

@@ -1,9 +1,9 @@
 internal import OCI
 
 /// Reads FROM instructions: what a stage builds on, and for which platform.
-struct FromReader {
+struct FromResolver {
     let globals: GlobalArguments
-    let options: BuildOptions
+    let options: DockerfileOptions
 
     /// The plan of the stage with that number, still without instructions.
     func plan(_ stage: Stage, number: Int, _ linter: inout Linter) throws(DockerfileError) -> StagePlan {

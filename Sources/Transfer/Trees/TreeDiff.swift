@@ -1,7 +1,7 @@
 package import OCI
 
 /// The layer that turns one tree into another.
-package struct TreeDifference: Sendable {
+package struct TreeDiff: Sendable {
     /// Where an entry of the difference has its content from.
     package struct Origin: Sendable, Hashable {
         package let layer: Digest
@@ -18,7 +18,7 @@ package struct TreeDifference: Sendable {
     /// By the path of each file of `entries`.
     package private(set) var origins: [[UInt8]: Origin] = [:]
     /// The first path of each group of hard links that the difference has taken in.
-    private var firsts: [Origin: [UInt8]] = [:]
+    private var firstPaths: [Origin: [UInt8]] = [:]
 
     /// Compares two trees.
     ///
@@ -52,11 +52,11 @@ package struct TreeDifference: Sendable {
         // Shared by both trees: nothing below it can differ.
         if let lower, lower === upper { return }
         if upper.isDirectory {
-            let place = entries.count
+            let position = entries.count
             compareChildren(lower, upper, at: path)
             let isSame =
                 lower?.isDirectory == true && lower.map { Self.metadata($0.entry) } == Self.metadata(upper.entry)
-            if !isSame || entries.count > place { entries.insert(upper.entry.at(path), at: place) }
+            if !isSame || entries.count > position { entries.insert(upper.entry.at(path), at: position) }
             return
         }
         if let lower, lower.kind == upper.kind, lower.entry.modified == upper.entry.modified,
@@ -79,11 +79,11 @@ package struct TreeDifference: Sendable {
         entries.sort { $0.path.lexicographicallyPrecedes($1.path) }
         for index in entries.indices {
             guard let origin = origins[entries[index].path] else { continue }
-            if let first = firsts[origin] {
+            if let first = firstPaths[origin] {
                 entries[index].kind = .hardlink(target: first)
                 origins[entries[index].path] = nil
             } else {
-                firsts[origin] = entries[index].path
+                firstPaths[origin] = entries[index].path
             }
         }
     }

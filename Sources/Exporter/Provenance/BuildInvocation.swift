@@ -1,9 +1,9 @@
 package import OCI
 
 /// What a predicate tells of the run itself.
-package struct BuildRun: Sendable {
+package struct BuildInvocation: Sendable {
     /// Who answered for a step.
-    package struct Place: Sendable, Hashable {
+    package struct StepPlacement: Sendable, Hashable {
         /// The node's name.
         package var node: String
         /// Whether it ran the step for this build, ran it for another one, or had its result.
@@ -35,11 +35,11 @@ package struct BuildRun: Sendable {
     package var platform: Platform
     /// Version of the built-in Dockerfile frontend.
     package var dockerfileVersion: String
-    package var added = OperatorFields()
+    package var customFields = CustomProvenanceFields()
     /// Whose defaults the build used.
     package var compatibilityVersion: Int?
     /// By vertex, as far as it is known.
-    package var places: [Digest: Place] = [:]
+    package var placements: [Digest: StepPlacement] = [:]
     /// The layers of each vertex's outputs, lowest first; nil where it has no such output.
     package var outputs: [Digest: [[Layer]?]] = [:]
 

@@ -5,7 +5,7 @@ package import OCI
 /// Its chunks are some of the whole layer's, so that a holder of the whole serves it without knowing of parts: the puller
 /// asks with the whole layer's ordinals. It has its own manifest and id, which what comes is checked against; it is never
 /// taken for the whole.
-package struct LayerPart: Sendable {
+package struct PartialLayer: Sendable {
     package let whole: Digest
     package let manifest: LayerManifest
     /// Bytes of the whole layer's content that the part does without.

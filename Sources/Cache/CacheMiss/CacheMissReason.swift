@@ -1,5 +1,5 @@
 /// One reason for which a step was not taken from the cache.
-package struct Reason: Sendable, Hashable {
+package struct CacheMissReason: Sendable, Hashable {
     /// Raw values are what scripts read.
     package enum Kind: String, Sendable {
         case file, argument, variable, command, image, source, platform, mount, option

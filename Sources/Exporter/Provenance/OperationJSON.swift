@@ -5,9 +5,9 @@ internal import SwiftProtobuf
 
 /// LLB messages in the JSON that BuildKit's readers take: numbers for enums and long integers, and the cases of a choice
 /// one level deeper than protobuf's own JSON has them.
-enum OperationText {
+enum OperationJSON {
     /// Attributes that name a client's session, which is over when somebody reads this.
-    private static let passing: Set<String> = ["local.session", "local.unique", "oci.session"]
+    private static let sessionAttributes: Set<String> = ["local.session", "local.unique", "oci.session"]
     private static let operations: Set<String> = ["exec", "source", "file", "build", "merge", "diff", "passthrough"]
     private static let actions: Set<String> = ["copy", "mkfile", "mkdir", "rm", "symlink"]
 
@@ -16,7 +16,7 @@ enum OperationText {
         var operation = operation
         operation.inputs = []
         if case .source(var source)? = operation.op {
-            source.attrs = source.attrs.filter { !passing.contains($0.key) }
+            source.attrs = source.attrs.filter { !sessionAttributes.contains($0.key) }
             source.identifier = Redaction.address(source.identifier)
             if let address = source.attrs["git.fullurl"] { source.attrs["git.fullurl"] = Redaction.address(address) }
             operation.op = .source(source)

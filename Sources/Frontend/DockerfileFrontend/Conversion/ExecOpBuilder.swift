@@ -3,7 +3,7 @@ internal import LLB
 internal import OCI
 
 /// The parts of an exec op before mounts and inputs have their numbers.
-struct ExecAssembly {
+struct ExecOpBuilder {
     struct Mount {
         enum Kind: Hashable {
             case bind
@@ -25,13 +25,13 @@ struct ExecAssembly {
     var mounts: [Mount] = []
     var secretMounts: [Pb_Mount] = []
     var secretVariables: [Pb_SecretEnv] = []
-    var agents: [Pb_Mount] = []
+    var sshAgents: [Pb_Mount] = []
     var network = Pb_NetMode.unset
     var security = Pb_SecurityMode.sandbox
     var devices: [Pb_CDIDevice] = []
 
     /// Takes over the flags of RUN, and what the request says of all containers.
-    mutating func set(_ run: Instruction.Run, _ options: BuildOptions) {
+    mutating func set(_ run: Instruction.Run, _ options: DockerfileOptions) {
         meta.hostname = options.hostname
         meta.cgroupParent = options.cgroupParent
         meta.ulimit = options.ulimits
@@ -80,17 +80,17 @@ struct ExecAssembly {
         secretMounts.append(message)
     }
 
-    mutating func addAgent(_ mount: RunMount) {
+    mutating func addSSHAgent(_ mount: RunMount) {
         var message = Pb_Mount()
         message.input = -1
-        message.dest = mount.target.isEmpty ? "/run/buildkit/ssh_agent.\(agents.count)" : mount.target
+        message.dest = mount.target.isEmpty ? "/run/buildkit/ssh_agent.\(sshAgents.count)" : mount.target
         message.mountType = .ssh
         message.sshopt.id = mount.id
         message.sshopt.uid = mount.uid ?? 0
         message.sshopt.gid = mount.gid ?? 0
         message.sshopt.mode = mount.mode ?? 0o600
         message.sshopt.optional = !mount.isRequired
-        agents.append(message)
+        sshAgents.append(message)
     }
 
     /// Numbers mounts and inputs and adds the op; gives the new root file system.
@@ -100,7 +100,7 @@ struct ExecAssembly {
     ) -> DefinitionBuilder.Edge {
         var exec = Pb_ExecOp()
         exec.meta = meta
-        if let agent = agents.first, !meta.env.contains(where: { $0.hasPrefix("SSH_AUTH_SOCK=") }) {
+        if let agent = sshAgents.first, !meta.env.contains(where: { $0.hasPrefix("SSH_AUTH_SOCK=") }) {
             exec.meta.env.append("SSH_AUTH_SOCK=" + agent.dest)
         }
         exec.network = network
@@ -137,7 +137,7 @@ struct ExecAssembly {
             }
             exec.mounts.append(message)
         }
-        exec.mounts += secretMounts + agents
+        exec.mounts += secretMounts + sshAgents
         return builder.add(.exec(exec), inputs: inputs, platform: platform, metadata: metadata, locations: locations)
     }
 }

@@ -1,7 +1,7 @@
 package import OCI
 
 /// A cache as it was found at one place: its keys, and the blobs that the place has.
-package struct FoundCache: Sendable, Hashable {
+package struct ImportedCache: Sendable, Hashable {
     /// Annotation with a layer's digest when uncompressed.
     package static let diffIDAnnotation = "containerd.io/uncompressed"
     /// Annotation with the time at which a layer was made.
@@ -33,8 +33,8 @@ package struct FoundCache: Sendable, Hashable {
 
 extension Descriptor {
     /// The layer's digest when uncompressed, as its annotation says.
-    package var diffID: Digest? { annotations?[FoundCache.diffIDAnnotation].flatMap { Digest($0) } }
+    package var diffID: Digest? { annotations?[ImportedCache.diffIDAnnotation].flatMap { Digest($0) } }
 
     /// When the layer was made, in nanoseconds since 1970, as its annotation says.
-    package var created: Int64? { CacheTime.nanoseconds(annotations?[FoundCache.createdAnnotation]) }
+    package var created: Int64? { CacheTime.nanoseconds(annotations?[ImportedCache.createdAnnotation]) }
 }

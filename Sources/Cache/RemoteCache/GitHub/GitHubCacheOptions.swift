@@ -1,5 +1,5 @@
 /// Where GitHub's cache service is, and who asks it (cache type `gha`).
-package struct GitHubPlace: Sendable, Hashable {
+package struct GitHubCacheOptions: Sendable, Hashable {
     static let attributes: Set<String> = [
         "scope", "token", "url", "url_v2", "version", "timeout", "repository", "ghtoken",
     ]
@@ -12,7 +12,7 @@ package struct GitHubPlace: Sendable, Hashable {
     /// How long a busy service is asked again.
     package var timeout: Duration
 
-    init(_ attributes: CacheAttributes) throws(CacheOptionError) {
+    init(_ attributes: RemoteCacheAttributes) throws(CacheOptionError) {
         let remedy =
             "the build has to run in GitHub Actions with the runtime's variables, as docker/build-push-action gives them"
         scope = attributes["scope"] ?? "buildkit"

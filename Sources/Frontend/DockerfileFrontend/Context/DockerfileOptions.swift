@@ -3,7 +3,7 @@ internal import LLB
 internal import OCI
 
 /// The attributes of a build, checked and typed.
-struct BuildOptions: Sendable {
+struct DockerfileOptions: Sendable {
     var attributes: [String: String]
     var filename: String
     var target: String
@@ -17,7 +17,7 @@ struct BuildOptions: Sendable {
     /// Nil: cache is used.
     ///
     /// Empty: nothing is taken from it. Else the stages that ignore it.
-    var uncachedStages: [String]?
+    var noCacheStages: [String]?
     var extraHosts: [(host: String, address: String)]
     /// Bytes of /dev/shm; 0 is the runtime's default.
     var shmBytes: Int64
@@ -43,20 +43,20 @@ struct BuildOptions: Sendable {
         labels = Self.entries(attributes, prefix: "label:")
         contextAddress = attributes[attributes["contextkey"] ?? "context"] ?? ""
         dockerfileName = attributes["dockerfilekey"] ?? "dockerfile"
-        uncachedStages = attributes["no-cache"].map { Self.list($0) }
+        noCacheStages = attributes["no-cache"].map { Self.list($0) }
         cgroupParent = attributes["cgroup-parent"] ?? ""
         let sandboxName = buildArguments["BUILDKIT_SANDBOX_HOSTNAME"] ?? ""
         hostname = sandboxName.isEmpty ? attributes["hostname"] ?? "" : sandboxName
         cacheNamespace = buildArguments["BUILDKIT_CACHE_MOUNT_NS"] ?? ""
         platforms = try Self.platforms(attributes["platform"] ?? "")
         let multi = attributes["multi-platform"] ?? buildArguments["BUILDKIT_MULTI_PLATFORM"] ?? ""
-        guard let asksForMany = multi.isEmpty ? false : GoBool.parse(multi) else {
-            throw Self.fault("invalid boolean value for multi-platform: \(multi)")
+        guard let requestsMultiPlatform = multi.isEmpty ? false : GoBool.parse(multi) else {
+            throw Self.failure("invalid boolean value for multi-platform: \(multi)")
         }
-        guard asksForMany || multi.isEmpty || platforms.count < 2 else {
-            throw Self.fault("conflicting config: returning multiple target platforms is not allowed")
+        guard requestsMultiPlatform || multi.isEmpty || platforms.count < 2 else {
+            throw Self.failure("conflicting config: returning multiple target platforms is not allowed")
         }
-        isMultiPlatform = asksForMany || platforms.count > 1
+        isMultiPlatform = requestsMultiPlatform || platforms.count > 1
         extraHosts = try Self.hosts(attributes["add-hosts"] ?? "")
         shmBytes = try Self.number(attributes, "shm-size") ?? 0
         ulimits = try Self.ulimits(attributes["ulimit"] ?? "")
@@ -65,19 +65,19 @@ struct BuildOptions: Sendable {
         case "", "sandbox", "default": network = .unset
         case "host": network = .host
         case "none": network = .none
-        case let other: throw Self.fault("invalid network mode \(other): use host, none or sandbox")
+        case let other: throw Self.failure("invalid network mode \(other): use host, none or sandbox")
         }
         resolveMode = attributes["image-resolve-mode"].flatMap { $0.isEmpty ? nil : $0 } ?? "default"
         guard ["default", "pull", "local"].contains(resolveMode) else {
-            throw Self.fault("invalid image-resolve-mode: \(resolveMode)")
+            throw Self.failure("invalid image-resolve-mode: \(resolveMode)")
         }
     }
 
     /// Whether steps of the stage must run even if their results are known.
     func ignoresCache(stage names: [String]) -> Bool {
-        guard let uncachedStages else { return false }
-        guard !uncachedStages.isEmpty else { return true }
-        return uncachedStages.contains { wanted in names.contains { $0.lowercased() == wanted.lowercased() } }
+        guard let noCacheStages else { return false }
+        guard !noCacheStages.isEmpty else { return true }
+        return noCacheStages.contains { wanted in names.contains { $0.lowercased() == wanted.lowercased() } }
     }
 
     /// The context that the client gives instead of a stage or image of that name; nil when it gives none.
@@ -136,12 +136,12 @@ struct BuildOptions: Sendable {
         var result: [Platform] = []
         for name in list(text) {
             guard let platform = Platform(name) else {
-                throw fault("failed to parse target platform \(name): expected os/architecture[/variant]")
+                throw failure("failed to parse target platform \(name): expected os/architecture[/variant]")
             }
             if !result.contains(platform) { result.append(platform) }
         }
         guard result.count <= DockerfileLimits.platformsMax else {
-            throw fault("\(result.count) platforms asked for, at most \(DockerfileLimits.platformsMax) are allowed")
+            throw failure("\(result.count) platforms asked for, at most \(DockerfileLimits.platformsMax) are allowed")
         }
         return result
     }
@@ -149,26 +149,26 @@ struct BuildOptions: Sendable {
     private static func hosts(_ text: String) throws(DockerfileError) -> [(host: String, address: String)] {
         try list(text).map { (entry) throws(DockerfileError) in
             let parts = entry.split(separator: "=", maxSplits: 1).map(String.init)
-            guard parts.count == 2 else { throw fault("invalid key-value pair \(entry): add-hosts wants host=address") }
+            guard parts.count == 2 else { throw failure("invalid key-value pair \(entry): add-hosts wants host=address") }
             // IPv6 addresses have colons, IPv4 ones four numbers.
             let numbers = parts[1].split(separator: ".", omittingEmptySubsequences: false).compactMap { UInt8($0) }
             let isAddress = numbers.count == 4 && parts[1].count { $0 == "." } == 3
             guard
                 isAddress || (parts[1].contains(":") && parts[1].allSatisfy { $0.isHexDigit || $0 == ":" || $0 == "." })
-            else { throw fault("failed to parse additional hosts: failed to parse IP \(parts[1])") }
+            else { throw failure("failed to parse additional hosts: failed to parse IP \(parts[1])") }
             return (parts[0].lowercased(), parts[1])
         }
     }
 
     /// Highest processor or memory node that may be named, as BuildKit has it.
-    private static let setMemberMax = 8192
+    private static let cpusetMemberMax = 8192
 
-    private static let limitNames: Set<String> = [
+    private static let ulimitNames: Set<String> = [
         "core", "cpu", "data", "fsize", "locks", "memlock", "msgqueue", "nice", "nofile", "nproc", "rss", "rtprio",
         "rttime", "sigpending", "stack",
     ]
 
-    static func fault(_ message: String) -> DockerfileError { DockerfileError(.invalidAttribute, message) }
+    static func failure(_ message: String) -> DockerfileError { DockerfileError(.invalidAttribute, message) }
 
     static func list(_ text: String) -> [String] {
         text.split(separator: ",").map { String($0.trimmed) }.filter { !$0.isEmpty }
@@ -176,7 +176,7 @@ struct BuildOptions: Sendable {
 
     static func number(_ attributes: [String: String], _ key: String) throws(DockerfileError) -> Int64? {
         guard let text = attributes[key], !text.isEmpty else { return nil }
-        guard let value = Int64(text) else { throw fault("invalid \(key) value: \(text): it is no whole number") }
+        guard let value = Int64(text) else { throw failure("invalid \(key) value: \(text): it is no whole number") }
         return value
     }
 
@@ -186,14 +186,14 @@ struct BuildOptions: Sendable {
             let parts = entry.split(separator: "=", maxSplits: 1).map(String.init)
             let values = parts.count == 2 ? parts[1].split(separator: ":").map { Int64($0) } : []
             guard (1...2).contains(values.count), let soft = values[0], let hard = values[values.count - 1] else {
-                throw fault("invalid ulimit \(entry): expected name=soft[:hard]")
+                throw failure("invalid ulimit \(entry): expected name=soft[:hard]")
             }
-            guard limitNames.contains(parts[0]) else {
-                throw fault(
-                    "invalid ulimit type: \(parts[0])" + GoText.hint(for: parts[0], among: limitNames.sorted()))
+            guard ulimitNames.contains(parts[0]) else {
+                throw failure(
+                    "invalid ulimit type: \(parts[0])" + GoText.hint(for: parts[0], among: ulimitNames.sorted()))
             }
             guard hard == -1 || (soft != -1 && soft <= hard) else {
-                throw fault("invalid ulimit \(entry): the soft limit must be less than or equal to the hard limit")
+                throw failure("invalid ulimit \(entry): the soft limit must be less than or equal to the hard limit")
             }
             var limit = Pb_Ulimit()
             limit.name = parts[0]
@@ -210,8 +210,8 @@ struct BuildOptions: Sendable {
         resources.cpuShares = UInt64(try positive(attributes, "cpushares"))
         resources.cpuPeriod = UInt64(try positive(attributes, "cpuperiod"))
         resources.cpuQuota = try positive(attributes, "cpuquota")
-        resources.cpusetCpus = try numberSet(attributes, "cpusetcpus")
-        resources.cpusetMems = try numberSet(attributes, "cpusetmems")
+        resources.cpusetCpus = try cpuset(attributes, "cpusetcpus")
+        resources.cpusetMems = try cpuset(attributes, "cpusetmems")
         return resources == Pb_LinuxResources() ? nil : resources
     }
 
@@ -221,19 +221,19 @@ struct BuildOptions: Sendable {
     ) throws(DockerfileError) -> Int64 {
         guard let value = try number(attributes, key) else { return 0 }
         guard value > 0 || (allowsUnlimited && value == -1) else {
-            throw fault("invalid \(key) value: \(value): must be \(allowsUnlimited ? "-1 (unlimited) or " : "")> 0")
+            throw failure("invalid \(key) value: \(value): must be \(allowsUnlimited ? "-1 (unlimited) or " : "")> 0")
         }
         return value
     }
 
     /// Numbers and ranges, `0-3,5`.
-    private static func numberSet(_ attributes: [String: String], _ key: String) throws(DockerfileError) -> String {
+    private static func cpuset(_ attributes: [String: String], _ key: String) throws(DockerfileError) -> String {
         let text = attributes[key] ?? ""
         for part in list(text) {
             let ends = part.split(separator: "-", omittingEmptySubsequences: false).map { Int(String($0.trimmed)) }
             guard (1...2).contains(ends.count), let low = ends[0], let high = ends[ends.count - 1], low >= 0,
-                low <= high, high <= setMemberMax
-            else { throw fault("invalid \(key) value: \(text): invalid cpuset element \(GoText.quoted(part))") }
+                low <= high, high <= cpusetMemberMax
+            else { throw failure("invalid \(key) value: \(text): invalid cpuset element \(GoText.quoted(part))") }
         }
         return text
     }

@@ -12,7 +12,7 @@
 /// | -5 | 0.49 | 550 | 1,530 |
 ///
 /// Bytes that do not shrink go as they are.
-package struct CompressionChoice: Sendable {
+package struct CompressionPolicy: Sendable {
     /// Bytes a second beyond which compressing takes longer than sending.
     package static let linkRateMax = 250_000_000.0
     /// Up to these rates of the link, in bytes a second, levels 3, 1 and -3 are worth their time.

@@ -3,13 +3,13 @@ internal import LLB
 internal import OCI
 
 /// Finds the time that SOURCE_DATE_EPOCH means: a number of seconds, or the time of a source that it names.
-struct SourceDate {
+struct SourceDateEpoch {
     static let argument = "SOURCE_DATE_EPOCH"
     /// Seconds whose nanoseconds fit 64 bits: 1677 to 2262.
     private static let secondsMax: Int64 = 9_223_372_036
 
     let file: ParsedDockerfile
-    let options: BuildOptions
+    let options: DockerfileOptions
     let loader: ContextLoader
     /// The main build context.
     let context: ContextSource
@@ -18,7 +18,7 @@ struct SourceDate {
 
     /// Seconds since 1970, from the build arguments, else from the global ARG; nil when neither gives a time.
     func seconds() async throws -> Int64? {
-        guard let text = globals.given[Self.argument] ?? globals.variables[Self.argument] else { return nil }
+        guard let text = globals.provided[Self.argument] ?? globals.variables[Self.argument] else { return nil }
         var epoch = Int64(text)
         if epoch == nil, !text.isEmpty { epoch = try await time(ofSource: text) }
         if let epoch, !(-Self.secondsMax...Self.secondsMax).contains(epoch) {
@@ -74,7 +74,7 @@ struct SourceDate {
         guard let name = source.attrs["http.filename"], !name.isEmpty else { return nil }
         var builder = DefinitionBuilder()
         let file = builder.addSource(source.identifier, source.attrs, name: label)
-        let count = ContextLoader.archiveMarkBytes
+        let count = ContextLoader.archiveHeaderBytes
         guard
             let start = try await loader.environment.readFile(
                 name, bytesMax: count, in: try builder.definition(of: file)),
@@ -93,12 +93,12 @@ struct SourceDate {
 
     /// The file or repository that a stage downloads: one that gives the time does nothing else.
     private func download(of stage: Stage) throws(DockerfileError) -> Pb_SourceOp {
-        do throws(DockerfileError) { return try loneDownload(of: stage) } catch {
+        do throws(DockerfileError) { return try singleDownload(of: stage) } catch {
             throw error.located(at: [stage.lines])
         }
     }
 
-    private func loneDownload(of stage: Stage) throws(DockerfileError) -> Pb_SourceOp {
+    private func singleDownload(of stage: Stage) throws(DockerfileError) -> Pb_SourceOp {
         var values = globals.variables
         values.remove(Self.argument)
         guard try globals.expand(stage.baseName, values).text == "scratch" else {
@@ -109,14 +109,14 @@ struct SourceDate {
             switch instruction.body {
             case .arg(let arguments):
                 for argument in arguments {
-                    if let given = globals.given[argument.name] {
-                        values.set(argument.name, given)
+                    if let provided = globals.provided[argument.name] {
+                        values.set(argument.name, provided)
                     } else if let value = argument.value {
                         values.set(argument.name, try globals.expand(value, values).text)
                     }
                 }
             case .copy(let copy) where copy.isAdd:
-                guard found == nil, copy.sources.count == 1, copy.contents.isEmpty else { throw Self.notAlone }
+                guard found == nil, copy.sources.count == 1, copy.contents.isEmpty else { throw Self.missingSingleAdd }
                 found = try source(of: copy, values)
             default:
                 throw DockerfileError(
@@ -125,11 +125,11 @@ struct SourceDate {
                         + "\(instruction.keyword) instruction", lines: [instruction.lines])
             }
         }
-        guard let found else { throw Self.notAlone }
+        guard let found else { throw Self.missingSingleAdd }
         return found
     }
 
-    private static var notAlone: DockerfileError {
+    private static var missingSingleAdd: DockerfileError {
         DockerfileError(.invalidInstruction, "\(argument) stage must contain exactly one remote ADD")
     }
 

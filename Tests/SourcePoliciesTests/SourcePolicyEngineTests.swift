@@ -2,7 +2,7 @@ import LLB
 import SourcePolicies
 import Testing
 
-struct SourceRulesTests {
+struct SourcePolicyEngineTests {
     private typealias Rule = SourcePolicy.Rule
 
     private static func source(_ identifier: String, _ attributes: [String: String] = [:]) -> Pb_SourceOp {
@@ -15,7 +15,7 @@ struct SourceRulesTests {
     /// What becomes of a source, or why it is refused.
     private static func outcome(_ rules: [[Rule]], _ source: Pb_SourceOp) -> String {
         do {
-            let result = try SourceRules(rules.map { SourcePolicy(rules: $0) }).apply(to: source)
+            let result = try SourcePolicyEngine(rules.map { SourcePolicy(rules: $0) }).apply(to: source)
             let attributes = result.attrs.sorted { $0.key < $1.key }.map { " \($0.key)=\($0.value)" }
             return result.identifier + attributes.joined()
         } catch {

@@ -5,7 +5,7 @@ package import LLB
 ///
 /// Within a policy the last rule that matches decides between allow and deny. A conversion ends the round, and all
 /// policies see the new source.
-package struct SourceRules: Sendable {
+package struct SourcePolicyEngine: Sendable {
     /// Most conversions of one source; rules may convert in a circle.
     static let conversionsMax = 20
 

@@ -3,7 +3,7 @@ package import OCI
 /// Cuts a file's bytes, which come from front to back, into the pieces of `ChunkedContent`.
 ///
 /// Takes 4 MiB of memory for a file of more than 64 KiB.
-package struct ContentCutter: ~Copyable {
+package struct ContentChunker: ~Copyable {
     /// Hashes ranges of a buffer; a shell may do so on several threads.
     package typealias HashRanges = (UnsafeRawBufferPointer, [Range<Int>]) -> [Digest]
 
@@ -20,7 +20,7 @@ package struct ContentCutter: ~Copyable {
     private var pieces: [ChunkedContent.Piece] = []
 
     /// Takes `size` bytes in all.
-    package init(size: Int64, hashRanges: @escaping HashRanges = ContentCutter.hash) {
+    package init(size: Int64, hashRanges: @escaping HashRanges = ContentChunker.hash) {
         self.size = size
         self.hashRanges = hashRanges
         let bytes = size > Int64(Self.bufferBytes) ? Self.bufferBytes : Int(max(1, size))
@@ -68,7 +68,7 @@ package struct ContentCutter: ~Copyable {
     }
 
     /// Where the next bytes can be written by whoever reads them from a file; `advance` says how many came.
-    package var room: UnsafeMutableRawBufferPointer { UnsafeMutableRawBufferPointer(rebasing: buffer[filled...]) }
+    package var freeSpace: UnsafeMutableRawBufferPointer { UnsafeMutableRawBufferPointer(rebasing: buffer[filled...]) }
 
     package mutating func advance(by count: Int) {
         filled += count

@@ -2,12 +2,12 @@ internal import FoundationEssentials
 internal import GoFormats
 
 /// What the operator of a node adds to the provenance of all builds, such as the name of the site.
-package struct OperatorFields: Sendable, Hashable {
+package struct CustomProvenanceFields: Sendable, Hashable {
     /// Longest file with such fields.
     package static let bytesMax = 1 << 20
 
     /// Names that mean something already, in one of the two forms.
-    private static let taken: Set<String> = ["buildConfig", "builderPlatform", "dockerfileVersion", "platform"]
+    private static let reservedNames: Set<String> = ["buildConfig", "builderPlatform", "dockerfileVersion", "platform"]
 
     private(set) var members: [String: JSONValue] = [:]
 
@@ -21,7 +21,7 @@ package struct OperatorFields: Sendable, Hashable {
         guard let object = try? JSONDecoder().decode([String: JSONValue].self, from: Data(text)) else {
             throw .fields(file, "it is no JSON object")
         }
-        if let name = object.keys.sorted().first(where: Self.taken.contains) {
+        if let name = object.keys.sorted().first(where: Self.reservedNames.contains) {
             throw .fields(file, "\(name) is a field of every provenance; choose another name")
         }
         members.merge(object) { $1 }

@@ -3,7 +3,7 @@ internal import ImageSource
 package import OCI
 
 /// A cache behind a manifest, in a registry or in a directory of the client's; also the inline caches of an image.
-struct ManifestCache: CacheReader {
+struct ManifestCacheReader: CacheReader {
     /// Documents that are read of one image: its indexes, manifests and configs.
     private static let documentsMax = 200
     private static let documentBytesMax = 4 << 20
@@ -18,7 +18,7 @@ struct ManifestCache: CacheReader {
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
         let bytes = try await blobs.document(descriptor, bytesMax: bytesMax)
         guard Digest.of(bytes) == descriptor.digest else {
-            throw CacheStoreError.wrongBytes(descriptor.digest, place: name)
+            throw RemoteCacheError.digestMismatch(descriptor.digest, backend: name)
         }
         return bytes
     }
@@ -30,16 +30,16 @@ struct ManifestCache: CacheReader {
     /// The caches at and below the root: manifests of caches, and those that the configs of images carry.
     ///
     /// `docker buildx imagetools create` (0.34) puts an index around the manifest of a cache that it gives another tag.
-    func caches() async throws -> [FoundCache] {
+    func caches() async throws -> [ImportedCache] {
         let root = try await self.root()
         var seen: Set<Digest> = [root.digest]
         var waiting = [try await document(root, bytesMax: Self.documentBytesMax)]
-        var found: [FoundCache] = []
+        var found: [ImportedCache] = []
         while let next = waiting.popLast() {
-            let manifest = try CacheManifest(json: next, place: name)
+            let manifest = try CacheManifest(json: next, backend: name)
             if let config = manifest.config {
                 found.append(
-                    FoundCache(
+                    ImportedCache(
                         config: try CacheConfig(json: try await document(config, bytesMax: CacheConfig.bytesMax)),
                         blobs: Dictionary(manifest.blobs.map { ($0.digest, $0) }) { first, _ in first }))
             } else if manifest.images.isEmpty, let cache = try await inlineCache(next) {
@@ -47,7 +47,7 @@ struct ManifestCache: CacheReader {
             }
             for image in manifest.images where seen.insert(image.digest).inserted {
                 guard seen.count <= Self.documentsMax else {
-                    throw CacheStoreError.malformed("it has more than \(Self.documentsMax) images", place: name)
+                    throw RemoteCacheError.malformed("it has more than \(Self.documentsMax) images", backend: name)
                 }
                 waiting.append(try await document(image, bytesMax: Self.documentBytesMax))
             }
@@ -55,7 +55,7 @@ struct ManifestCache: CacheReader {
         return found
     }
 
-    private func inlineCache(_ manifest: [UInt8]) async throws -> FoundCache? {
+    private func inlineCache(_ manifest: [UInt8]) async throws -> ImportedCache? {
         guard let image = try? JSONDecoder().decode(ImageManifest.self, from: Data(manifest)), !image.layers.isEmpty
         else { return nil }
         let config = try await document(image.config, bytesMax: CacheConfig.bytesMax)
@@ -94,7 +94,7 @@ package enum InlineCache {
     }
 
     /// The cache of an image with that config and those layers, the lowest first; nil when it carries none.
-    package static func read(_ config: [UInt8], layers: [Descriptor]) throws(CacheConfigError) -> FoundCache? {
+    package static func read(_ config: [UInt8], layers: [Descriptor]) throws(CacheConfigError) -> ImportedCache? {
         // Attestations have configs too, and not always an image's.
         guard let image = try? JSONDecoder().decode(Config.self, from: Data(config)), let records = image.records,
             let diffIDs = image.rootfs?.diffIDs, diffIDs.count == layers.count
@@ -104,13 +104,13 @@ package enum InlineCache {
         for (index, layer) in layers.enumerated() {
             var layer = layer
             layer.annotations = layer.annotations ?? [:]
-            layer.annotations?[FoundCache.diffIDAnnotation] = diffIDs[index].description
+            layer.annotations?[ImportedCache.diffIDAnnotation] = diffIDs[index].description
             if times.indices.contains(index), let time = times[index] {
-                layer.annotations?[FoundCache.createdAnnotation] = time
+                layer.annotations?[ImportedCache.createdAnnotation] = time
             }
             blobs[layer.digest] = layer
         }
-        return FoundCache(
+        return ImportedCache(
             config: try CacheConfig(inlineRecords: [UInt8](records), layers: layers.map(\.digest)), blobs: blobs)
     }
 }

@@ -1,7 +1,7 @@
 internal import GoFormats
 
 /// SLSA provenance v0.2, which older verifiers read: the same facts in other places.
-package struct OldProvenancePredicate: Sendable, Encodable {
+package struct ProvenancePredicateV02: Sendable, Encodable {
     package struct Invocation: Sendable, Encodable {
         package var configSource: ConfigSource
         package var parameters: RequestDescription.Parameters
@@ -17,11 +17,11 @@ package struct OldProvenancePredicate: Sendable, Encodable {
     package struct Environment: Sendable, Hashable, Encodable {
         package var platform: String
         package var dockerfileVersion: String?
-        package var added = OperatorFields()
+        package var customFields = CustomProvenanceFields()
 
         package func encode(to encoder: any Encoder) throws {
             var fields = encoder.container(keyedBy: FieldName.self)
-            for (name, value) in added.members { try fields.encode(value, forKey: FieldName(name)) }
+            for (name, value) in customFields.members { try fields.encode(value, forKey: FieldName(name)) }
             try fields.encode(platform, forKey: FieldName("platform"))
             try fields.encodeIfPresent(dockerfileVersion, forKey: FieldName("dockerfileVersion"))
         }
@@ -67,7 +67,7 @@ package struct OldProvenancePredicate: Sendable, Encodable {
             environment: Environment(
                 platform: definition.internalParameters.builderPlatform,
                 dockerfileVersion: definition.internalParameters.dockerfileVersion,
-                added: definition.internalParameters.added))
+                customFields: definition.internalParameters.customFields))
         buildConfig = definition.internalParameters.buildConfig
         metadata = Metadata(
             buildInvocationID: run.invocationId, buildStartedOn: run.startedOn, buildFinishedOn: run.finishedOn,

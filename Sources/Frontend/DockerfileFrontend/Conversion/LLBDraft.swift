@@ -2,7 +2,7 @@ internal import FoundationEssentials
 internal import LLB
 
 /// LLB in the making, with the Dockerfile that its vertices come from and the warnings about that file.
-struct GraphDraft {
+struct LLBDraft {
     var builder = DefinitionBuilder()
     var linter: Linter
     private let sourceFile: Int32
