@@ -30,7 +30,7 @@ internal import Testing
         let two = try store.layer("printf 123 > b").layers[0]
         let again = try SnapshotStore(root: store.root + "/store")
         #expect(again.totals == (layers: 2, bytes: 0))
-        again.learn([(one.id, 5), (Digest.of([1]), 100)])
+        again.setSizes([(one.id, 5), (Digest.of([1]), 100)])
         #expect(again.totals == (layers: 2, bytes: 5))
         #expect(try again.recount() == [two.id])
         #expect(try again.bytes(of: two.id) == 3)
@@ -59,7 +59,7 @@ internal import Testing
         inventory.found(Array(layers[..<10]))
         #expect(Set(inventory.recent) == Set(layers[..<10]))
         for layer in layers[10...] { inventory.add(layer, bytes: 1) }
-        for layer in [5, 6, 5] { inventory.note(layers[layer]) }
+        for layer in [5, 6, 5] { inventory.touch(layers[layer]) }
         inventory.remove(layers[6])
         #expect(inventory.recent.prefix(3) == [layers[5], layers[2_999], layers[2_998]])
         #expect(inventory.recent.count <= 2 * LayerInventory.recentMax)

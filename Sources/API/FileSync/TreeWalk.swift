@@ -1,6 +1,7 @@
 internal import Files
 internal import Foundation
 internal import Glibc
+internal import PathPatterns
 internal import Protos
 
 /// Walks a tree in component order and describes each entry that a filter allows.
@@ -22,12 +23,7 @@ struct TreeWalk {
     private var ready: ArraySlice<Fsutil_Types_Stat> = []
     private var directory: DirectoryHandle
     /// First path seen of each inode with several names.
-    private var linked: [Inode: String] = [:]
-
-    private struct Inode: Hashable {
-        let device: UInt64
-        let number: UInt64
-    }
+    private var linked: [InodeID: String] = [:]
 
     init(root: DirectoryHandle, filter: PathFilter, resetsOwner: Bool) throws {
         self.root = root
@@ -125,11 +121,47 @@ struct TreeWalk {
             entry.devmajor = Int64(DeviceNumber(found.st_rdev).major)
             entry.devminor = Int64(DeviceNumber(found.st_rdev).minor)
         case S_IFREG where found.st_nlink > 1 && isAllowed:
-            let inode = Inode(device: UInt64(found.st_dev), number: UInt64(found.st_ino))
+            let inode = InodeID(found)
             if let first = linked[inode] { entry.linkname = first } else { linked[inode] = path }
         default: break
         }
         entry.xattrs = directory.extendedAttributes(name).mapValues { Data($0) }
         return entry
+    }
+}
+
+/// Identifies a file regardless of its hard links.
+struct InodeID: Hashable {
+    let device: UInt64
+    let number: UInt64
+
+    init(_ file: Glibc.stat) { (device, number) = (UInt64(file.st_dev), UInt64(file.st_ino)) }
+}
+
+/// Which entries of a tree are sent: include and exclude patterns, with links followed into more includes.
+struct PathFilter: Sendable {
+    /// Nil includes everything.
+    private let includes: PatternMatcher?
+    private let excludes: PatternMatcher?
+
+    /// Paths in `follow` are included with every symbolic link on their way, and what those lead to.
+    init(includes: [String], excludes: [String], follow: [String], root: DirectoryHandle) throws {
+        var patterns = includes
+        if !follow.isEmpty { patterns += try SymlinkFollower.resolve(follow, below: root) }
+        // A pattern that is the root itself includes everything.
+        let isAll = patterns.isEmpty || patterns.contains(".")
+        self.includes = isAll ? nil : try PatternMatcher(patterns)
+        self.excludes = excludes.isEmpty ? nil : try PatternMatcher(excludes)
+    }
+
+    func allows(_ path: String) -> Bool {
+        (includes?.matches(path) ?? true) && !(excludes?.matches(path) ?? false)
+    }
+
+    /// Whether anything below the directory `path` may be allowed.
+    func mayAllowBelow(_ path: String) -> Bool {
+        if let includes, !includes.matches(path), !includes.mayMatchBelow(path) { return false }
+        if let excludes, excludes.matches(path), !excludes.mayNegateBelow(path) { return false }
+        return true
     }
 }

@@ -12,7 +12,7 @@ struct BackendClient: Sendable {
     private let client: HTTPClient
     private let backoff: Backoff
 
-    /// `attemptsMax` bounds the attempts of one request, in addition to `limits.retry`.
+    /// `attemptsMax` bounds the attempts of one request, in addition to `limits.retryTimeout`.
     init(backend: String, limits: HTTPLimits, attemptsMax: Int = .max, environment: HTTPEnvironment = .process) {
         self.backend = backend
         client = HTTPClient(limits: limits, environment: environment)
@@ -20,16 +20,16 @@ struct BackendClient: Sendable {
     }
 
     /// Sends what `make` makes, anew for each try, until the service answers something other than "later".
-    func send(_ make: @Sendable () async throws -> HTTPRequest) async throws -> HTTPAnswer {
+    func send(_ make: @Sendable () async throws -> HTTPRequest) async throws -> HTTPResponse {
         do {
             return try await client.send(retrying: backoff, make)
-        } catch let failure as HTTPFailure {
+        } catch let failure as HTTPError {
             throw RemoteCacheError.unreachable(failure.description, backend: backend)
         }
     }
 
     /// The body of an answer whole, within a bound.
-    func body(of response: HTTPAnswer, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
+    func body(of response: HTTPResponse, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
         var bytes: [UInt8] = []
         do {
             for try await piece in response.body {
@@ -38,14 +38,14 @@ struct BackendClient: Sendable {
                     throw RemoteCacheError.malformed("an answer of more than \(bytesMax) bytes", backend: backend)
                 }
             }
-        } catch let failure as HTTPFailure {
+        } catch let failure as HTTPError {
             throw RemoteCacheError.unreachable(failure.description, backend: backend)
         }
         return bytes
     }
 
     /// An answer that is no success, as an error.
-    func responseError(_ response: HTTPAnswer) async -> RemoteCacheError {
+    func responseError(_ response: HTTPResponse) async -> RemoteCacheError {
         let body = (try? await body(of: response)) ?? []
         let text = Self.message(in: String(decoding: body, as: UTF8.self))
         return .httpStatus(status: response.status, message: String(text.prefix(Self.messageLengthMax)), backend: backend)
@@ -109,7 +109,7 @@ struct BackendClient: Sendable {
                     try await piece(rest)
                     offset += Int64(rest.count)
                 }
-            } catch let failure as HTTPFailure {
+            } catch let failure as HTTPError {
                 if offset > start { resumes = backoff }
                 guard try await resumes.wait(after: failure.retryReason) else {
                     throw RemoteCacheError.unreachable(failure.description, backend: backend)

@@ -3,43 +3,43 @@ internal import Foundation
 internal import OCI
 internal import Interfaces
 
-/// Bare repositories of this node, one a remote, so that only what is new is fetched.
+/// The node's cache of bare repositories, one per remote, so that fetches are incremental.
 ///
-/// One build at a time fetches into a repository; any number reads meanwhile. Losing any costs only a fetch.
+/// One build at a time fetches into a repository, while any number may read it. Losing a repository costs only a fetch.
 package actor RepositoryStore {
-    /// What the names of repositories begin with, by which `prune` knows them.
+    /// The prefix of repository names, by which `prune` recognises them.
     package static let namePrefix = "git-"
-    /// Longest wait for what another build fetches of the same remote: as long as a server that hangs is waited for.
+    /// The timeout for waiting on another build's fetch of the same remote; it equals git's idle timeout.
     ///
-    /// Who has waited so long fetches into a repository of its own.
+    /// After the timeout, the build fetches into a temporary repository.
     static let patience = Duration.seconds(300)
 
-    /// One object of a remote, and how it is brought here.
-    struct Need: Sendable {
+    /// A required object of a remote, and the function that fetches it.
+    struct FetchRequest: Sendable {
         var remote: GitRemote
-        /// What sets repositories of the same remote apart.
+        /// A key that separates repositories of the same remote.
         var kind: String
         /// Whether a repository has the object.
-        var isMet: @Sendable (_ repository: String) -> Bool
+        var isPresent: @Sendable (_ repository: String) -> Bool
         var fetch: @Sendable (_ repository: String) async throws -> Void
         var progress: OperationContext.Progress = { _ in }
     }
 
-    private enum Turn: Sendable {
-        case granted, cancelled, late
+    private enum LockResult: Sendable {
+        case granted, cancelled, timedOut
     }
 
     private struct Waiter {
         var number: UInt64
-        var answer: CheckedContinuation<Turn, Never>
+        var answer: CheckedContinuation<LockResult, Never>
     }
 
-    /// What goes on in a repository.
+    /// The current users of a repository.
     private struct Use {
         var count = 0
         var isFetching = false
-        /// Those who want to fetch next.
-        var line: [Waiter] = []
+        /// The builds that wait to fetch, in order.
+        var waiters: [Waiter] = []
     }
 
     private let root: String
@@ -47,7 +47,7 @@ package actor RepositoryStore {
     private var uses: [String: Use] = [:]
     private var lastNumber: UInt64 = 0
 
-    /// Removes what a crash left half done.
+    /// Opens the store and removes the scratch directories of an earlier process.
     init(root: String, patience: Duration = patience) throws {
         self.root = root
         self.patience = patience
@@ -57,7 +57,7 @@ package actor RepositoryStore {
         }
     }
 
-    /// Runs `body` with a directory of its own, which is gone afterwards.
+    /// Runs `body` with a temporary directory.
     nonisolated func withScratch<Value: Sendable>(
         _ body: @Sendable (String) async throws -> Value
     ) async throws -> Value {
@@ -67,9 +67,9 @@ package actor RepositoryStore {
         return try await body(directory)
     }
 
-    /// Runs `body` with a repository that has what is needed; `scratch` is a directory of the caller's.
+    /// Runs `body` with a repository that has the object; `scratch` is the caller's temporary directory.
     nonisolated func withRepository<Value: Sendable>(
-        for need: Need, scratch: String, _ body: @Sendable (String) async throws -> Value
+        for need: FetchRequest, scratch: String, _ body: @Sendable (String) async throws -> Value
     ) async throws -> Value {
         let name = Self.namePrefix + Digest.of((need.remote.shownURL + "\n" + need.kind).utf8).hex
         await begin(name)
@@ -83,25 +83,25 @@ package actor RepositoryStore {
         }
     }
 
-    /// The path of a repository that has what is needed, after it was fetched by this build or by another one.
-    private nonisolated func repository(_ name: String, for need: Need, scratch: String) async throws -> String {
+    /// Returns the path of a repository that has the object, once this or another build has fetched it.
+    private nonisolated func repository(_ name: String, for need: FetchRequest, scratch: String) async throws -> String {
         let path = "\(root)/repositories/\(name)"
-        guard !need.isMet(path) else { return path }
-        let reason = "waiting for another build that fetches \(need.remote.shownURL)"
-        switch try await WaitNotice.during(reason, need.progress, { _ in await turn(name) }) {
+        guard !need.isPresent(path) else { return path }
+        let reason = "waiting for another build to fetch \(need.remote.shownURL)"
+        switch try await WaitNotice.during(reason, need.progress, { _ in await lock(name) }) {
         case .cancelled: throw CancellationError()
-        case .late:
+        case .timedOut:
             let own = scratch + "/fetched"
             try await need.fetch(own)
             return own
         case .granted:
             do {
                 try Task.checkCancellation()
-                if !need.isMet(path) { try await need.fetch(path) }
-                await pass(name)
+                if !need.isPresent(path) { try await need.fetch(path) }
+                await unlock(name)
                 return path
             } catch {
-                await pass(name)
+                await unlock(name)
                 throw error
             }
         }
@@ -109,66 +109,66 @@ package actor RepositoryStore {
 
     private func begin(_ name: String) { uses[name, default: Use()].count += 1 }
 
-    /// `text` describes the repository if its use succeeded.
+    /// Ends a use; `text` describes the repository if the use succeeded.
     private func end(_ name: String, text: String?) {
-        let directory = KeptDirectory(path: "\(root)/repositories/\(name)")
-        if let text { directory.noteUse(text, at: UnixTime.now() / 1_000_000_000) }
+        let directory = PersistentDirectory(path: "\(root)/repositories/\(name)")
+        if let text { directory.recordUse(text, at: UnixTime.now() / 1_000_000_000) }
         uses[name]?.count -= 1
         if uses[name]?.count == 0 { uses[name] = nil }
     }
 
-    // MARK: Fetching in turn
+    // MARK: The fetch lock
 
-    /// Waits until nobody else fetches.
-    private func turn(_ name: String) async -> Turn {
+    /// Waits until no other build is fetching.
+    private func lock(_ name: String) async -> LockResult {
         guard uses[name]?.isFetching == true else {
             uses[name]?.isFetching = true
             return .granted
         }
         lastNumber += 1
         let number = lastNumber
-        // Cancelled with the end of this scope.
-        async let _: Void = giveUp(number, name)
+        // The timer is cancelled at the end of this scope.
+        async let _: Void = expire(number, name)
         return await withTaskCancellationHandler {
             await withCheckedContinuation { answer in
                 guard !Task.isCancelled else { return answer.resume(returning: .cancelled) }
-                uses[name]?.line.append(Waiter(number: number, answer: answer))
+                uses[name]?.waiters.append(Waiter(number: number, answer: answer))
             }
         } onCancel: {
-            Task { await self.dismiss(number, name, .cancelled) }
+            Task { await self.removeWaiter(number, name, .cancelled) }
         }
     }
 
-    private func giveUp(_ number: UInt64, _ name: String) async {
+    private func expire(_ number: UInt64, _ name: String) async {
         guard (try? await Task.sleep(for: patience)) != nil else { return }
-        dismiss(number, name, .late)
+        removeWaiter(number, name, .timedOut)
     }
 
-    /// Takes a waiter out of line; one that has its turn by now keeps it.
-    private func dismiss(_ number: UInt64, _ name: String, _ answer: Turn) {
-        guard let index = uses[name]?.line.firstIndex(where: { $0.number == number }) else { return }
-        uses[name]?.line.remove(at: index).answer.resume(returning: answer)
+    /// Removes a waiter, unless it has acquired the lock meanwhile.
+    private func removeWaiter(_ number: UInt64, _ name: String, _ answer: LockResult) {
+        guard let index = uses[name]?.waiters.firstIndex(where: { $0.number == number }) else { return }
+        uses[name]?.waiters.remove(at: index).answer.resume(returning: answer)
     }
 
-    /// Lets the next in line fetch.
-    private func pass(_ name: String) {
-        guard uses[name]?.line.isEmpty == false else {
+    /// Passes the lock to the next waiter.
+    private func unlock(_ name: String) {
+        guard uses[name]?.waiters.isEmpty == false else {
             uses[name]?.isFetching = false
             return
         }
-        uses[name]?.line.removeFirst().answer.resume(returning: .granted)
+        uses[name]?.waiters.removeFirst().answer.resume(returning: .granted)
     }
 
-    // MARK: The disk account
+    // MARK: Disk usage
 
-    /// The repositories with their directories, for the disk account.
-    package func usage() -> [(name: String, directory: KeptDirectory, isInUse: Bool)] {
+    /// Lists the repositories and their directories for garbage collection.
+    package func usage() -> [(name: String, directory: PersistentDirectory, isInUse: Bool)] {
         (DirectoryListing.names(root + "/repositories") ?? []).map { name in
-            (name, KeptDirectory(path: "\(root)/repositories/\(name)"), uses[name] != nil)
+            (name, PersistentDirectory(path: "\(root)/repositories/\(name)"), uses[name] != nil)
         }
     }
 
-    /// Removes a repository unless it is in use; returns whether it is gone.
+    /// Removes a repository unless it is in use; returns whether it was removed.
     package func remove(_ name: String) -> Bool {
         guard name.hasPrefix(Self.namePrefix), !name.contains("/"), uses[name] == nil else { return false }
         return FileTree.remove("\(root)/repositories/\(name)") == nil

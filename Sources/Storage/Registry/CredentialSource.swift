@@ -2,13 +2,13 @@ package import Interfaces
 package import OCI
 internal import Synchronization
 
-/// Where logins come from; asked only after a registry wanted one.
+/// A source of registry credentials; it is queried only after a registry sends a challenge.
 package protocol CredentialSource: Sendable {
-    /// The login for a registry host such as `registry-1.docker.io` or `localhost:5000`; nil is anonymous.
-    func login(forHost host: String) async throws -> RegistryCredentials?
-    /// A token that the client has configured or fetches itself; nil when it provides none.
+    /// Returns the credentials for a host such as `registry-1.docker.io` or `localhost:5000`; nil for anonymous access.
+    func credentials(forHost host: String) async throws -> RegistryCredentials?
+    /// Returns a token that the client has configured or fetches itself, if any.
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken?
-    /// The client's session that the logins are of; what a registry says counts until its end.
+    /// The client session that owns the credentials; registry responses are cached until it ends.
     var session: (any AnyObject & Sendable)? { get }
 }
 
@@ -19,68 +19,67 @@ extension CredentialSource {
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
 }
 
-/// Knows no logins: anonymous access everywhere.
-package struct AnonymousAccess: CredentialSource {
+/// A source without credentials, for anonymous access.
+package struct AnonymousCredentials: CredentialSource {
     package init() {}
-    package func login(forHost host: String) async throws -> RegistryCredentials? { nil }
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
 }
 
-/// Logins from a closure.
+/// A credential source backed by closures.
 package struct ClosureCredentials: CredentialSource {
-    private let ask: @Sendable (_ host: String) async throws -> RegistryCredentials?
-    private let askToken: @Sendable (RegistryTokenRequest) async throws -> RegistryToken?
+    private let provider: @Sendable (_ host: String) async throws -> RegistryCredentials?
+    private let tokenProvider: @Sendable (RegistryTokenRequest) async throws -> RegistryToken?
 
     package init(
-        _ ask: @escaping @Sendable (_ host: String) async throws -> RegistryCredentials?,
+        _ provider: @escaping @Sendable (_ host: String) async throws -> RegistryCredentials?,
         token: @escaping @Sendable (RegistryTokenRequest) async throws -> RegistryToken? = { _ in nil }
     ) {
-        self.ask = ask
-        askToken = token
+        self.provider = provider
+        tokenProvider = token
     }
 
-    package func login(forHost host: String) async throws -> RegistryCredentials? { try await ask(host) }
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? { try await provider(host) }
 
-    /// Calls the second closure.
-    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { try await askToken(request) }
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { try await tokenProvider(request) }
 }
 
-/// Tells whether two logins are the same, without keeping either.
+/// A hash that compares credentials without retaining them.
 ///
-/// It lives in memory and on links between nodes only.
+/// It exists only in memory and on connections between nodes.
 package struct CredentialsHash: Hashable, Sendable {
     package let digest: Digest
 
     package init(digest: Digest) { self.digest = digest }
 
-    /// The mark of a login at a registry host.
+    /// Hashes the credentials for a registry host.
     package init(_ login: RegistryCredentials, host: String) {
         digest = Digest.of([host, login.username, login.secret].joined(separator: "\0").utf8)
     }
 }
 
-/// Logins of another source, and which of them a registry was given.
-package final class NotedCredentials: CredentialSource {
+/// Wraps a credential source, and records which credentials were used.
+package final class RecordingCredentials: CredentialSource {
     private let base: any CredentialSource
-    private let given = Mutex<Set<CredentialsHash>>([])
+    private let used = Mutex<Set<CredentialsHash>>([])
 
     package init(_ base: any CredentialSource) { self.base = base }
 
     package var session: (any AnyObject & Sendable)? { base.session }
 
-    /// Marks of all logins that were asked for; none after anonymous access.
-    package var marks: Set<CredentialsHash> { given.withLock(\.self) }
+    /// The hashes of all credentials that were returned; empty after anonymous access.
+    package var credentialHashes: Set<CredentialsHash> { used.withLock(\.self) }
 
-    package func login(forHost host: String) async throws -> RegistryCredentials? {
-        let login = try await base.login(forHost: host)
-        if let login, !login.secret.isEmpty { given.withLock { _ = $0.insert(CredentialsHash(login, host: host)) } }
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        let login = try await base.credentials(forHost: host)
+        if let login, !login.secret.isEmpty { used.withLock { _ = $0.insert(CredentialsHash(login, host: host)) } }
         return login
     }
 
-    /// Notes a token like a login: what a registry returns for it is not public.
+    /// Records a token like other credentials, because content fetched with it is not public.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         guard let token = try await base.token(for: request) else { return nil }
-        let mark = CredentialsHash(RegistryCredentials(username: "", secret: token.text), host: request.host)
-        given.withLock { _ = $0.insert(mark) }
+        let hash = CredentialsHash(RegistryCredentials(username: "", secret: token.text), host: request.host)
+        used.withLock { _ = $0.insert(hash) }
         return token
     }
 }

@@ -24,13 +24,13 @@ package final class ByteBlock: @unchecked Sendable {
 ///
 /// It belongs to whoever lends it and is written until the read's callback.
 // @unchecked: lent and filled on the loop's thread.
-package struct ReadRoom: @unchecked Sendable {
+package struct ReadBuffer: @unchecked Sendable {
     package let start: UnsafeMutablePointer<UInt8>
     package let count: Int
 
     /// The free end of a block, from `offset`; not empty.
     package init(_ block: ByteBlock, from offset: Int) {
-        precondition(offset < block.capacity, "no room in a block of \(block.capacity) from \(offset)")
+        precondition(offset < block.capacity, "no space in a block of \(block.capacity) from \(offset)")
         start = block.start + offset
         count = block.capacity - offset
     }

@@ -9,7 +9,7 @@ internal import Snapshots
 /// A result that only the next action in line changes stays mounted between the two.
 final class FileOperationRun {
     private enum Result {
-        case work(WorkSnapshot)
+        case work(ActiveSnapshot)
         case chain(LayerChain)
         /// Taken over by the only action that wanted it.
         case consumed
@@ -22,12 +22,12 @@ final class FileOperationRun {
     /// By action; how often each result is used, an output counts too.
     private var results: [Result] = []
     private var uses: [Int]
-    private var open: [WorkSnapshot] = []
+    private var open: [ActiveSnapshot] = []
     /// By open snapshot; an action takes it out and puts it back only if it is still true.
     private var copied: [ObjectIdentifier: CopiedContents] = [:]
     /// The action under way, and the tree that it changes.
     private(set) var position = 0
-    private var current: WorkSnapshot?
+    private var current: ActiveSnapshot?
 
     private static let outputsMax = 1024
 
@@ -89,7 +89,7 @@ final class FileOperationRun {
     }
 
     /// Commits what the actions made before one failed, and what that one began: a tree for each, nil where there is none.
-    func leftBehind() -> [LayerChain?] {
+    func commitPartialResults() -> [LayerChain?] {
         if let current { results.append(.work(current)) }
         current = nil
         return op.actions.indices.map { number in
@@ -105,7 +105,7 @@ final class FileOperationRun {
         open = []
     }
 
-    private func perform(_ action: Pb_FileAction, in work: WorkSnapshot) throws {
+    private func perform(_ action: Pb_FileAction, in work: ActiveSnapshot) throws {
         let tree = FileActions(tree: try RootedTree(work.path), quota: quota)
         var contents = copied.removeValue(forKey: ObjectIdentifier(work)) ?? CopiedContents()
         switch action.action {
@@ -123,12 +123,12 @@ final class FileOperationRun {
             }
             try contents.add(copies, from: view.chain, in: snapshots)
             copied[ObjectIdentifier(work)] = contents
-        case nil: throw OperationError.unsupported("a file action is of a kind that this version does not know")
+        case nil: throw OperationError.unsupported("this version does not support the type of a file action")
         }
     }
 
     /// A mounted tree that an action may change.
-    private func writable(_ index: Int64) throws -> WorkSnapshot {
+    private func writable(_ index: Int64) throws -> ActiveSnapshot {
         if index >= Int64(inputs.count) {
             let number = Int(index) - inputs.count
             if uses[number] == 1, case .work(let work) = results[number] {
@@ -172,13 +172,13 @@ final class FileOperationRun {
     /// Resolves who owns what is made: names by the accounts of the input that the op gives.
     ///
     /// A name that the tree does not know leaves the file to root, as BuildKit has it; images rely on it.
-    private func owner(_ option: Pb_ChownOpt?, _ work: WorkSnapshot) throws -> FileActions.Owner? {
+    private func owner(_ option: Pb_ChownOpt?, _ work: ActiveSnapshot) throws -> FileActions.Owner? {
         guard let option, option.hasUser || option.hasGroup else { return nil }
         var owner: FileActions.Owner = (0, 0)
         switch option.user.user {
         case .byID(let id)?: owner = (id, id)
         case .byName(let named)?:
-            if let user = try withTree(named.input, { try Accounts(of: $0).user(named: named.name) }) {
+            if let user = try withTree(named.input, { try UserDatabase(of: $0).user(named: named.name) }) {
                 owner = (user.uid, user.gid)
             }
         case nil: break
@@ -186,7 +186,7 @@ final class FileOperationRun {
         switch option.group.user {
         case .byID(let id)?: owner.gid = id
         case .byName(let named)?:
-            if let group = try withTree(named.input, { try Accounts(of: $0).group(named: named.name) }) {
+            if let group = try withTree(named.input, { try UserDatabase(of: $0).group(named: named.name) }) {
                 owner.gid = group
             }
         case nil: break

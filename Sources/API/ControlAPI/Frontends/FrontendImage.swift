@@ -1,8 +1,9 @@
+internal import Foundation
 internal import GRPCCore
 internal import GRPCTransport
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization
 
@@ -52,7 +53,7 @@ struct FrontendImage: Sendable {
 
     /// The image by digest, and its config; a context of its name takes its place.
     private func resolve() async throws -> (Pb_SourceOp, [UInt8]) {
-        let scheme = "docker-image://"
+        let scheme = Pb_SourceOp.registryScheme
         var wanted = name
         if let context = attributes["context:\(name)::\(Platform.host)"] ?? attributes["context:" + name] {
             guard context.hasPrefix(scheme) else {
@@ -61,17 +62,17 @@ struct FrontendImage: Sendable {
             }
             wanted = String(context.dropFirst(scheme.count))
         }
-        let asked = scheme + (try Reference(parsing: wanted)).description
-        let query = SourceQuery(.with { $0.identifier = asked }, platform: .host)
+        let query = SourceQuery(Pb_SourceOp(image: try Reference(parsing: wanted)), platform: .host)
         let resolved = try await handle.resolveSource(query, policies: [])
         // A policy may have put another image in its place.
-        guard resolved.source.identifier.hasPrefix(scheme) else {
+        guard let replaced = resolved.source.imageName else {
             throw BuildError(
-                "a policy replaced the frontend \(asked) by \(resolved.source.identifier), which is no image")
+                "a policy replaced the frontend \(query.source.identifier) with \(resolved.source.identifier), "
+                    + "which is not an image")
         }
-        var reference = try Reference(parsing: String(resolved.source.identifier.dropFirst(scheme.count)))
+        var reference = try Reference(parsing: replaced)
         if reference.digest == nil { reference.digest = resolved.digest }
-        return (.with { $0.identifier = scheme + reference.description }, resolved.config)
+        return (Pb_SourceOp(image: reference), resolved.config)
     }
 
     private func meta(_ config: FrontendImageConfig) throws -> Pb_Meta {
@@ -101,7 +102,7 @@ struct FrontendImage: Sendable {
         let service = GatewayService(
             backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, only: own)
         let server = GRPCServer(transport: HTTP2ServerTransport(tunnel), services: [service, HealthService()])
-        let said = Said()
+        let standardError = StandardErrorTail()
         let end = await withTaskGroup(of: Void.self) { group in
             group.addTask {
                 while let bytes = await tunnel.nextOutput() { await process.write(bytes) }
@@ -112,7 +113,7 @@ struct FrontendImage: Sendable {
                     if piece.stream == 1 {
                         _ = piece.bytes.withUnsafeBytes { tunnel.receive($0) }
                     } else {
-                        said.add(piece.bytes)
+                        standardError.add(piece.bytes)
                     }
                 }
                 tunnel.close(reason: "the frontend has ended")
@@ -131,7 +132,7 @@ struct FrontendImage: Sendable {
         }
         await own.releaseContainers()
         try Task.checkCancellation()
-        return try result(own, end, said.text)
+        return try result(own, end, standardError.text)
     }
 
     private func result(_ own: ActiveBuild, _ end: ProcessEnd, _ words: String) throws -> BuildResult {
@@ -153,25 +154,81 @@ struct FrontendImage: Sendable {
     }
 }
 
-/// The end of what a frontend wrote to its standard error.
-private struct LastWords {
+/// The end of a frontend's standard error, for error messages.
+private final class StandardErrorTail: Sendable {
     private static let bytesMax = 4 << 10
 
-    private var bytes: [UInt8] = []
+    private let bytes = Mutex<[UInt8]>([])
 
-    mutating func add(_ piece: [UInt8]) { bytes = Array((bytes + piece).suffix(Self.bytesMax)) }
+    func add(_ piece: [UInt8]) { bytes.withLock { $0 = Array(($0 + piece).suffix(Self.bytesMax)) } }
 
     var text: String {
-        let text = String(decoding: bytes, as: UTF8.self)
-        return text.allSatisfy(\.isWhitespace) ? "" : "; its last words: \(text)"
+        let text = bytes.withLock { String(decoding: $0, as: UTF8.self) }
+        return text.allSatisfy(\.isWhitespace) ? "" : "; its standard error ends with: \(text)"
     }
 }
 
-/// The last words of a frontend on its standard error, heard by one task and read by another.
-private final class Said: Sendable {
-    private let words = Mutex(LastWords())
+/// What the config of a frontend's image says of how it is run.
+struct FrontendImageConfig: Decodable {
+    private struct Settings: Decodable {
+        var Entrypoint: [String]?
+        var Env: [String]?
+        var WorkingDir: String?
+        var Labels: [String: String]?
+    }
 
-    var text: String { words.withLock(\.text) }
+    /// What runs in an image that names nothing.
+    private static let standardProgram = ["/run"]
+    private static let capabilitiesLabel = "moby.buildkit.frontend.caps"
+    private static let offlineLabel = "moby.buildkit.frontend.network.none"
+    private static let inputsCapability = "moby.buildkit.frontend.inputs"
 
-    func add(_ bytes: [UInt8]) { words.withLock { $0.add(bytes) } }
+    private var config: Settings?
+
+    init(_ bytes: [UInt8]) throws { self = try JSONDecoder().decode(Self.self, from: Data(bytes)) }
+
+    var arguments: [String] { config?.Entrypoint ?? Self.standardProgram }
+    var environment: [String] { config?.Env ?? [] }
+    var directory: String { config?.WorkingDir.flatMap { $0.isEmpty ? nil : $0 } ?? "/" }
+
+    /// Whether the frontend says that it needs no network, and so gets none.
+    var isOffline: Bool { ["1", "t", "true"].contains(config?.Labels?[Self.offlineLabel]?.lowercased() ?? "") }
+
+    /// What a build asks of the frontend and the image does not say that it has; the first one by name.
+    func missingCapability(_ wanted: String?, hasInputs: Bool) -> String? {
+        let offered = Self.names(config?.Labels?[Self.capabilitiesLabel])
+        return Self.names(wanted).union(hasInputs ? [Self.inputsCapability] : []).subtracting(offered).sorted().first
+    }
+
+    private static func names(_ list: String?) -> Set<String> {
+        // `+forward` and the like say how a client uses a capability.
+        let names = (list ?? "").split(separator: ",").map {
+            $0.prefix { $0 != "+" }.trimmingCharacters(in: .whitespaces)
+        }
+        return Set(names.filter { !$0.isEmpty })
+    }
+}
+
+/// `client.WorkerInfo`, in which frontends read what nodes build for.
+struct FrontendWorker: Encodable {
+    private struct Version: Encodable {
+        var package: String
+        var version: String
+        var revision = ""
+    }
+
+    private var id: String
+    private var labels: [String: String]
+    private var platforms: [Platform]
+    private var buildkitVersion: Version
+
+    /// The list with the one node that the build came to, as JSON.
+    static func list(_ worker: WorkerDescription) throws -> String {
+        let entry = FrontendWorker(
+            id: worker.id, labels: worker.labels, platforms: worker.platforms,
+            buildkitVersion: Version(package: "peerbuild", version: APIRelease.text(ofNode: worker.version)))
+        let encoder = JSONEncoder()
+        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
+        return String(decoding: try encoder.encode([entry]), as: UTF8.self)
+    }
 }

@@ -24,7 +24,7 @@ struct GitHubService: Sendable {
     init(_ backend: GitHubCacheOptions, limits: HTTPLimits = HTTPLimits()) {
         self.backend = backend
         var limits = limits
-        limits.retry = backend.timeout
+        limits.retryTimeout = backend.timeout
         requests = BackendClient(backend: "GitHub's cache service", limits: limits)
     }
 

@@ -2,18 +2,19 @@ internal import ContentStore
 internal import Files
 internal import Foundation
 internal import Glibc
+internal import GoFormats
 internal import OCI
 internal import Transfer
 
-/// The statements about an exported tree as files of their own, until they are sent.
+/// A temporary directory with the attestation files of a `local` or `tar` export.
 final class StatementFiles: Sendable {
     private static let pieceBytes = 1 << 20
 
     let path: String
 
-    /// Writes the statements of a platform whose tree is at `root`.
+    /// Writes the statements of one platform, whose root filesystem is at `root`.
     ///
-    /// `suffix` tells platforms apart that share a directory; empty where they don't.
+    /// `suffix` distinguishes platforms that share a directory, and is empty otherwise.
     init(
         _ drafts: [StatementDraft], about tree: MergedTree, at root: String, prefix: String, suffix: String,
         content: ContentStore, below directory: String
@@ -38,7 +39,7 @@ final class StatementFiles: Sendable {
 
     func remove() { FileTree.remove(path) }
 
-    /// What the files are called: `PREFIXprovenance.json`, and `PREFIXprovenance.linux_amd64.json` with a suffix.
+    /// Returns the file names: `PREFIXprovenance.json`, or `PREFIXprovenance.linux_amd64.json` with a suffix.
     static func names(
         _ drafts: [StatementDraft], prefix: String, suffix: String
     ) throws(ExportError) -> [String] {
@@ -51,14 +52,14 @@ final class StatementFiles: Sendable {
             }
             guard !name.isEmpty, name != ".", name != "..", !name.contains("/"), !name.utf8.contains(0),
                 name.utf8.count <= Int(NAME_MAX)
-            else { throw .result("\"\(name)\" is no file name for an attestation; change attestation-prefix") }
+            else { throw .result("\"\(name)\" is not a valid file name for an attestation; change attestation-prefix") }
             guard !names.contains(name) else { throw .result("duplicate attestation path name \(name)") }
             names.append(name)
         }
         return names
     }
 
-    /// All regular files of a tree with the digests of their content, in path order.
+    /// Lists the regular files of a tree with their content digests, in path order.
     private static func files(of tree: MergedTree, at root: String) throws -> [StatementDraft.Named] {
         var files: [StatementDraft.Named] = []
         let directory = try FileDescriptor.open(root, O_RDONLY | O_DIRECTORY)

@@ -25,7 +25,7 @@ extension FailureCause {
         case let error as SystemError: self = Self.of(error)
         case ContentStoreError.diskFull: self = .node(.disk)
         case ContentStoreError.system(_, _, let code): self = Self.ofDisk(code)
-        case let error as RegistryError: self = error.isPassing || error.kind == .tls ? .unknown : .work
+        case let error as RegistryError: self = error.isTransient || error.kind == .tls ? .unknown : .work
         case ExportError.file, ExportError.missingBlob: self = .unknown
         case ImageError.unresolved, ImageError.missing: self = .unknown
         case is ImageError, is ExportError, is HTTPSourceError: self = .work
@@ -59,7 +59,7 @@ extension FailureCause {
     }
 
     private static func of(_ error: SystemError) -> FailureCause {
-        error.rootlessObstacle == nil ? ofDisk(error.code) : .node(.privileges)
+        error.rootlessLimitation == nil ? ofDisk(error.code) : .node(.privileges)
     }
 
     private static func ofDisk(_ code: Int32) -> FailureCause {

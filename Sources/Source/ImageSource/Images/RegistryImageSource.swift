@@ -5,7 +5,7 @@ package import OCI
 package import Registry
 internal import Telemetry
 
-/// Images of registries (`docker-image://`): what a reference is, and its tree.
+/// The registry image source (`docker-image://`): resolves references and pulls images.
 package final class RegistryImageSource: Sendable {
     private let registry: RegistryClient
     let loader: ImageLoader
@@ -13,7 +13,7 @@ package final class RegistryImageSource: Sendable {
 
     private let sharing: (any ImageSharing)?
 
-    /// With `sharing` blobs come by way of the cluster.
+    /// Creates the source; with `sharing`, blobs are fetched through the cluster.
     package init(
         registry: RegistryClient, loader: ImageLoader, resolutions: ResolutionCache = ResolutionCache(),
         sharing: (any ImageSharing)? = nil
@@ -24,9 +24,9 @@ package final class RegistryImageSource: Sendable {
         self.sharing = sharing
     }
 
-    /// Turns a reference into digests and the config for `platform`.
+    /// Resolves a reference to its digest and its config for `platform`.
     ///
-    /// No layer is pulled. The registry is asked once a session, with the session's own login.
+    /// No layer is pulled. The registry is queried once per session, with that session's credentials.
     ///
     /// - Throws: `ImageError.unresolved` with the registry's reason.
     package func resolve(
@@ -35,7 +35,7 @@ package final class RegistryImageSource: Sendable {
     ) async throws -> ResolvedImage {
         let span = Span.begin("resolving \(reference)")
         defer { span?.end() }
-        return try await Self.explaining(reference) {
+        return try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials, progress)
             let (root, warning) = try await root(mode, access)
             let loaded = try await loader.load(root, for: platform, from: access.provider)
@@ -43,42 +43,42 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// The digest of what a reference names, after the registry has said that the session may have it.
+    /// Resolves a reference to its digest, which also proves that the session may pull the image.
     package func digest(
         of reference: Reference, mode: ImageResolveMode = .standard, credentials: any CredentialSource,
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> Digest {
-        try await Self.explaining(reference) {
+        try await Self.wrappingErrors(reference) {
             try await root(mode, access(reference, credentials, progress)).0.digest
         }
     }
 
-    /// Whether `credentials` have a login for the reference's registry or one of its mirrors.
+    /// Whether there are credentials for the reference's registry or one of its mirrors.
     ///
-    /// Also true if the reference has resolved only with credentials: a client may have a token and no login.
-    package func hasLogin(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
+    /// Also true if the reference has only ever resolved with credentials, because a client may have just a token.
+    package func hasCredentials(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
         if await resolutions.isPrivate(reference) { return true }
-        return try await !access(reference, credentials) { _ in }.logins().isEmpty
+        return try await !access(reference, credentials) { _ in }.credentialHashes().isEmpty
     }
 
-    /// Brings one blob of a repository, as the session may have it, into the content store.
+    /// Fetches one blob of a repository into the content store, with the session's credentials.
     ///
-    /// A blob that the registry gave before is only asked about.
+    /// If the registry has served the blob before, only access is checked.
     package func receive(
         _ blob: Digest, of reference: Reference, credentials: any CredentialSource,
         progress: @escaping OperationContext.Progress
     ) async throws {
-        try await Self.explaining(reference) {
+        try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials, progress)
             let found = try await access.repository.blob(blob)
             let host = reference.host
-            if try await loader.content.hasIntact(blob), await resolutions.hasGiven(host, blob) { return }
+            if try await loader.content.hasIntact(blob), await resolutions.hasServed(host, blob) { return }
             try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
-            await resolutions.setGiven(host, blob)
+            await resolutions.markServed(host, blob)
         }
     }
 
-    static func explaining<Value>(
+    static func wrappingErrors<Value>(
         _ reference: Reference, _ body: () async throws -> Value
     ) async throws -> Value {
         do {
@@ -90,13 +90,13 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// The tree of the image for `platform`: pulls and unpacks what is not here.
+    /// Pulls and unpacks the missing layers of the image for `platform`, and returns its chain.
     ///
-    /// With `isAdmitted` the build's home node has asked the registry already, and a reference with a digest is taken
-    /// from wherever it is. `blobFetcher` is asked for each blob before the registry, so that peers can supply it.
+    /// `isAuthorized` means that the coordinator has already checked access, so a reference with a digest needs no
+    /// registry request. `blobFetcher` is tried for each blob before the registry.
     package func fetch(
         _ reference: Reference, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
-        credentials: any CredentialSource, isAdmitted: Bool = false, blobFetcher: BlobFetcher? = nil,
+        credentials: any CredentialSource, isAuthorized: Bool = false, blobFetcher: BlobFetcher? = nil,
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
         let access = access(reference, credentials, progress)
@@ -104,7 +104,7 @@ package final class RegistryImageSource: Sendable {
         progress(.started(id))
         let root: Descriptor
         var warning: String?
-        if isAdmitted, let digest = reference.digest {
+        if isAuthorized, let digest = reference.digest {
             root = ImageLoader.root(digest)
         } else {
             (root, warning) = try await self.root(.standard, access)
@@ -116,7 +116,7 @@ package final class RegistryImageSource: Sendable {
         var fetcher = blobFetcher
         if let sharing {
             fetcher = {
-                try await sharing.bring($0, from: access.source)
+                try await sharing.fetchBlob($0, from: access.source)
                 return true
             }
         }
@@ -124,27 +124,27 @@ package final class RegistryImageSource: Sendable {
             of: loaded, limit: attributes.layerLimit, from: access.provider, blobFetcher: fetcher, progress: progress)
     }
 
-    /// A repository and its blobs, as the owner of `credentials` may use them.
+    /// A repository and its blobs, accessed with one client's credentials.
     struct Access: Sendable {
         var repository: Repository
         var provider: any BlobProvider
         var source: SharedSource
-        var credentials: NotedCredentials
+        var credentials: RecordingCredentials
 
         var reference: Reference { repository.reference }
 
-        /// Marks of the logins that the session has for the registry and its mirrors.
-        func logins() async throws -> Set<CredentialsHash> {
-            let all = NotedCredentials(credentials)
-            for host in repository.hosts { _ = try await all.login(forHost: host) }
-            return all.marks
+        /// Returns the hashes of the session's credentials for the registry and its mirrors.
+        func credentialHashes() async throws -> Set<CredentialsHash> {
+            let all = RecordingCredentials(credentials)
+            for host in repository.hosts { _ = try await all.credentials(forHost: host) }
+            return all.credentialHashes
         }
     }
 
     func access(
         _ reference: Reference, _ credentials: any CredentialSource, _ progress: @escaping OperationContext.Progress
     ) -> Access {
-        let credentials = NotedCredentials(credentials)
+        let credentials = RecordingCredentials(credentials)
         let repository = registry.repository(of: reference, credentials: credentials) { text, isOver in
             progress(ProgressStatus(text, action: "waiting", isDone: isOver))
         }
@@ -155,11 +155,11 @@ package final class RegistryImageSource: Sendable {
         return Access(repository: repository, provider: shared ?? blobs, source: source, credentials: credentials)
     }
 
-    /// What the reference names, and a warning when that is not the registry's present word.
+    /// Resolves a reference to its root descriptor, with a warning if a stale resolution was used.
     func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
         let (reference, session) = (access.reference, access.credentials.session)
         if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
-        if mode == .local, let known = await resolutions.known(reference, to: try await access.logins()),
+        if mode == .local, let known = await resolutions.known(reference, to: try await access.credentialHashes()),
             loader.content.contains(known.digest)
         {
             return (known, nil)
@@ -167,34 +167,37 @@ package final class RegistryImageSource: Sendable {
         do {
             let root = try await access.repository.resolve()
             try await receive(root.digest, access)
-            await resolutions.set(reference, root, session: session, logins: access.credentials.marks)
+            await resolutions.set(reference, root, session: session, credentialHashes: access.credentials.credentialHashes)
             return (root, nil)
-        } catch let error as RegistryError where error.isPassing && mode != .pull {
+        } catch let error as RegistryError where error.isTransient && mode != .pull {
             return try await recent(access, instead: error)
         }
     }
 
-    /// Docker Hub's word is enough: it is nobody's own registry, and it counts manifests that are read, not those that are
-    /// asked about, against its limits.
+    /// Docker Hub is trusted without a download: no client controls it, and its rate limit counts GET but not HEAD
+    /// requests.
     private static let hub = "docker.io"
 
-    /// Takes the manifest from the registry itself, once a host: who only says that he has it may be after our copy.
+    /// Downloads a manifest once per host.
+    ///
+    /// A registry that only claims a digest could otherwise gain access to the cached image.
     private func receive(_ manifest: Digest, _ access: Access) async throws {
         let host = access.reference.host
-        guard host != Self.hub, await !resolutions.hasGiven(host, manifest) else { return }
+        guard host != Self.hub, await !resolutions.hasServed(host, manifest) else { return }
         let bytes = try await access.repository.manifest(manifest).bytes
         try loader.content.put(bytes, expected: manifest)
-        await resolutions.setGiven(host, manifest)
+        await resolutions.markServed(host, manifest)
     }
 
-    /// What the reference was lately for these logins, as the registry does not answer; its error when nobody knows.
+    /// Falls back to a recent resolution for these credentials while the registry is unavailable; rethrows `error` if
+    /// there is none.
     private func recent(_ access: Access, instead error: RegistryError) async throws -> (Descriptor, warning: String?) {
         let reference = access.reference
-        let logins = try await access.logins()
-        var known = await resolutions.recent(reference, to: logins)
-        if known == nil { known = await sharing?.peersResolution(of: reference, to: logins) }
+        let credentialHashes = try await access.credentialHashes()
+        var known = await resolutions.recent(reference, to: credentialHashes)
+        if known == nil { known = await sharing?.resolutionFromPeers(of: reference, to: credentialHashes) }
         guard let known else { throw error }
-        // A digest is what it was.
+        // A reference with a digest cannot be stale.
         guard reference.digest == nil else { return (known.descriptor, nil) }
         let minutes = known.age.components.seconds / 60
         let warning =

@@ -1,7 +1,7 @@
 package import Interfaces
 internal import Registry
 
-/// Registry logins of the client whose build it is; anonymous when no client is behind it.
+/// The registry credentials of a build's client; anonymous if the build has no session.
 package struct SessionCredentials: CredentialSource {
     private let services: (any StepSession)?
 
@@ -9,11 +9,10 @@ package struct SessionCredentials: CredentialSource {
 
     package var session: (any AnyObject & Sendable)? { services }
 
-    package func login(forHost host: String) async throws -> RegistryCredentials? {
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? {
         try await services?.credentials(forHost: host)
     }
 
-    /// Asks the client's session.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         try await services?.registryToken(for: request)
     }

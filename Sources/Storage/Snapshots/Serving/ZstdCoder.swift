@@ -7,12 +7,14 @@ internal import Transfer
 /// The memory that they are read and compressed in is kept, up to the length of two packs and a patch's base: fresh pages for
 /// each pack took a sixth of a holder's processor time.
 // @unchecked: context and memory are touched by who has the turn only, and not after it.
-final class ZstdCoder: @unchecked Sendable {
-    private let turn = Mutex(())
+package final class ZstdCoder: @unchecked Sendable {
+    private let lock = Mutex(())
     private let context = ZSTD_createCCtx()
     private lazy var patches = PatchCoder()
     private var plain = UnsafeMutableRawBufferPointer(start: nil, count: 0)
     private var encoded = UnsafeMutableRawBufferPointer(start: nil, count: 0)
+
+    package init() {}
 
     deinit {
         ZSTD_freeCCtx(context)
@@ -30,11 +32,11 @@ final class ZstdCoder: @unchecked Sendable {
     ///
     /// With a level of nil they are not compressed. The frame may refer to `prefixBytes` more bytes, which `fill` writes before
     /// them. The bytes are there until `use` returns.
-    func encode<Result: Sendable>(
+    package func encode<Result: Sendable>(
         _ count: Int, level: Int32?, prefixBytes: Int = 0, fill: (UnsafeMutableRawBufferPointer) throws -> Void,
         use: (_ plain: UnsafeRawBufferPointer, _ frame: UnsafeRawBufferPointer?) throws -> Result
     ) throws -> Result {
-        try turn.withLock { _ in
+        try lock.withLock { _ in
             Self.reserve(prefixBytes + count, in: &plain)
             Self.reserve(ZSTD_compressBound(count), in: &encoded)
             try fill(UnsafeMutableRawBufferPointer(rebasing: plain[..<(prefixBytes + count)]))
@@ -60,7 +62,7 @@ final class ZstdCoder: @unchecked Sendable {
         _ frame: ArraySlice<UInt8>, count: Int, prefixBytes: Int, fill: (UnsafeMutableRawBufferPointer) -> Bool,
         use: (UnsafeRawBufferPointer) throws -> Result
     ) throws -> Result? {
-        try turn.withLock { _ in
+        try lock.withLock { _ in
             Self.reserve(prefixBytes + count, in: &plain)
             let prefix = UnsafeMutableRawBufferPointer(rebasing: plain[..<prefixBytes])
             let pack = UnsafeMutableRawBufferPointer(rebasing: plain[prefixBytes..<prefixBytes + count])

@@ -1,0 +1,52 @@
+package import ImageSource
+package import ClusterModel
+package import ContentStore
+package import OCI
+package import Registry
+
+/// Layer blobs without an image, for remote caches.
+extension ImageWriter {
+    /// A layer's blob, with the registries that have it.
+    package struct Blob: Sendable {
+        package let descriptor: Descriptor
+        /// Digest of the uncompressed bytes.
+        package let diffID: Digest
+        /// The layer's creation time in RFC 3339 format.
+        package let created: String
+        fileprivate let origins: [BlobOrigin]
+    }
+
+    /// Returns the blobs of a chain, lowest first.
+    ///
+    /// Layers of pulled images keep their original blobs, which need not be on this node. With `isForced`, they are
+    /// recompressed if their compression differs.
+    package func blobs(
+        of chain: LayerChain, compression: LayerCompression, isForced: Bool
+    ) async throws -> [Blob] {
+        let packer = LayerPacker(
+            loader: loader, compression: compression, isForced: isForced,
+            usesOCITypes: true)
+        return try await packer.pack(chain, epoch: nil, base: []).map {
+            Blob(descriptor: $0.blob, diffID: $0.diffID, created: $0.created, origins: $0.origins)
+        }
+    }
+
+    /// Opens a blob, and fetches it first if it is missing.
+    package func source(of blob: Blob) async throws -> BlobSource {
+        try await require(blob.descriptor, origins: blob.origins)
+        return try storedSource(of: blob.descriptor.digest)
+    }
+
+    /// Opens a blob of `provider`, and downloads it to the content store first if it is missing.
+    package func source(of blob: Descriptor, from provider: any BlobProvider) async throws -> BlobSource {
+        if try await !content.hasIntact(blob.digest) {
+            try await loader.fetch(blob, from: provider, blobFetcher: blobFetcher, progress: progress)
+        }
+        return try storedSource(of: blob.digest)
+    }
+
+    func storedSource(of digest: Digest) throws -> BlobSource {
+        let reader = try content.reader(of: digest)
+        return BlobSource(size: reader.size) { offset, count in try reader.bytes(at: offset, count: count) }
+    }
+}

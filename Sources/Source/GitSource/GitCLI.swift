@@ -1,0 +1,209 @@
+internal import Files
+internal import Foundation
+internal import Glibc
+internal import HTTP
+internal import Interfaces
+internal import Processes
+internal import Tasks
+
+/// Runs git so that neither a repository nor the machine's configuration controls its behaviour.
+///
+/// URLs and credentials are passed in the environment, where a URL cannot be mistaken for an option and other users
+/// cannot read them.
+struct GitCLI: Sendable {
+    static let path = "/usr/bin/git"
+    /// The name of the remote that the environment configures.
+    static let remoteName = "source"
+    static let addressSetting = "remote.\(remoteName).url"
+    /// The node's environment variables that git needs for network access.
+    private static let inheritedVariables = [
+        "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "no_proxy", "all_proxy",
+        "GIT_SSL_CAINFO", "GIT_SSL_CAPATH", "SSL_CERT_FILE", "SSL_CERT_DIR",
+    ]
+    /// Settings that disable repository-controlled behaviour and time out stalled servers.
+    private static let settings = [
+        ("core.hooksPath", "/dev/null"), ("core.fsmonitor", "false"), ("core.logAllRefUpdates", "false"),
+        ("gc.auto", "0"), ("maintenance.auto", "false"), ("fetch.recurseSubmodules", "false"),
+        ("advice.detachedHead", "false"), ("init.defaultBranch", "master"),
+        // Abort a transfer that stays below 1 byte per second for 60 seconds.
+        ("http.lowSpeedLimit", "1"), ("http.lowSpeedTime", "60"),
+    ]
+    private static let stderrBytesMax = 16 << 10
+
+    /// The allowed protocols, in the format of `GIT_ALLOW_PROTOCOL`.
+    var protocols = "http:https:ssh:git"
+    /// The protocols allowed for the remote itself, which may be a bundle on this node.
+    var remoteProtocols: String?
+    var settings: [(String, String)] = []
+    var environment: [String] = []
+    /// Receives git's standard error while it runs.
+    var onOutput: @Sendable (ArraySlice<UInt8>) -> Void = { _ in }
+
+    /// Returns a git with the same credentials for another repository.
+    func reading(_ remote: GitRemote) -> GitCLI {
+        var program = self
+        program.remoteProtocols = nil
+        program.settings.removeAll { $0.0 == Self.addressSetting }
+        program.settings.append((Self.addressSetting, remote.url))
+        return program
+    }
+
+    /// The configuration for commands that read the remote itself.
+    var forRemote: GitCLI {
+        var program = self
+        program.protocols = remoteProtocols ?? protocols
+        return program
+    }
+
+    /// The description and timeouts of a git command.
+    struct Work: Sendable {
+        /// The action for error messages, such as `fetch remote`.
+        var action: String
+        var remote: GitRemote
+        var limits: SupervisedProgram.Limits
+
+        private init(_ action: String, _ remote: GitRemote, timeout: Duration, idleTimeout: Duration) {
+            (self.action, self.remote) = (action, remote)
+            limits = .init(timeout: timeout, idleTimeout: idleTimeout, outputBytesMax: 8 << 20)
+        }
+
+        /// Work in a local repository.
+        static func local(_ action: String, _ remote: GitRemote) -> Work {
+            Work(action, remote, timeout: .seconds(1800), idleTimeout: .seconds(1800))
+        }
+
+        /// A short request to the server.
+        static func query(_ action: String, _ remote: GitRemote) -> Work {
+            Work(action, remote, timeout: .seconds(90), idleTimeout: .seconds(90))
+        }
+
+        /// A transfer, during which git prints its progress.
+        static func transfer(_ action: String, _ remote: GitRemote) -> Work {
+            Work(action, remote, timeout: .seconds(7200), idleTimeout: .seconds(300))
+        }
+    }
+
+    /// Runs `git ARGUMENTS` and returns its standard output.
+    ///
+    /// - Throws: `GitError` with git's error output; `CancellationError`.
+    @discardableResult
+    func run(_ arguments: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
+        guard access(Self.path, X_OK) == 0 else { throw GitError.programMissing(Self.path, package: "git") }
+        return try await runTool([Self.path] + arguments, in: directory, work)
+    }
+
+    /// Runs another program with the same environment and timeouts; `command` starts with its path.
+    @discardableResult
+    func runTool(_ command: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
+        let program = SupervisedProgram(
+            // A fixed umask gives files the same modes on every node.
+            command: ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command,
+            environment: variables(for: work.remote), directory: directory, limits: work.limits)
+        let cancellation = try CancellationSignal()
+        let (end, output, stderr) = try await withTaskCancellationHandler {
+            try await BlockingThread.run { [onOutput] in
+                var stderr: [UInt8] = []
+                let (end, output) = try program.run(cancellation: cancellation) { piece in
+                    onOutput(piece)
+                    stderr = (stderr + piece).suffix(Self.stderrBytesMax)
+                }
+                return (end, output, stderr)
+            }
+        } onCancel: {
+            cancellation.raise()
+        }
+        switch end {
+        case .exited(0): return output
+        case .exited:
+            throw GitError.failed(
+                action: work.action, remote: work.remote.shownURL, stderr: work.remote.masked(GitOutputParser.errorOutput(stderr)))
+        case .cancelled: throw CancellationError()
+        case .timedOut, .idleTimedOut:
+            let limit = end == .timedOut ? work.limits.timeout : work.limits.idleTimeout
+            throw GitError.stopped(
+                action: work.action, remote: work.remote.shownURL,
+                why: "git \(end == .timedOut ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
+                    + "check the repository's server and the network of the node")
+        case .outputTooLarge:
+            throw GitError.stopped(
+                action: work.action, remote: work.remote.shownURL,
+                why: "git printed more than \(work.limits.outputBytesMax >> 20) MiB")
+        }
+    }
+
+    /// The node's proxy and certificate settings, with `SSL_CERT_*` and Go's forms of `NO_PROXY` translated for git.
+    static func networkVariables(for remote: GitRemote, in environment: [String: String]) -> [String: String] {
+        var variables = environment.filter { inheritedVariables.contains($0.key) && !$0.value.isEmpty }
+        let directory = variables["SSL_CERT_DIR"]?.split(separator: ":").first.map(String.init)
+        let fallbacks = ["GIT_SSL_CAINFO": variables["SSL_CERT_FILE"], "GIT_SSL_CAPATH": directory]
+        variables.merge(fallbacks.compactMapValues(\.self)) { own, _ in own }
+        if remote.isHTTP, let address = HTTPAddress(remote.url),
+            ProxySettings(environment: environment).excludes(address)
+        {
+            let others = variables["no_proxy"] ?? variables["NO_PROXY"]
+            let host = address.host.filter { $0 != "[" && $0 != "]" }
+            variables["no_proxy"] = others == "*" ? "*" : host + (others.map { "," + $0 } ?? "")
+        }
+        return variables
+    }
+
+    private func variables(for remote: GitRemote) -> [String] {
+        var variables = [
+            "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/nonexistent",
+            "GIT_CONFIG_NOSYSTEM=1", "GIT_CONFIG_GLOBAL=/dev/null", "GIT_ATTR_NOSYSTEM=1", "GIT_TERMINAL_PROMPT=0",
+            "GIT_ASKPASS=/bin/false", "GIT_NO_REPLACE_OBJECTS=1", "GIT_ALLOW_PROTOCOL=" + protocols,
+        ]
+        variables += Self.networkVariables(for: remote, in: ProcessInfo.processInfo.environment).map { "\($0)=\($1)" }
+        let all = Self.settings + settings
+        variables.append("GIT_CONFIG_COUNT=\(all.count)")
+        for (index, setting) in all.enumerated() {
+            variables += ["GIT_CONFIG_KEY_\(index)=\(setting.0)", "GIT_CONFIG_VALUE_\(index)=\(setting.1)"]
+        }
+        return variables + environment
+    }
+}
+
+/// Splits git's standard error into text lines and progress updates.
+struct GitOutputParser: Sendable {
+    enum Part: Sendable, Hashable {
+        case line(String)
+        /// `Receiving objects:  45% (9/20)`.
+        case progress(String, current: Int64, total: Int64)
+    }
+
+    private static let lineBytesMax = 4096
+    private var rest: [UInt8] = []
+
+    /// Consumes more output and returns the lines that are complete.
+    mutating func parse(_ piece: ArraySlice<UInt8>) -> [Part] {
+        var parts: [Part] = []
+        for byte in piece {
+            if byte == 10 || byte == 13 || rest.count >= Self.lineBytesMax {
+                if let part = Self.part(rest) { parts.append(part) }
+                rest = []
+            }
+            if byte != 10, byte != 13 { rest.append(byte) }
+        }
+        return parts
+    }
+
+    private static func part(_ bytes: [UInt8]) -> Part? {
+        let line = String(decoding: bytes, as: UTF8.self)
+        let text = line.drop { $0 == " " }
+        guard !text.isEmpty else { return nil }
+        guard let percent = text.firstRange(of: "% ("), let colon = text[..<percent.lowerBound].lastIndex(of: ":")
+        else {
+            return .line(String(text))
+        }
+        let numbers = text[percent.upperBound...].prefix { $0 != ")" }.split(separator: "/").map { Int64($0) }
+        guard numbers.count == 2, let current = numbers[0], let total = numbers[1] else { return .line(String(text)) }
+        return .progress(String(text[..<colon]), current: current, total: total)
+    }
+
+    /// Extracts the last 20 text lines, which explain a failure.
+    static func errorOutput(_ bytes: [UInt8]) -> String {
+        var parser = GitOutputParser()
+        return parser.parse(bytes[...] + [10]).compactMap { if case .line(let line) = $0 { line } else { nil } }
+            .suffix(20).joined(separator: "\n")
+    }
+}
