@@ -28,7 +28,7 @@ struct CacheExports: Sendable {
                 return nil
             }
         }
-        for remark in destinations.flatMap(\.target.remarks) { build.progress.warn("checking cache exports", remark) }
+        for remark in destinations.flatMap(\.target.warnings) { build.progress.warn("checking cache exports", remark) }
     }
 
     private var export: CacheExport { CacheExport(build: build, node: node, keys: keys) }
@@ -93,19 +93,19 @@ struct CacheDestination: Sendable {
     let target: CacheTarget
     /// Whether only this node reaches the backend: a client directory, or a server on loopback.
     let isCoordinatorOnly: Bool
-    private let stores: CacheStores
+    private let stores: CacheBackends
 
     /// Validates the option, before anything runs for it.
-    init(_ option: CacheOption, stores: CacheStores, sharesLoopback: Bool) throws {
+    init(_ option: CacheOption, stores: CacheBackends, sharesLoopback: Bool) throws {
         (self.option, self.stores) = (option, stores)
         target = try CacheTarget(exporting: option)
-        isCoordinatorOnly = target.place.isOfClient || target.place.isOnLoopback && !sharesLoopback
+        isCoordinatorOnly = target.backend.isOfClient || target.backend.isOnLoopback && !sharesLoopback
     }
 
     /// The name of the export's vertex, as in BuildKit.
-    var title: String { target.place.exportTitle }
+    var title: String { target.backend.exportTitle }
     /// Whether the records go into the image configs, with nothing written elsewhere.
-    var isInline: Bool { target.place == .inline }
+    var isInline: Bool { target.backend == .inline }
 
     func open() throws -> any CacheWriter {
         guard let writer = try stores.writer(to: target) else {
@@ -117,8 +117,8 @@ struct CacheDestination: Sendable {
 
 /// The places that `--cache-from` and `--cache-to` name.
 extension Coordinator {
-    func cacheStores(for session: (any ClientSession)?) -> CacheStores {
-        CacheStores(registry: exports.runner.registry, session: session)
+    func cacheStores(for session: (any ClientSession)?) -> CacheBackends {
+        CacheBackends(registry: exports.runner.registry, session: session)
     }
 
     /// Caches that a build reads.
@@ -136,7 +136,7 @@ extension Coordinator {
 
     }
 
-extension CacheTarget.Place {
+extension CacheTarget.Backend {
     fileprivate var isOfClient: Bool { if case .directory = self { true } else { false } }
 
     fileprivate var isOnLoopback: Bool {
