@@ -45,12 +45,12 @@ struct BuildComparisonTests {
             (try Self.changes("a.c b=1", "a.c b=2 d/ d/x.c e/ e/y", sources), "d/x.c was added"),
             (
                 try Self.changes("a=1 d/ d/x=1 d/y d/z", "a=2 d/ d/x=2 d/y d/z", bytesMax: 100),
-                "a changed; d/ has a change, among too many files to list"
+                "a changed; d/ changed (too many files to list)"
             ),
             // Listed in one build, and too large in the other.
             (
                 try Self.changes("d/ d/x", "d/ d/x d/y d/z", bytesMax: 70),
-                "d/ has a change, among too many files to list"
+                "d/ changed (too many files to list)"
             ),
         ]
         for (found, expected) in cases { #expect(found == expected) }

@@ -24,7 +24,7 @@ extension EndToEnd {
 
         private static let secrets = ["first-secret-value", "second-secret-value"]
         private static let changes = [
-            Change(says: ["no earlier build"]),
+            Change(says: ["no similar earlier build"]),
             Change(says: ["was cached"]),
             Change(
                 files: ["src/a.c": "2", "src/b.c": "1", "unread": "1"],

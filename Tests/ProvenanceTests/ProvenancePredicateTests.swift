@@ -191,7 +191,7 @@ import Testing
         #expect(internals?["buildConfig"] != nil && internals?["builderPlatform"] != nil)
         let old = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v02)))
         #expect(old["invocation"]?["environment"]?["site"] == .string("b"))
-        for (text, reason) in [("[]", "it is no JSON object"), (#"{"platform": 1}"#, "platform is a field")] {
+        for (text, reason) in [("[]", "it is not a JSON object"), (#"{"platform": 1}"#, "platform is a reserved")] {
             let error = #expect(throws: ProvenanceError.self) { try run.customFields.add(Array(text.utf8), from: "c.json") }
             #expect(error?.description.hasPrefix("c.json cannot be added") == true)
             #expect(error?.description.contains(reason) == true)

@@ -48,7 +48,7 @@ import Testing
 
     @Test func `an attribute that nobody knows is told`() throws {
         let target = try exporting("registry", ["ref": "example.com/cache", "mod": "max"])
-        #expect(target.warnings == ["attribute mod of a cache of type registry is not known and has no effect"])
+        #expect(target.warnings == ["attribute mod of a cache of type registry is unknown and has no effect"])
     }
 
     @Test func `a bucket has its names, prefixes and address`() throws {

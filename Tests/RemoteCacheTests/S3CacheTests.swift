@@ -91,7 +91,7 @@ import Testing
         let error = await #expect(throws: RemoteCacheError.self) {
             try await cache(server.host, ["access_key_id": "stranger"]).caches()
         }
-        #expect(error?.description.contains("answered 403: SignatureDoesNotMatch") == true)
+        #expect(error?.description.contains("returned status 403: SignatureDoesNotMatch") == true)
         try await server.stop()
     }
 

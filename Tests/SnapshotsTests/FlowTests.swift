@@ -90,7 +90,7 @@ internal import Transfer
         let failure = await #expect(throws: PullFailure.self) {
             try await puller.puller.pull(layer, from: [repeating], observer: tally.observer)
         }
-        #expect(failure?.reason.contains("a pack 0 that nobody asked for") == true, "\(failure?.reason ?? "")")
+        #expect(failure?.reason.contains("an unrequested pack 0") == true, "\(failure?.reason ?? "")")
         #expect(tally.values.liars == [1])
     }
 

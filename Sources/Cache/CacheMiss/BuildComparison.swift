@@ -34,7 +34,7 @@ package struct BuildComparison: Sendable {
         let step = build.inputs.steps[index]
         guard step.outcome != .cached, step.outcome != .read else { return (nil, []) }
         guard !step.ignoresCache else {
-            return (nil, [CacheMissReason(.noCache, "", "the build asked for that with --no-cache or --no-cache-filter")])
+            return (nil, [CacheMissReason(.noCache, "", "the cache was disabled with --no-cache or --no-cache-filter")])
         }
         for (other, _) in earlier where !step.key.isEmpty {
             guard let same = other.inputs.steps.first(where: { $0.key == step.key && $0.outcome.hasResult }) else {
@@ -43,7 +43,7 @@ package struct BuildComparison: Sendable {
             // A result that is moments old comes by its claim, before word of it has spread.
             guard step.outcome != .unfinished, step.outcome != .shared else { return (other.reference, []) }
             let holder = same.node.isEmpty ? "its node" : "node \(same.node)"
-            let text = "nothing changed, but no node had its result: it was collected or pruned, or \(holder) is away"
+            let text = "nothing changed, but no node had its result: it was garbage-collected or pruned, or \(holder) is unavailable"
             return (other.reference, [CacheMissReason(.collected, "", text)])
         }
         for (other, counterparts) in earlier {
@@ -52,7 +52,7 @@ package struct BuildComparison: Sendable {
             return (other.reference, walk.reasons(of: index, against: old))
         }
         let text =
-            earlier.isEmpty ? "the history has no earlier build like this one" : "the step is new in this build"
+            earlier.isEmpty ? "the history has no similar earlier build" : "the step is new in this build"
         return (earlier.first?.build.reference, [CacheMissReason(.neverBuilt, "", text)])
     }
 }
@@ -92,7 +92,7 @@ private struct DependencyWalk {
         switch outcome {
         case .failed: CacheMissReason(.neverBuilt, "", "nothing changed, but the step failed in the earlier build")
         case .unfinished: CacheMissReason(.neverBuilt, "", "nothing changed, but the earlier build ended before this step did")
-        default: CacheMissReason(.option, "", "its cache key changed, though nothing did that the records of builds have")
+        default: CacheMissReason(.option, "", "its cache key changed, but the build records show no difference")
         }
     }
 
@@ -100,7 +100,7 @@ private struct DependencyWalk {
         let (step, before) = (new.inputs.steps[pair.new], old.inputs.steps[pair.old])
         var own = changedFacts(step, before)
         if !step.key.isEmpty, step.key == before.key {
-            if !isTarget { own = [CacheMissReason(.step, step.name, "it ran again and made other files")] }
+            if !isTarget { own = [CacheMissReason(.step, step.name, "it ran again and produced different files")] }
             return found += own.map { (pair.new, $0) }
         }
         if own.isEmpty, step.inputs.count == before.inputs.count, step.operation != before.operation {
@@ -118,7 +118,7 @@ private struct DependencyWalk {
             compare(input, other, of: pair.new)
         }
         if !step.inputs.contains(where: { $0.role == "base" }), before.inputs.contains(where: { $0.role == "base" }) {
-            found.append((pair.new, CacheMissReason(.step, "", "it begins with an empty file system now")))
+            found.append((pair.new, CacheMissReason(.step, "", "it now starts from an empty file system")))
         }
     }
 
@@ -151,7 +151,7 @@ private struct DependencyWalk {
             return found.append((producer, CacheMissReason(.step, name, "the step is new in this build")))
         }
         let earlier = before.map { "`\($0.title.text)`" } ?? "an empty file system"
-        let text = "it follows `\(new.inputs.steps[producer].title.text)` now, and no longer \(earlier)"
+        let text = "it now follows `\(new.inputs.steps[producer].title.text)` instead of \(earlier)"
         found.append((index, CacheMissReason(.step, name, text)))
     }
 

@@ -35,7 +35,7 @@ struct BackendClient: Sendable {
             for try await piece in response.body {
                 bytes += piece
                 guard bytes.count <= bytesMax else {
-                    throw RemoteCacheError.malformed("an answer of more than \(bytesMax) bytes", backend: backend)
+                    throw RemoteCacheError.malformed("a response is larger than \(bytesMax) bytes", backend: backend)
                 }
             }
         } catch let failure as HTTPError {
@@ -104,7 +104,7 @@ struct BackendClient: Sendable {
                     guard drop < Int64(bytes.count) else { continue }
                     let rest = drop == 0 ? bytes : Array(bytes.dropFirst(Int(drop)))
                     guard offset + Int64(rest.count) <= size else {
-                        throw RemoteCacheError.malformed("a blob longer than its \(size) bytes", backend: backend)
+                        throw RemoteCacheError.malformed("a blob is longer than its declared \(size) bytes", backend: backend)
                     }
                     try await piece(rest)
                     offset += Int64(rest.count)
@@ -117,7 +117,7 @@ struct BackendClient: Sendable {
                 continue
             }
             guard offset == size else {
-                throw RemoteCacheError.malformed("a blob of \(offset) instead of \(size) bytes", backend: backend)
+                throw RemoteCacheError.malformed("a blob has \(offset) bytes instead of \(size)", backend: backend)
             }
         }
     }

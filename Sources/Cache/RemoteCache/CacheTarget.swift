@@ -83,7 +83,7 @@ package struct CacheTarget: Sendable, Hashable {
         }
         let known = Self.common.union(Self.known[option.type] ?? [])
         warnings = option.attributes.keys.sorted().filter { !known.contains($0) }.map {
-            "attribute \($0) of a cache of type \(option.type) is not known and has no effect"
+            "attribute \($0) of a cache of type \(option.type) is unknown and has no effect"
         }
     }
 
@@ -131,7 +131,7 @@ package struct CacheTarget: Sendable, Hashable {
         guard path.utf8.allSatisfy({ (0x20...0x7e).contains($0) }) else {
             throw CacheOptionError.value(
                 name: isExport ? "dest" : "src", value: path,
-                remedy: "it contains value with non-printable ASCII characters; use a directory with a plain name")
+                remedy: "it contains value with non-printable ASCII characters; use a path with only printable ASCII characters")
         }
         return .directory(path, manifest: digest)
     }

@@ -30,7 +30,7 @@ struct RemoteCacheAttributes {
     func duration(_ name: String) throws(CacheOptionError) -> Duration? {
         guard let text = values[name] else { return nil }
         guard let duration = GoDuration.parse(text) else {
-            throw .value(name: name, value: text, remedy: "use a length of time such as 90s, 10m or 24h")
+            throw .value(name: name, value: text, remedy: "use a duration such as 90s, 10m or 24h")
         }
         return duration
     }

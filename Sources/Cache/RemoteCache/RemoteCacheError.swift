@@ -21,11 +21,11 @@ package enum RemoteCacheError: Error, Sendable, Hashable, CustomStringConvertibl
         switch self {
         case .missing(let digest, let backend): "\(backend) has no blob \(digest); export the cache again"
         case .digestMismatch(let digest, let backend):
-            "\(backend) has other bytes for the blob \(digest); export the cache again"
+            "blob \(digest) in \(backend) does not match its digest; export the cache again"
         case .malformed(let reason, let backend): "\(backend) has no usable cache: \(reason)"
         case .missingDescriptor(let digest, let reason): "missing blob \(digest): \(reason)"
         case .httpStatus(let status, let message, let backend):
-            "\(backend) answered \(status)\(message.isEmpty ? "" : ": " + message); check its name and the permissions"
+            "\(backend) returned status \(status)\(message.isEmpty ? "" : ": " + message); check its name and the permissions"
         case .unreachable(let reason, let backend): "cannot reach \(backend): \(reason)"
         case .noSession: "local cache exporter/importer requires session"
         }

@@ -17,12 +17,12 @@ package struct CustomProvenanceFields: Sendable, Hashable {
     ///
     /// - Throws: `ProvenanceError.fields` with the file's name.
     package mutating func add(_ text: [UInt8], from file: String) throws(ProvenanceError) {
-        guard text.count <= Self.bytesMax else { throw .fields(file, "it has more than \(Self.bytesMax >> 20) MiB") }
+        guard text.count <= Self.bytesMax else { throw .fields(file, "it is larger than \(Self.bytesMax >> 20) MiB") }
         guard let object = try? JSONDecoder().decode([String: JSONValue].self, from: Data(text)) else {
-            throw .fields(file, "it is no JSON object")
+            throw .fields(file, "it is not a JSON object")
         }
         if let name = object.keys.sorted().first(where: Self.reservedNames.contains) {
-            throw .fields(file, "\(name) is a field of every provenance; choose another name")
+            throw .fields(file, "\(name) is a reserved provenance field; choose another name")
         }
         members.merge(object) { $1 }
     }

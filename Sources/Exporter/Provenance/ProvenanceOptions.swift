@@ -100,8 +100,8 @@ package enum ProvenanceError: Error, Hashable, Sendable, CustomStringConvertible
         case .flag(let key, let text): "failed to parse \(key) flag \"\(text)\" of provenance: use true or false"
         case .filename(let text): "invalid filename \"\(text)\" of provenance: it must be a name without /"
         case .incomplete(let names):
-            "provenance materials are incomplete: complete-materials=true was asked for, but these sources have no "
-                + "digest that others could check: \(names.joined(separator: ", "))"
+            "provenance materials are incomplete: complete-materials=true is set, but these sources have no "
+                + "verifiable digest: \(names.joined(separator: ", "))"
         case .unreadable(let reason): "cannot describe the build in its provenance: \(reason)"
         case .fields(let file, let reason): "\(file) cannot be added to the provenance of builds: \(reason)"
         }

@@ -97,15 +97,15 @@ package enum RecordedBuildError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .malformed(let reason): "its provenance can't be read: \(reason); build the image again to replace it"
+        case .malformed(let reason): "its provenance cannot be read: \(reason); build the image again to replace it"
         case .unknownType(let type):
-            "its provenance has the type \(type): only SLSA provenance v1 and v0.2 say how to build again"
+            "its provenance has the type \(type): only SLSA provenance v1 and v0.2 can be replayed"
         case .minMode:
-            "its provenance has no steps and build arguments, as with mode=min: build the image with "
+            "its provenance records no steps or build arguments (mode=min): build the image with "
                 + "--provenance=mode=max"
         case .hasFrontendInputs(let names):
-            "it was made of results of other builds (\(names.joined(separator: ", "))), as linked targets of a bake "
-                + "are: replay images whose build began with sources"
+            "it was built from the results of other builds (\(names.joined(separator: ", "))), such as linked bake "
+                + "targets; only images that were built from sources can be replayed"
         }
     }
 }

@@ -39,17 +39,17 @@ extension NodeFault: CustomStringConvertible {
     package var description: String {
         switch self {
         case .runtime:
-            "the OCI runtime starts no container; install crun or runc, or name one that works with --runtime"
+            "the OCI runtime cannot start containers; install crun or runc, or select a working runtime with --runtime"
         case .cgroups:
-            "no control groups can be made; mount /sys/fs/cgroup writable (in Docker: --privileged --cgroupns=host)"
+            "cgroups cannot be created; mount /sys/fs/cgroup writable (in Docker: --privileged --cgroupns=host)"
         case .disk:
-            "the disk of its root directory takes nothing; free space, run `peerbuild prune --node NODE`, or move --root"
+            "the disk of its root directory is not writable; free space, run `peerbuild prune --node NODE`, or move --root"
         case .overlay:
-            "overlayfs does not mount; the node needs CAP_SYS_ADMIN, and a --root on a disk that overlayfs can write to"
+            "overlayfs cannot be mounted; the node needs CAP_SYS_ADMIN, and a --root on a disk that overlayfs can write to"
         case .device:
-            "it has no such device; `buildctl debug workers -v` lists a node's, which files in /etc/cdi and /var/run/cdi name"
-        case .privileges: "it is rootless; a node that runs as root can do this (docs/how-to/rootless.md)"
-        case .other: "it cannot run steps; its log says why"
+            "it has no such device; `buildctl debug workers -v` lists the devices defined in /etc/cdi and /var/run/cdi"
+        case .privileges: "it is rootless; use a node that runs as root (docs/how-to/rootless.md)"
+        case .other: "it cannot run steps; see its log"
         }
     }
 }

@@ -98,7 +98,7 @@ extension Digest: Codable {
         let text = try container.decode(String.self)
         guard let digest = Digest(text) else {
             throw DecodingError.dataCorruptedError(
-                in: container, debugDescription: "\"\(text)\" is no digest: expected sha256: and 64 hex digits")
+                in: container, debugDescription: "\"\(text)\" is not a digest: expected sha256: and 64 hex digits")
         }
         self = digest
     }

@@ -52,7 +52,7 @@ package struct GoPattern: Sendable, Hashable {
                 rest.removeFirst()
                 high = try parseClassCharacter(&rest, in: pattern)
             }
-            guard low <= high else { throw .malformed(pattern, "a range in [ ] runs backwards") }
+            guard low <= high else { throw .malformed(pattern, "a range in [ ] is reversed") }
             ranges.append(low...high)
         }
     }

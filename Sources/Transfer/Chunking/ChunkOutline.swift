@@ -105,7 +105,7 @@ package struct ChunkMerge: Sendable {
             var rest = length
             while rest > 0 {
                 guard next < pieces.endIndex, pieces[next].length > 0, pieces[next].length <= rest else {
-                    throw .malformedMessage("an outline of another length than its chunks")
+                    throw .malformedMessage("an outline whose length differs from its chunks")
                 }
                 rest -= pieces[next].length
                 next += 1

@@ -24,7 +24,7 @@ extension LayerManifest {
             try checkMetadata(entry)
             let parent = entry.path[..<(entry.path.lastIndex(of: UInt8(ascii: "/")) ?? 0)]
             guard let isBelowOpaque = directories[parent] else {
-                throw .entry(path: entry.displayPath, "its parent is no directory of the layer")
+                throw .entry(path: entry.displayPath, "its parent is not a directory of the layer")
             }
             switch entry.kind {
             case .directory(let isOpaque):
@@ -51,7 +51,7 @@ extension LayerManifest {
                 }
             case .characterDevice(let major, let minor):
                 guard major != 0 || minor != 0 else {
-                    throw .entry(path: entry.displayPath, "a character device 0/0 is overlayfs' own whiteout")
+                    throw .entry(path: entry.displayPath, "character device 0/0 is reserved for overlayfs whiteouts")
                 }
                 try checkDevice(entry, major, minor)
             case .blockDevice(let major, let minor): try checkDevice(entry, major, minor)
@@ -63,7 +63,7 @@ extension LayerManifest {
 
     private static func checkPath(_ entry: LayerEntry) throws(ManifestError) {
         guard !entry.path.isEmpty else {
-            guard entry.isDirectory else { throw .entry(path: "/", "the root is no directory") }
+            guard entry.isDirectory else { throw .entry(path: "/", "the root is not a directory") }
             return
         }
         guard entry.path.count <= pathBytesMax else {
@@ -99,7 +99,7 @@ extension LayerManifest {
                 attribute.value.count <= attributeBytesMax
             else { throw invalid("an extended attribute is too long or has a zero byte in its name") }
             guard !attribute.name.starts(with: overlayAttributePrefix) else {
-                throw invalid("an extended attribute is one of overlayfs' own")
+                throw invalid("an extended attribute is reserved for overlayfs")
             }
         }
     }
@@ -108,13 +108,13 @@ extension LayerManifest {
         _ entry: LayerEntry, target: [UInt8], in entries: [LayerEntry], before index: Int
     ) throws(ManifestError) {
         guard let found = find(target, in: entries[..<index]), case .file = entries[found].kind else {
-            throw .entry(path: entry.displayPath, "it is a hard link to no earlier file of the layer")
+            throw .entry(path: entry.displayPath, "its hard link target is not an earlier file of the layer")
         }
         var same = entries[found]
         same.path = entry.path
         same.kind = entry.kind
         guard same == entry else {
-            throw .entry(path: entry.displayPath, "its metadata differ from those of the file it is a hard link to")
+            throw .entry(path: entry.displayPath, "its metadata differs from that of its hard link target")
         }
     }
 

@@ -9,8 +9,8 @@ package enum ManifestError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .unknownFormat: "these bytes are no layer manifest of version \(LayerManifest.formatVersion)"
-        case .truncated(let offset): "the layer manifest ends too early, at byte \(offset)"
+        case .unknownFormat: "the data is not a layer manifest of version \(LayerManifest.formatVersion)"
+        case .truncated(let offset): "the layer manifest is truncated at byte \(offset)"
         case .trailingBytes(let count): "\(count) bytes follow the layer manifest"
         case .notCanonical(let what, let offset): "the layer manifest is not canonical at byte \(offset): \(what)"
         case .limit(let what, let value, let maximum): "the layer has \(what) \(value), more than the limit \(maximum)"

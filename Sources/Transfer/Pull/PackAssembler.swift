@@ -42,7 +42,7 @@ package struct PackAssembler: Sendable {
         case (.failure(let reason), _): throw .refused(reason)
         case (.pack(let pack), nil):
             guard let size = expected(pack.request) else {
-                throw .unexpectedMessage("a pack \(pack.request) that nobody asked for")
+                throw .unexpectedMessage("an unrequested pack \(pack.request)")
             }
             precondition(
                 1...TransferMessage.packBytesMax ~= size, "pack \(pack.request) was asked for with \(size) bytes")
@@ -54,7 +54,7 @@ package struct PackAssembler: Sendable {
             guard !more.isEmpty else { throw .malformedMessage("an empty part of a pack") }
             parts.append(more)
             count += more.count
-        default: throw .unexpectedMessage("a message that belongs to no pack")
+        default: throw .unexpectedMessage("a message that is not part of a pack")
         }
         guard let pack = open, count >= pack.encodedBytes else { return nil }
         guard count == pack.encodedBytes else { throw .malformedMessage("a pack longer than announced") }

@@ -158,7 +158,7 @@ package struct PullPlan: Sendable {
             doneCount += 1
             return isFinished ? [.finished] : assign(at: now)
         case .rejected(let holder, let number):
-            precondition(states[number] == .checking, "request \(number) was refuted and is \(states[number])")
+            precondition(states[number] == .checking, "request \(number) was rejected and is \(states[number])")
             states[number] = .waiting
             queue.append(number)
             let isNew = index(of: holder) != nil
@@ -225,7 +225,7 @@ package struct PullPlan: Sendable {
         _ number: Int, _ index: Int, copies: Int, at now: MonotonicInstant, _ effects: inout [Effect]
     ) {
         let before = copies == 1 ? State.waiting : .inFlight(copies: copies - 1)
-        precondition(states[number] == before, "request \(number) is asked for and is \(states[number])")
+        precondition(states[number] == before, "request \(number) is being sent and is \(states[number])")
         states[number] = .inFlight(copies: copies)
         if active[index].inFlight.isEmpty {
             active[index].stallDetector = StallDetector(limits, at: now)
@@ -256,11 +256,11 @@ package struct PullPlan: Sendable {
 
     /// What holds after every event: nobody has room while a request waits, and nothing waits when all is done.
     private func checkInvariants() {
-        precondition(!isFinished || queue.isEmpty, "requests \(queue) wait, and all are done")
-        precondition(!isStarved || active.isEmpty, "\(active.count) holders work for a starved pull")
+        precondition(!isFinished || queue.isEmpty, "requests \(queue) are queued in a finished pull")
+        precondition(!isStarved || active.isEmpty, "\(active.count) holders are active in a starved pull")
         guard !queue.isEmpty else { return }
         for state in active where state.inFlight.count < window(of: state) {
-            preconditionFailure("holder \(state.holder) owes \(state.inFlight) while \(queue.count) requests wait")
+            preconditionFailure("holder \(state.holder) has only \(state.inFlight) in flight while \(queue.count) requests are queued")
         }
     }
 

@@ -38,7 +38,7 @@ package struct ServedChunks: Sendable {
     package func outlined(_ ranges: [Range<Int>]) throws(TransferError) -> [ChunkTable.Chunk] {
         let chunks = try wanted(ranges)
         guard chunks.allSatisfy({ $0.length >= ChunkOutline.chunkBytesMin }) else {
-            throw .malformedMessage("an outline of a chunk below \(ChunkOutline.chunkBytesMin) bytes was asked for")
+            throw .malformedMessage("an outline of a chunk below \(ChunkOutline.chunkBytesMin) bytes was requested")
         }
         return chunks
     }

@@ -19,7 +19,7 @@ package struct StallDetector: Sendable {
 
     /// Begins when the peer is asked.
     package init(_ limits: TransferLimits, at now: MonotonicInstant) {
-        precondition(limits.idleTimeout > .zero && limits.rateInterval > .zero, "a peer has no time to answer: \(limits)")
+        precondition(limits.idleTimeout > .zero && limits.rateInterval > .zero, "transfer timeouts must be positive: \(limits)")
         self.limits = limits
         (lastProgress, periodStart) = (now, now)
     }
@@ -28,7 +28,7 @@ package struct StallDetector: Sendable {
         lastProgress = now
         switch progress {
         case .part(let bytes):
-            precondition(bytes > 0, "a part of an answer crossed the link in \(bytes) bytes")
+            precondition(bytes > 0, "a partial response has \(bytes) bytes")
             periodBytes += bytes
         case .waiting, .answer: (periodStart, periodBytes) = (now, 0)
         }

@@ -22,18 +22,18 @@ package enum TransferError: Error, Hashable, CustomStringConvertible {
     package var description: String {
         switch self {
         case .malformedMessage(let reason): "the peer sent a malformed transfer message: \(reason)"
-        case .unexpectedMessage(let what): "the peer sent \(what) out of turn"
+        case .unexpectedMessage(let what): "the peer unexpectedly sent \(what)"
         case .manifestMismatch(let expected, let actual): "the peer sent layer manifest \(actual) instead of \(expected)"
-        case .manifest(let error): "the peer sent a bad layer manifest: \(error)"
+        case .manifest(let error): "the peer sent an invalid layer manifest: \(error)"
         case .chunkMismatch(let path, let expected):
-            "the peer sent other bytes for \(path) than those of chunk \(expected)"
+            "the data that the peer sent for \(path) does not match chunk \(expected)"
         case .blobMismatch(let expected, let actual): "the peer sent blob \(actual) instead of \(expected)"
         case .endedEarly: "the peer ended the transfer early; another holder or a retry may succeed"
         case .stalled(let limits):
-            "the peer sent nothing for \(limits.idleTimeout), or less than \(limits.rateMin) bytes a second for "
+            "the peer sent nothing for \(limits.idleTimeout), or less than \(limits.rateMin) bytes per second for "
                 + "\(limits.rateInterval); another holder or a retry may succeed"
-        case .idle(let limit): "the peer neither asked for anything nor took what it was sent for \(limit)"
-        case .busy: "the peer serves others first; another holder or a retry may succeed"
+        case .idle(let limit): "the peer was idle for \(limit): it sent no request and read no data"
+        case .busy: "the peer is busy with other transfers; another holder or a retry may succeed"
         case .refused(let reason): "the peer cannot serve it: \(reason)"
         }
     }

@@ -205,7 +205,7 @@ package enum TransferMessage: Sendable, Hashable {
         let request = try request(&reader)
         let start = reader.position
         guard let coding = Coding(rawValue: try reader.byte()) else {
-            throw .notCanonical("a pack is in an unknown coding", atByte: start)
+            throw .notCanonical("a pack has an unknown coding", atByte: start)
         }
         let plain = Int(try reader.number(atMost: UInt64(packBytesMax)))
         let encoded = Int(try reader.number(atMost: UInt64(plain)))

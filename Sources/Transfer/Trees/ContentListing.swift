@@ -170,7 +170,7 @@ package struct ContentListing: Sendable, Hashable {
 
     private static func difference(_ old: Entry, _ new: Entry) -> String? {
         guard (old.shape == .leaf) == (new.shape == .leaf) else {
-            return new.shape == .leaf ? "is no directory any more" : "became a directory"
+            return new.shape == .leaf ? "is no longer a directory" : "became a directory"
         }
         guard old.shape != .ancestor, new.shape != .ancestor else { return nil }
         if old.mode != new.mode {
@@ -179,7 +179,7 @@ package struct ContentListing: Sendable, Hashable {
         if old.owner != new.owner { return "changed its owner" }
         guard old.fingerprint != new.fingerprint, !old.fingerprint.isEmpty, !new.fingerprint.isEmpty else { return nil }
         if new.shape == .leaf { return "changed" }
-        return old.shape == .closed || new.shape == .closed ? "has a change, among too many files to list" : nil
+        return old.shape == .closed || new.shape == .closed ? "changed (too many files to list)" : nil
     }
 
     private static func displayPath(_ entry: Entry) -> String {

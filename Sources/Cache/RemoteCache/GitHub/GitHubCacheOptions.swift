@@ -14,7 +14,7 @@ package struct GitHubCacheOptions: Sendable, Hashable {
 
     init(_ attributes: RemoteCacheAttributes) throws(CacheOptionError) {
         let remedy =
-            "the build has to run in GitHub Actions with the runtime's variables, as docker/build-push-action gives them"
+            "run the build in GitHub Actions with the runtime variables set, as docker/build-push-action does"
         scope = attributes["scope"] ?? "buildkit"
         token = try attributes.required("token", "token not set for github actions cache", remedy: remedy)
         timeout = try attributes.duration("timeout") ?? .seconds(600)
@@ -27,11 +27,11 @@ package struct GitHubCacheOptions: Sendable, Hashable {
             throw .missing("url not set for github actions cache", remedy: remedy)
         } else {
             throw .unsupported(
-                "the first version of GitHub's cache service is not supported; set url_v2 to that of the second")
+                "version 1 of GitHub's cache service is not supported; set url_v2 to the URL of version 2")
         }
         while url.hasSuffix("/") { url.removeLast() }
         guard url.hasPrefix("https://") || url.hasPrefix("http://") else {
-            throw .value(name: "url_v2", value: url, remedy: "use an address that begins with https://")
+            throw .value(name: "url_v2", value: url, remedy: "use a URL that starts with https://")
         }
     }
 }

@@ -90,7 +90,7 @@ struct GitHubService: Sendable {
         let decoder = JSONDecoder()
         decoder.keyDecodingStrategy = .convertFromSnakeCase
         guard let decoded = try? decoder.decode(Response.self, from: Data(json)) else {
-            throw RemoteCacheError.malformed("\(method) has an answer that is no JSON", backend: requests.backend)
+            throw RemoteCacheError.malformed("\(method) returned invalid JSON", backend: requests.backend)
         }
         return decoded
     }

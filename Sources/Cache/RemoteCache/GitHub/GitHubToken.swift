@@ -43,7 +43,7 @@ struct GitHubToken: Sendable, Hashable {
         let parts = text.split(separator: ".", omittingEmptySubsequences: false)
         guard parts.count == 3, let payload = Self.decoded(parts[1]),
             let claims = try? JSONDecoder().decode(Claims.self, from: payload)
-        else { throw Self.invalidToken("it is no JSON web token") }
+        else { throw Self.invalidToken("it is not a JSON Web Token") }
         guard let list = claims.ac else { throw Self.invalidToken("invalid token without access controls") }
         guard let scopes = try? JSONDecoder().decode([Scope].self, from: Data(list.utf8)) else {
             throw Self.invalidToken("failed to parse token access controls")
@@ -55,7 +55,7 @@ struct GitHubToken: Sendable, Hashable {
     var writableScope: String { scopes.last(where: \.isWritable)?.name ?? "" }
 
     private static func invalidToken(_ reason: String) -> CacheOptionError {
-        .missing("unusable token for github actions cache: \(reason)", remedy: "pass ACTIONS_RUNTIME_TOKEN as it is")
+        .missing("unusable token for github actions cache: \(reason)", remedy: "pass ACTIONS_RUNTIME_TOKEN unchanged")
     }
 
     /// Base64 of URLs, without padding (RFC 7515 §2).

@@ -83,7 +83,7 @@ struct S3Cache: CacheReader, CacheWriter {
         guard try await !has(blob) else { return }
         guard blob.size <= Self.objectBytesMax else {
             throw RemoteCacheError.missingDescriptor(
-                blob.digest, "S3 takes no layer of more than \(Self.objectBytesMax) bytes")
+                blob.digest, "the layer exceeds S3's limit of \(Self.objectBytesMax) bytes")
         }
         let source = try await source()
         try await put(

@@ -64,7 +64,7 @@ package struct S3Options: Sendable, Hashable {
         while endpoint.hasSuffix("/") { endpoint.removeLast() }
         guard endpoint.hasPrefix("https://") || endpoint.hasPrefix("http://") else {
             throw .value(
-                name: "endpoint_url", value: endpoint, remedy: "use an address that begins with https:// or http://")
+                name: "endpoint_url", value: endpoint, remedy: "use a URL that starts with https:// or http://")
         }
         self.endpoint = endpoint
     }

@@ -141,7 +141,7 @@ struct DockerfileOptions: Sendable {
             if !result.contains(platform) { result.append(platform) }
         }
         guard result.count <= DockerfileLimits.platformsMax else {
-            throw failure("\(result.count) platforms asked for, at most \(DockerfileLimits.platformsMax) are allowed")
+            throw failure("\(result.count) platforms requested, at most \(DockerfileLimits.platformsMax) are allowed")
         }
         return result
     }
@@ -149,7 +149,7 @@ struct DockerfileOptions: Sendable {
     private static func hosts(_ text: String) throws(DockerfileError) -> [(host: String, address: String)] {
         try list(text).map { (entry) throws(DockerfileError) in
             let parts = entry.split(separator: "=", maxSplits: 1).map(String.init)
-            guard parts.count == 2 else { throw failure("invalid key-value pair \(entry): add-hosts wants host=address") }
+            guard parts.count == 2 else { throw failure("invalid key-value pair \(entry): add-hosts expects host=address") }
             // IPv6 addresses have colons, IPv4 ones four numbers.
             let numbers = parts[1].split(separator: ".", omittingEmptySubsequences: false).compactMap { UInt8($0) }
             let isAddress = numbers.count == 4 && parts[1].count { $0 == "." } == 3
@@ -176,7 +176,7 @@ struct DockerfileOptions: Sendable {
 
     static func number(_ attributes: [String: String], _ key: String) throws(DockerfileError) -> Int64? {
         guard let text = attributes[key], !text.isEmpty else { return nil }
-        guard let value = Int64(text) else { throw failure("invalid \(key) value: \(text): it is no whole number") }
+        guard let value = Int64(text) else { throw failure("invalid \(key) value: \(text): not an integer") }
         return value
     }
 

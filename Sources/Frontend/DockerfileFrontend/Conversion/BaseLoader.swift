@@ -181,7 +181,7 @@ struct BaseLoader {
     ) async throws {
         guard let at = text.lastIndex(of: "@"), let digest = Digest(String(text[text.index(after: at)...])) else {
             throw DockerfileError(
-                .invalidAttribute, "could not parse oci-layout reference \(text): NAME@sha256:… is expected")
+                .invalidAttribute, "could not parse oci-layout reference \(text): expected NAME@sha256:…")
         }
         let store = String(text[..<at].split(separator: ":").first ?? "")
         let (resolved, config) = try await loader.environment.resolveOCILayout(
@@ -232,7 +232,7 @@ enum InputMetadata {
     static func config(_ text: String?, platform: Platform) throws(DockerfileError) -> [UInt8] {
         guard let text, !text.isEmpty else { return [] }
         guard let map = try? JSONDecoder().decode([String: Data].self, from: Data(text.utf8)) else {
-            throw DockerfileError(.invalidAttribute, "input metadata is no JSON object of base64 texts")
+            throw DockerfileError(.invalidAttribute, "input metadata must be a JSON object of base64 strings")
         }
         return [UInt8](map["containerimage.config/\(platform)"] ?? map["containerimage.config"] ?? Data())
     }

@@ -97,7 +97,7 @@ struct StagePlan {
         }
         do { image = try JSONDecoder().decode(ImageConfig.self, from: Data(bytes)) } catch {
             throw DockerfileError(
-                .imageNotResolved, "\(baseName): the image config can't be read: \(error)", lines: [lines])
+                .imageNotResolved, "\(baseName): cannot read the image config: \(error)", lines: [lines])
         }
         image.created = nil
         baseConfig = bytes

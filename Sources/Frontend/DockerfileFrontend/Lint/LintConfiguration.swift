@@ -23,7 +23,7 @@ struct LintConfiguration: Hashable, Sendable {
             case "error":
                 guard let flag = GoBool.parse(value) else {
                     throw Self.failure(
-                        "failed to parse check option \(GoText.quoted(String(part))): \(value) is no boolean")
+                        "failed to parse check option \(GoText.quoted(String(part))): \(value) is not a boolean")
                 }
                 isError = flag
             default: throw Self.failure("invalid check option \(GoText.quoted(String(pieces[0].trimmed)))")

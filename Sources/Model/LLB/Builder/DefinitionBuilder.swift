@@ -218,8 +218,8 @@ package enum DefinitionBuilderError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .undecodable(let reason): "an op of the definition can't be decoded: \(reason)"
-        case .unencodable(let reason): "an op can't be encoded: \(reason)"
+        case .undecodable(let reason): "an op of the definition cannot be decoded: \(reason)"
+        case .unencodable(let reason): "an op cannot be encoded: \(reason)"
         case .unknownInput(let digest): "an op refers to input \(digest), which does not precede it"
         case .malformedTerminal(let count):
             "the last op of a definition must have 1 input and no body, it has \(count) inputs"
