@@ -12,7 +12,7 @@ package actor RepositoryStore {
     /// The timeout for waiting on another build's fetch of the same remote; it equals git's idle timeout.
     ///
     /// After the timeout, the build fetches into a temporary repository.
-    static let patience = Duration.seconds(300)
+    static let timeout = Duration.seconds(300)
 
     /// A required object of a remote, and the function that fetches it.
     struct FetchRequest: Sendable {
@@ -43,14 +43,14 @@ package actor RepositoryStore {
     }
 
     private let root: String
-    private let patience: Duration
+    private let timeout: Duration
     private var uses: [String: Use] = [:]
     private var lastNumber: UInt64 = 0
 
     /// Opens the store and removes the scratch directories of an earlier process.
-    init(root: String, patience: Duration = patience) throws {
+    init(root: String, timeout: Duration = timeout) throws {
         self.root = root
-        self.patience = patience
+        self.timeout = timeout
         FileTree.remove(root + "/scratch")
         for name in ["scratch", "repositories"] {
             try FileManager.default.createDirectory(atPath: "\(root)/\(name)", withIntermediateDirectories: true)
@@ -140,7 +140,7 @@ package actor RepositoryStore {
     }
 
     private func expire(_ number: UInt64, _ name: String) async {
-        guard (try? await Task.sleep(for: patience)) != nil else { return }
+        guard (try? await Task.sleep(for: timeout)) != nil else { return }
         removeWaiter(number, name, .timedOut)
     }
 

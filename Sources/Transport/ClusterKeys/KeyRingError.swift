@@ -17,8 +17,8 @@ package enum KeyRingError: Error, Hashable, Sendable, CustomStringConvertible {
     package var description: String {
         switch self {
         case .full(let keysMax):
-            "the ring holds \(keysMax) keys, the most there may be; remove one first with `peerbuild keys remove`"
-        case .unknown(let name): "no key is called \"\(name)\"; `peerbuild keys list` names them"
+            "the ring holds \(keysMax) keys, which is the maximum; remove one first with `peerbuild keys remove`"
+        case .unknown(let name): "no key is called \"\(name)\"; see `peerbuild keys list`"
         case .ambiguous(let name): "several keys begin with \"\(name)\"; give more digits, see `peerbuild keys list`"
         case .seals(let key): "the cluster encrypts with key \(key); choose another first with `peerbuild keys use`"
         case .retired(let key): "key \(key) is retired and cannot encrypt again; make a new one with `peerbuild keygen`"

@@ -5,12 +5,12 @@
 /// homes that both lead the build, that is the one with the client.
 package struct AttachState: Sendable {
     /// How long a build that has lost its home may take to show at another one: more than a client waits for a silent node.
-    package static let movingPatience = Duration.seconds(45)
+    package static let failoverTimeout = Duration.seconds(45)
     /// How long a build that nobody knows is looked for; its client may be about to begin it.
-    package static let unknownPatience = Duration.seconds(3)
+    package static let unknownBuildTimeout = Duration.seconds(3)
 
     /// The history's latest word on the build; times of creation name its homes.
-    package enum Sight: Hashable, Sendable {
+    package enum BuildStatus: Hashable, Sendable {
         case nothing
         case running(created: Int64)
         case ended(created: Int64)
@@ -51,8 +51,8 @@ package struct AttachState: Sendable {
     package init(wasRunning: Bool) { self.wasRunning = wasRunning }
 
     /// The next step; `now` is the time since any fixed moment.
-    package mutating func next(_ sight: Sight, now: Duration) -> Step {
-        switch sight {
+    package mutating func next(_ status: BuildStatus, now: Duration) -> Step {
+        switch status {
         case .running(let created) where isCurrent(created) && created != shown:
             (latest, wasRunning, waitingSince) = (created, true, nil)
             return .follow(created: created)
@@ -60,7 +60,7 @@ package struct AttachState: Sendable {
             return .end(showsLog: created != shown)
         case .interrupted(let created, let ago) where isCurrent(created):
             wasRunning = true
-            let step = ago < Self.movingPatience ? wait(now) : .lost
+            let step = ago < Self.failoverTimeout ? wait(now) : .lost
             return step == .lost ? .end(showsLog: created != shown) : step
         default:
             return wait(now)
@@ -78,7 +78,7 @@ package struct AttachState: Sendable {
             waitingSince = now
             return wasRunning ? .announceLoss : .wait
         }
-        guard now - since >= (wasRunning ? Self.movingPatience : Self.unknownPatience) else { return .wait }
+        guard now - since >= (wasRunning ? Self.failoverTimeout : Self.unknownBuildTimeout) else { return .wait }
         return wasRunning ? .lost : .unknown
     }
 }

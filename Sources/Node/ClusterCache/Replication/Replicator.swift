@@ -158,7 +158,7 @@ package actor Replicator {
     }
 
     private func replicate(
-        _ some: [Int], of page: [CacheRecord], _ offers: [Peerbuild_Peer_V1_CopyOffer], to target: PeerID
+        _ some: [Int], of page: [CacheRecord], _ offers: [Peerbuild_Peer_V1_ReplicaOffer], to target: PeerID
     ) async {
         do {
             try await ReplicationClient(dialer: dialer, target: target).replicate(some.map { offers[$0] }) { position, response in
@@ -170,7 +170,7 @@ package actor Replicator {
         }
     }
 
-    private func handle(_ response: Peerbuild_Peer_V1_CopyAnswer, of target: PeerID, on record: CacheRecord, at index: Int)
+    private func handle(_ response: Peerbuild_Peer_V1_ReplicaResponse, of target: PeerID, on record: CacheRecord, at index: Int)
     {
         guard response.refusal.isEmpty else {
             status.lastError = "node \(dialer.name(of: target)) refused a copy: \(response.refusal)"

@@ -140,7 +140,7 @@ package struct WorkerStepRunner: StepRunner {
             progress: observer.progress)
         context.ignoresCache = execution.refreshes
         context.resetMounts = execution.resetMounts
-        context.leaveBehind = execution.leftovers?.taker
+        context.onFailure = execution.leftovers?.taker
         context.diskLimit = await disk.stepLimit
         let inputs = execution.inputs.map(\.chain)
         let operation = execution.operation

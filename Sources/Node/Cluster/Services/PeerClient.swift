@@ -1,0 +1,112 @@
+package import CacheMap
+package import ClusterModel
+internal import Foundation
+package import Logging
+package import OCI
+package import Scheduler
+package import Solver
+internal import SwiftProtobuf
+internal import Telemetry
+
+/// Short questions to a peer: one message there, one back.
+package struct PeerClient: Sendable {
+    /// How long a peer may take to answer a short question before it counts as not answering.
+    package static let defaultTimeout = Duration.seconds(5)
+    /// Offers are only advice: a slow one is not waited for.
+    package static let offerTimeout = Duration.seconds(1)
+    /// A content digest may read a large tree's manifests.
+    static let contentTimeout = Duration.seconds(120)
+
+    let dialer: any PeerDialer
+
+    package init(dialer: any PeerDialer) {
+        self.dialer = dialer
+    }
+
+    /// The peer's records of `keys`, in order; nil where it has none.
+    ///
+    /// The peer leases their layers to the current build.
+    package func have(_ keys: [CacheKey], at peer: PeerID) async throws -> [FoundRecord?] {
+        let request = Peerbuild_Peer_V1_HaveRequest.with {
+            $0.keys = keys.map { Data($0.digest.bytes) }
+            $0.leaseOwner = BuildScope.current?.build ?? ""
+        }
+        let answer: Peerbuild_Peer_V1_HaveResponse = try await dialer.call(.have, at: peer, request)
+        guard answer.records.count == keys.count else { throw PeerCallError.malformed("a wrong number of records") }
+        return try answer.records.map { try $0.canonicalKey.isEmpty ? nil : PeerMessage.record($0) }
+    }
+
+    /// What it would cost the peer to run on `layers`, of which the first `primary` are the primary input.
+    package func offer(
+        _ layers: [LayerDescriptor], primary: Int, step: SlotRequest? = nil, at peer: PeerID,
+        within limit: Duration = Self.offerTimeout
+    ) async throws -> Peerbuild_Peer_V1_OfferResponse {
+        let request = Peerbuild_Peer_V1_OfferRequest.with {
+            $0.layers = layers.map(PeerMessage.layer)
+            $0.primary = UInt32(primary)
+            $0.build = step?.build.rawValue ?? ""
+            $0.priority = Int32(step?.priority.rawValue ?? 0)
+            if let outlook = step?.outlook { $0.outlook = PeerMessage.outlook(outlook) }
+        }
+        return try await dialer.call(.offer, at: peer, request, timeout: limit)
+    }
+
+    /// Tells a keeper the seconds that steps took, and returns those that it knows of the wanted ones; all by coarse name.
+    package func times(observed: [String: Double], wanted: [String], at peer: PeerID) async throws -> [String: Double] {
+        var request = Peerbuild_Peer_V1_TimesRequest()
+        (request.observed, request.wanted) = (observed, wanted)
+        return try await dialer.call(
+            .times, at: peer, request, timeout: Self.offerTimeout, returning: Peerbuild_Peer_V1_TimesResponse.self
+        ).known
+    }
+
+    /// The digest of what `selections` read of a tree that the peer holds.
+    package func content(_ chain: LayerChain, _ selections: [ContentSelection], at peer: PeerID) async throws -> Digest
+    {
+        let request = Peerbuild_Peer_V1_ContentRequest.with {
+            $0.chain = PeerMessage.chain(chain)
+            $0.selections = selections.map(PeerMessage.selection)
+        }
+        let answer: Peerbuild_Peer_V1_ContentResponse = try await dialer.call(
+            .content, at: peer, request, timeout: Self.contentTimeout)
+        guard answer.error.isEmpty else { throw VertexFailure(answer.error) }
+        return try PeerMessage.digest(answer.digest)
+    }
+
+    /// Keeps layers at the peer from being collected for a while; returns those that it has.
+    ///
+    /// The earlier leases of the `released` owners end at the same time. Leases of the empty `owner` only expire.
+    package func lease(
+        _ layers: [Digest], at peer: PeerID, owner: String = "", releasing released: [String] = []
+    ) async throws -> Set<Digest> {
+        let request = Peerbuild_Peer_V1_LeaseRequest.with {
+            $0.layers = layers.map { Data($0.bytes) }
+            $0.owner = owner
+            $0.releasedOwners = released
+        }
+        let answer: Peerbuild_Peer_V1_LeaseResponse = try await dialer.call(.lease, at: peer, request)
+        return Set(try answer.layers.map(PeerMessage.digest)).intersection(layers)
+    }
+
+    /// Sends invalidations, or the checksums of this node's table of them.
+    package func invalidate(
+        _ request: Peerbuild_Peer_V1_InvalidationRequest, at peer: PeerID
+    ) async throws -> Peerbuild_Peer_V1_InvalidationResponse {
+        try await dialer.call(.invalidations, at: peer, request)
+    }
+
+    /// Tells a holder that it sent wrong bytes for a layer or blob, and waits until it has verified its copy.
+    ///
+    /// A failure is only logged: the holder's scrub finds the damage too.
+    package func reportCorruption(of digest: Digest, to peer: PeerID, logger: Logger) async {
+        let request = Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(digest.bytes) }
+        do {
+            let _: Google_Protobuf_Empty = try await dialer.call(
+                .corruption, at: peer, request, timeout: Self.contentTimeout)
+        } catch {
+            logger.info(
+                "cannot report corrupt data to its holder",
+                metadata: ["digest": "\(digest)", "node": "\(dialer.name(of: peer))", "error": "\(error)"])
+        }
+    }
+}
