@@ -5,7 +5,7 @@ package enum NodeFault: UInt8, Hashable, Sendable, CaseIterable {
     /// There is no OCI runtime, or the one that is there starts no container.
     case runtime = 1
     /// No control groups can be made.
-    case controlGroups = 2
+    case cgroups = 2
     /// The file system of the root directory takes nothing: it is full, read-only or damaged.
     case disk = 3
     /// Layers cannot be mounted over each other.
@@ -24,7 +24,7 @@ package enum NodeFault: UInt8, Hashable, Sendable, CaseIterable {
     package var condition: String {
         switch self {
         case .runtime: "no-runtime"
-        case .controlGroups: "no-control-groups"
+        case .cgroups: "no-control-groups"
         case .disk: "disk-unusable"
         case .overlay: "no-overlay"
         case .device: "no-device"
@@ -39,17 +39,17 @@ extension NodeFault: CustomStringConvertible {
     package var description: String {
         switch self {
         case .runtime:
-            "the OCI runtime starts no container; install crun or runc, or name one that works with --runtime"
-        case .controlGroups:
-            "no control groups can be made; mount /sys/fs/cgroup writable (in Docker: --privileged --cgroupns=host)"
+            "the OCI runtime cannot start containers; install crun or runc, or select a working runtime with --runtime"
+        case .cgroups:
+            "cgroups cannot be created; mount /sys/fs/cgroup writable (in Docker: --privileged --cgroupns=host)"
         case .disk:
-            "the disk of its root directory takes nothing; free space, run `peerbuild prune --node NODE`, or move --root"
+            "the disk of its root directory is not writable; free space, run `peerbuild prune --node NODE`, or move --root"
         case .overlay:
-            "overlayfs does not mount; the node needs CAP_SYS_ADMIN, and a --root on a disk that overlayfs can write to"
+            "overlayfs cannot be mounted; the node needs CAP_SYS_ADMIN, and a --root on a disk that overlayfs can write to"
         case .device:
-            "it has no such device; `buildctl debug workers -v` lists a node's, which files in /etc/cdi and /var/run/cdi name"
-        case .privileges: "it is rootless; a node that runs as root can do this (docs/how-to/rootless.md)"
-        case .other: "it cannot run steps; its log says why"
+            "it has no such device; `buildctl debug workers -v` lists the devices defined in /etc/cdi and /var/run/cdi"
+        case .privileges: "it is rootless; use a node that runs as root (docs/how-to/rootless.md)"
+        case .other: "it cannot run steps; see its log"
         }
     }
 }
@@ -61,21 +61,21 @@ package enum FailureCause: Hashable, Sendable {
     /// The node's that had it: another one can do it.
     case node(NodeFault)
     /// Nobody can tell: it may go better elsewhere.
-    case unclear
+    case unknown
 }
 
 extension FailureCause {
-    private static let unclearCode: UInt32 = 255
+    private static let unknownCode: UInt32 = 255
 
     /// Whether the node works, and only lacks something that this piece of work needs.
-    package var isOfSpecialNeed: Bool { self == .node(.device) || self == .node(.privileges) }
+    package var isMissingCapability: Bool { self == .node(.device) || self == .node(.privileges) }
 
     /// As peers send it: 0 the work's own, 1 to 7 the node's, 255 unclear.
     package var code: UInt32 {
         switch self {
         case .work: 0
         case .node(let fault): UInt32(fault.rawValue)
-        case .unclear: Self.unclearCode
+        case .unknown: Self.unknownCode
         }
     }
 
@@ -84,7 +84,7 @@ extension FailureCause {
         switch code {
         case 0: self = .work
         case 1...7: self = .node(NodeFault.of(code: UInt8(code)) ?? .other)
-        default: self = .unclear
+        default: self = .unknown
         }
     }
 }

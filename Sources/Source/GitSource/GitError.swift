@@ -1,7 +1,7 @@
 internal import Interfaces
 
 /// An error while reading a git repository.
-package enum GitError: Error, Sendable, CustomStringConvertible, ClientFault {
+package enum GitError: Error, Sendable, CustomStringConvertible, ClientCausedError {
     /// An invalid or forbidden URL, and the reason.
     case address(String, String)
     /// An invalid source attribute: its name, its value and the remedy.

@@ -28,13 +28,13 @@ package final class GitSource: Sendable {
     /// Returns the path of a bundle's blob.
     private let blobPath: @Sendable (Digest) -> String
     /// Resolved refs, which stay fixed for the rest of a session.
-    private let sessionCache = Mutex(SessionMemory<RefQuery, GitRevision>())
+    private let sessionCache = Mutex(SessionCache<RefQuery, GitRevision>())
     /// Resolved revisions by source cache key.
     private let revisionsByKey = Mutex<[String: GitRevision]>([:])
     private static let revisionsByKeyMax = 10_000
     private let submodules = SubmoduleCache()
     /// The submodule scope of each commit that a session has read.
-    private let submoduleScope = Mutex(SessionMemory<CommitLocation, String>())
+    private let submoduleScope = Mutex(SessionCache<CommitLocation, String>())
 
     /// Creates a source that caches repositories in `directory`, which is created if necessary.
     package init(

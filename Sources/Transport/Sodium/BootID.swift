@@ -13,15 +13,15 @@ package enum BootID {
             let text = String(decoding: try SecretFile.read(path, bytesMax: 32).filter { $0 > 32 }, as: UTF8.self)
             guard let number = UInt64(text) else {
                 throw SodiumError.malformed(
-                    what: "\"\(text)\" is no boot number", place: path,
-                    remedy: "delete it; the clock will give the next one")
+                    what: "\"\(text)\" is not a boot ID", place: path,
+                    remedy: "delete it; the node derives a new one from the clock")
             }
             last = number
         }
         let next = make(unixSeconds: unixSeconds, after: max(last, floor))
         guard floor == 0 || next > floor else {
             throw SodiumError.malformed(
-                what: "no boot number is above \(floor)", place: path, remedy: "give this node a new root directory")
+                what: "no boot ID is above \(floor)", place: path, remedy: "give this node a new root directory")
         }
         try SecretFile.write(Array("\(next)\n".utf8), to: path)
         return next

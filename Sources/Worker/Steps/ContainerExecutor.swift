@@ -257,7 +257,7 @@ package final class ContainerExecutor: Sendable {
         case .exited(let code):
             guard meta.accepts(exitCode: code) else {
                 if let failureHint = networks.failureHint(connection) { request.context.log(2, Array(failureHint.utf8)) }
-                request.context.leaveBehind?(mounts.commitPartialResults(by: request.op.mounts), nil)
+                request.context.onFailure?(mounts.commitPartialResults(by: request.op.mounts), nil)
                 throw failure(meta.args, code)
             }
         }

@@ -85,9 +85,9 @@ package enum CacheConfigError: Error, Sendable, Hashable, CustomStringConvertibl
 
     private var detail: String {
         switch self {
-        case .json(let why): why
-        case .tooLong(let bytes): "it has \(bytes) bytes, and at most \(CacheConfig.bytesMax) are read"
-        case .tooMany(let what, let count, let max): "it has \(count) \(what), and at most \(max) are read"
+        case .json(let reason): reason
+        case .tooLong(let bytes): "it has \(bytes) bytes, but the limit is \(CacheConfig.bytesMax)"
+        case .tooMany(let what, let count, let max): "it has \(count) \(what), but the limit is \(max)"
         case .layerIndex(let index): "invalid layer index \(index)"
         case .recordIndex(let index): "invalid record ID: \(index)"
         case .emptyInput(let record): "invalid empty input for record \(record)"

@@ -180,7 +180,7 @@ private final class Environment: FrontendEnvironment {
         query.resolveMode = resolveMode
         let found = try await resolve(query, "\(reference) \(platform)", logName: logName)
         guard let name = found.source.imageName else {
-            throw SourceReplaced(image: reference.description, source: found.source.identifier)
+            throw SourceReplacedError(image: reference.description, source: found.source.identifier)
         }
         guard let digest = found.digest else { throw BuildError("\(reference): no digest") }
         return BaseImage(try Reference(parsing: name), digest: digest, config: found.config)

@@ -79,7 +79,7 @@ struct AddressAnnouncer {
     /// Networks of containers may come and go all the time, and each change goes to all members.
     static let intervalMin = Duration.seconds(60)
     /// How long an address is gone before that is told: steps are kept from it meanwhile, whoever has it now.
-    static let patience = Duration.seconds(600)
+    static let removalDelay = Duration.seconds(600)
 
     private var announced: Set<String>
     private var announcedAt: ContinuousClock.Instant?
@@ -96,7 +96,7 @@ struct AddressAnnouncer {
         if announced.isSuperset(of: addresses) {
             let since = lostAt ?? now
             lostAt = since
-            guard now - since >= Self.patience else { return false }
+            guard now - since >= Self.removalDelay else { return false }
         } else {
             guard announcedAt.map({ now - $0 >= Self.intervalMin }) ?? true else { return false }
         }

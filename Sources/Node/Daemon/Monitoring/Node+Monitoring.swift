@@ -67,7 +67,7 @@ extension Node: DashboardSource {
         var snapshot = NodeSnapshot()
         snapshot.disk = FileSystem.space(at: root.path)
         snapshot.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
-        snapshot.drain = door.refusal == nil ? nil : server.drains.own.lastProgress
+        snapshot.drain = admissionGate.refusal == nil ? nil : server.drains.own.lastProgress
         snapshot.warnings = await peers.cluster.warnings
         if let lack = executing.fitness.lack { snapshot.warnings.insert("cannot run steps: \(lack)", at: 0) }
         return snapshot

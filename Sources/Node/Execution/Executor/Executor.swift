@@ -92,7 +92,7 @@ package struct Executor: Sendable {
                 }
             case .confirm(let holder):
                 effect = course.handle(.confirmed(usable(await confirm(execution.key, at: holder), for: execution)))
-            case .take(let record): return .finished(record, merged: true, moved: MovedBytes(), seconds: 0)
+            case .take(let record): return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
             case .fail(let failure): return .failed(failure)
             case .runUnclaimed: return try await run(execution, observer)
             }
@@ -137,7 +137,7 @@ package struct Executor: Sendable {
             switch try await run.follow(.init(execution, observer)) {
             case .finished(let record, _, _, _) where usable(record, for: execution) != nil:
                 await claim.finish(.record(record))
-                return .finished(record, merged: true, moved: MovedBytes(), seconds: 0)
+                return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
             case .failed(let failure) where failure.exitCode != nil && failure.blame == .work:
                 // It would fail again, and has shown its output.
                 await claim.finish(.failed(failure))
@@ -163,7 +163,7 @@ package struct Executor: Sendable {
             guard let known = usable(records.local(execution.key), for: execution) else {
                 return try await run(execution, shared.observer)
             }
-            return .finished(known, merged: true, moved: MovedBytes(), seconds: 0)
+            return .finished(known, merged: true, moved: TransferredBytes(), seconds: 0)
         }
         let told: ClaimOutcome? =
             switch result {
@@ -196,7 +196,7 @@ package struct Executor: Sendable {
                     return .givenBack(for: move.node)
                 } catch let full as Slots.Full {
                     let text = "the node's queue is full (\(full.waiting) steps); add nodes, or build later"
-                    return .failed(VertexFailure(text, blame: .unclear))
+                    return .failed(VertexFailure(text, blame: .unknown))
                 }
             }
         }

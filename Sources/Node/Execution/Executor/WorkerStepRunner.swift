@@ -80,7 +80,7 @@ package struct WorkerStepRunner: StepRunner {
         }
         guard failure.blame != .work, !failure.blame.isOfSpecialNeed else { return failure }
         let lack = await fitness.check()
-        guard failure.blame == .unclear, case .exec(let step) = execution.operation.op else { return failure }
+        guard failure.blame == .unknown, case .exec(let step) = execution.operation.op else { return failure }
         if let lack {
             failure.blame = .node(lack.fault)
         } else if case OperationError.notStarted = error, execution.resources == nil, step.network == .unset,
@@ -140,7 +140,7 @@ package struct WorkerStepRunner: StepRunner {
             progress: observer.progress)
         context.ignoresCache = execution.refreshes
         context.resetMounts = execution.resetMounts
-        context.leaveBehind = execution.leftovers?.taker
+        context.onFailure = execution.leftovers?.taker
         context.diskLimit = await disk.stepLimit
         let inputs = execution.inputs.map(\.chain)
         let operation = execution.operation

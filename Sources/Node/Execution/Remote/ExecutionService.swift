@@ -116,7 +116,7 @@ package struct ExecutionService: Sendable {
     ) throws -> StepRequest {
         guard request.inputs.count <= inputsMax else { throw PeerCallError.malformed("\(request.inputs.count) inputs") }
         let operation = try Pb_Op(serializedBytes: request.operation)
-        try OperationCheck.check(operation, inputs: request.inputs.count, name: request.name)
+        try OperationValidator.check(operation, inputs: request.inputs.count, name: request.name)
         var execution = StepRequest(
             requester: try PeerMessage.requester(request.requester), build: PeerMessage.identity(request.build),
             coordinator: PeerID(rawValue: request.coordinator),
@@ -155,7 +155,7 @@ package struct ExecutionService: Sendable {
                 $0.finished.seconds = seconds
             case .failed(let failure): $0.failed = PeerMessage.failure(failure)
             case .inputLost(let index): $0.inputLost = UInt32(index)
-            case .givenBack(let node): $0.givenBackFor = node.rawValue
+            case .givenBack(let node): $0.requeuedFor = node.rawValue
             case .rejected(let capabilities): $0.rejected = capabilities.rawValue
             }
         }

@@ -70,7 +70,7 @@ package struct RemoteExecution: Sendable {
                         moved: PeerMessage.moved(finished), seconds: finished.seconds)
                 case .failed(let failure): return .failed(PeerMessage.failure(failure))
                 case .inputLost(let index): return .inputLost(Int(index))
-                case .givenBackFor(let node): return .givenBack(for: PeerID(rawValue: node))
+                case .requeuedFor(let node): return .givenBack(for: PeerID(rawValue: node))
                 case .rejected(let bits): return .rejected(NodeCapabilities(rawValue: bits))
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }

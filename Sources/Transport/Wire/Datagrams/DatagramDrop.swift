@@ -31,13 +31,13 @@ package enum DatagramDrop: String, Sendable, Hashable, CaseIterable {
         case .unknownVersion: "of another protocol or version; check that all nodes run the same release"
         case .foreign: "not encrypted with this cluster's key; check cluster keys and cluster names"
         case .retiredKey: "encrypted with a retired key; give that node the current key and restart it"
-        case .forged: "damaged, forged or meant for another node"
+        case .forged: "corrupt, forged or meant for another node"
         case .replayed: "replayed or far out of order"
         case .staleBoot: "sent before their sender's restart"
         case .cloned:
             "sent with this node's own identity: its root directory was copied; give one of the two a new root"
         case .overflow: "more than this node could read in time"
-        case .unvalidated: "answers to unproven addresses"
+        case .unvalidated: "replies to unvalidated addresses"
         }
     }
 }

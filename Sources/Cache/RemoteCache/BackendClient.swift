@@ -1,0 +1,124 @@
+internal import Foundation
+internal import HTTP
+
+/// Requests to the service behind a cache: repeated while it is busy or does not answer, within a bound.
+struct BackendClient: Sendable {
+    /// Largest answer that is no blob.
+    static let documentBytesMax = 1 << 20
+    private static let messageLengthMax = 500
+
+    /// For messages.
+    let backend: String
+    private let client: HTTPClient
+    private let backoff: Backoff
+
+    /// `attemptsMax` bounds the attempts of one request, in addition to `limits.retryTimeout`.
+    init(backend: String, limits: HTTPLimits, attemptsMax: Int = .max, environment: HTTPEnvironment = .process) {
+        self.backend = backend
+        client = HTTPClient(limits: limits, environment: environment)
+        backoff = Backoff(limits, attemptsMax: attemptsMax)
+    }
+
+    /// Sends what `make` makes, anew for each try, until the service answers something other than "later".
+    func send(_ make: @Sendable () async throws -> HTTPRequest) async throws -> HTTPResponse {
+        do {
+            return try await client.send(retrying: backoff, make)
+        } catch let failure as HTTPError {
+            throw RemoteCacheError.unreachable(failure.description, backend: backend)
+        }
+    }
+
+    /// The body of an answer whole, within a bound.
+    func body(of response: HTTPResponse, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
+        var bytes: [UInt8] = []
+        do {
+            for try await piece in response.body {
+                bytes += piece
+                guard bytes.count <= bytesMax else {
+                    throw RemoteCacheError.malformed("a response is larger than \(bytesMax) bytes", backend: backend)
+                }
+            }
+        } catch let failure as HTTPError {
+            throw RemoteCacheError.unreachable(failure.description, backend: backend)
+        }
+        return bytes
+    }
+
+    /// An answer that is no success, as an error.
+    func responseError(_ response: HTTPResponse) async -> RemoteCacheError {
+        let body = (try? await body(of: response)) ?? []
+        let text = Self.message(in: String(decoding: body, as: UTF8.self))
+        return .httpStatus(status: response.status, message: String(text.prefix(Self.messageLengthMax)), backend: backend)
+    }
+
+    /// What a person wants to read of an error in XML or JSON.
+    static func message(in body: String) -> String {
+        if let code = element("Code", in: body) {
+            return [code, element("Message", in: body)].compactMap(\.self).joined(separator: ": ")
+        }
+        if let object = try? JSONDecoder().decode([String: String].self, from: Data(body.utf8)),
+            let message = object["msg"] ?? object["message"] ?? object["code"]
+        {
+            return message
+        }
+        return body.trimmingCharacters(in: .whitespacesAndNewlines)
+    }
+
+    /// The text of the first XML element of that name.
+    static func element(_ name: String, in body: String) -> String? {
+        guard let start = body.firstRange(of: "<\(name)>"),
+            let end = body[start.upperBound...].firstRange(of: "</\(name)>")
+        else { return nil }
+        return String(body[start.upperBound..<end.lowerBound])
+    }
+
+    // MARK: Blobs
+
+    /// Reads `size` bytes in order, each once; a connection that breaks is opened again where it broke.
+    ///
+    /// `make` makes the request for the bytes from an offset on.
+    func download(
+        size: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void,
+        _ make: @Sendable (_ offset: Int64) async throws -> HTTPRequest
+    ) async throws {
+        var offset: Int64 = 0
+        var resumes = backoff
+        while offset < size {
+            let start = offset
+            let response = try await send {
+                var request = try await make(start)
+                request.transfersBlob = true
+                return request
+            }
+            // A server may ignore the range.
+            var skip: Int64
+            switch response.status {
+            case 206: skip = 0
+            case 200: skip = offset
+            default: throw await responseError(response)
+            }
+            do {
+                for try await bytes in response.body {
+                    let drop = min(skip, Int64(bytes.count))
+                    skip -= drop
+                    guard drop < Int64(bytes.count) else { continue }
+                    let rest = drop == 0 ? bytes : Array(bytes.dropFirst(Int(drop)))
+                    guard offset + Int64(rest.count) <= size else {
+                        throw RemoteCacheError.malformed("a blob is longer than its declared \(size) bytes", backend: backend)
+                    }
+                    try await piece(rest)
+                    offset += Int64(rest.count)
+                }
+            } catch let failure as HTTPError {
+                if offset > start { resumes = backoff }
+                guard try await resumes.wait(after: failure.retryReason) else {
+                    throw RemoteCacheError.unreachable(failure.description, backend: backend)
+                }
+                continue
+            }
+            guard offset == size else {
+                throw RemoteCacheError.malformed("a blob has \(offset) bytes instead of \(size)", backend: backend)
+            }
+        }
+    }
+}
