@@ -71,7 +71,7 @@ final class RecordingBuild: BuildHandle {
         self.behaviour = behaviour
     }
 
-    var timeline: [UInt8]? { nil }
+    var timelineText: [UInt8]? { nil }
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
     func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? { nil }
 

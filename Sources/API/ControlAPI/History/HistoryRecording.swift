@@ -189,7 +189,7 @@ final class HistoryRecording: Sendable {
     }
 
     private func addTimeline(to draft: inout Draft) throws {
-        guard let blob = try build.timeline.map(write) else { return }
+        guard let blob = try build.timelineText.map(write) else { return }
         draft.add(blob)
         draft.record.exporterResponse[DashboardHistory.timelineKey] = blob.digest.description
     }

@@ -59,7 +59,7 @@ package protocol BuildHandle: AnyObject, Sendable {
     /// The provenance of each platform's tree, for the build's record; keyed by platform id, empty for a single tree.
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement]
     /// The build and its steps in the lines of `LiveCluster`, for its record; nil when the live page does not show it.
-    var timeline: [UInt8]? { get }
+    var timelineText: [UInt8]? { get }
     /// What counted for the keys of its steps, once, after its end; nil when that is nothing or too much.
     func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs?
 }

@@ -21,7 +21,7 @@ extension Build {
 
     var isShown: Bool { !request.isInternal && HistoryEntry.isReference(request.reference) }
 
-    var timeline: [UInt8]? { timeline?.text }
+    var timelineText: [UInt8]? { timeline?.text }
 
     /// Notes what only the solver knows, before it forgets the build.
     func closeTimeline(failure: String?) async {

@@ -48,12 +48,12 @@ extension Node {
         if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }
         record.hasFoundCorruption = executing.integrity.recentDamage != nil
         await peers.cluster.setLoad(record)
-        var holdings = CacheSummary()
-        holdings.cacheKeys = UInt32(clamping: position.count)
-        holdings.cacheBytes = UInt64(clamping: root.stores.snapshots.totals.bytes)
-        holdings.mapEpoch = position.epoch
-        holdings.mapSequence = position.sequence
-        await peers.cluster.setHoldings(holdings)
+        var cacheSummary = CacheSummary()
+        cacheSummary.cacheKeys = UInt32(clamping: position.count)
+        cacheSummary.cacheBytes = UInt64(clamping: root.stores.snapshots.totals.bytes)
+        cacheSummary.mapEpoch = position.epoch
+        cacheSummary.mapSequence = position.sequence
+        await peers.cluster.setCacheSummary(cacheSummary)
     }
 }
 
