@@ -123,7 +123,7 @@ struct PullingTests {
             // What comes early never gets its turn on the link.
             dialer.opens = { service, priority in
                 guard service == .layer, priority == .prefetch else { return }
-                try await Task.sleep(for: TestCluster.patience * 10)
+                try await Task.sleep(for: TestCluster.timeout * 10)
             }
             let fetcher = fetcher(of: node, dialer, period: LeaseRenewal.defaultInterval)
             let prefetcher = Prefetcher(fetcher, jobs: node.jobs)
@@ -132,14 +132,13 @@ struct PullingTests {
             try await TestCluster.wait("it comes early") { dialer.count(of: .layer) == 1 }
 
             let known = node.executing.executor
+            var runner = node.executing.runner
+            (runner.fetcher, runner.prefetcher) = (fetcher, prefetcher)
             let executor = Executor(
-                steps: known.steps, files: known.files, images: known.images,
-                repositories: known.repositories, records: known.records,
-                claims: known.claims, fetcher: fetcher,
-                prefetcher: prefetcher, slots: known.slots, fileSlots: known.fileSlots, fitness: known.fitness,
-                capabilities: known.capabilities, dialer: dialer, counters: known.counters, jobs: known.jobs,
-                logger: known.logger, disk: known.disk)
-            let outcome = try await withTimeout(TestCluster.patience, orThrow: PeerCallError.ended) {
+                runner: runner, layers: known.layers, records: known.records, slots: known.slots,
+                claimServer: node.executing.board, dialer: dialer, clock: known.clock, counters: known.counters,
+                jobs: known.jobs, logger: known.logger)
+            let outcome = try await withTimeout(TestCluster.timeout, orThrow: PeerCallError.ended) {
                 try await executor.execute(
                     Self.makeDirectory(in: reading.tree, coordinator: node.selfID), Self.noObserver)
             }
@@ -161,14 +160,14 @@ struct PullingTests {
             let prefetcher = Prefetcher(fetcher(of: node, dialer, period: .seconds(8)), jobs: node.jobs)
             let input = Assignment.Input(chain: chain, holders: [holder.selfID])
             prefetcher.add([SnapshotSelection(tree: input, selections: nil)])
-            var moved = MovedBytes()
+            var moved = TransferredBytes()
             try await TestCluster.wait("it has come") {
                 moved = prefetcher.takeStats(chain)
                 return moved.pulled > 0
             }
             #expect(moved.pulled == 300_000 && moved.prefetched == 300_000, "\(moved)")
             #expect(moved.served == [holder.selfID: 300_000])
-            #expect(prefetcher.claim(chain) == MovedBytes())
+            #expect(prefetcher.claim(chain) == TransferredBytes())
         }
     }
 

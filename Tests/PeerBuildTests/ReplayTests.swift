@@ -37,12 +37,12 @@ internal import Testing
     ) throws {
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
-        let world = BuildPlan.World(
+        let system = BuildPlan.ClientSystem(
             environment: ["SOURCE_DATE_EPOCH": "5", "DOCKER_DEFAULT_PLATFORM": "linux/s390x"],
             standardInput: { [] }, temporaryDirectory: scratch.make)
         try check(
             try ReplayPlan(
-                recorded, try ReplayOptions.parse(["image"] + flags), platform: "linux/amd64", archive: archive, world))
+                recorded, try ReplayFlags.parse(["image"] + flags), platform: "linux/amd64", archive: archive, system))
     }
 
     @Test func `a directory has to be given again, the Dockerfile comes from the provenance`() throws {
@@ -72,10 +72,10 @@ internal import Testing
         try Self.plan(try Self.recorded(), ["--verify", "--context", "/tmp"], archive: "/tmp/again.tar") { plan in
             let attributes = plan.request.attributes
             #expect(attributes["no-cache"] == "")
-            #expect(StepPlaces(options: attributes).nodes(of: ["make"]) == ["n1"])
+            #expect(StepAntiAffinity(options: attributes).nodes(of: ["make"]) == ["n1"])
             #expect(plan.request.exporters == [.init(type: "oci", target: .file("/tmp/again.tar"))])
         }
-        #expect(throws: (any Error).self) { try ReplayOptions.parse(["image", "--verify", "--push"]) }
+        #expect(throws: (any Error).self) { try ReplayFlags.parse(["image", "--verify", "--push"]) }
     }
 
     @Test func `no provenance makes this machine's files a context`() throws {
@@ -88,7 +88,7 @@ internal import Testing
         #expect {
             try Self.plan(other, ["--context", "/tmp"])
         } throws: {
-            "\($0)".contains("leave out --context")
+            "\($0)".contains("omit --context")
         }
         let recorded = try Self.recorded(
             source: "git://host/x.git#main", configSource: #"{"uri":"\#(address)","path":"a/b"}"#)
@@ -141,7 +141,7 @@ internal import Testing
         #expect(
             good.text == """
                 app reproduces: all files are the same, only times differ, in 1 layer
-                  1 command ran again at n1; 1 of them where it ran the first time, as no other node took it
+                  1 command ran again at n1; 1 of them on the original node, because no other node was available
                 """)
     }
 }

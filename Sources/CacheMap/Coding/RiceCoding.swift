@@ -1,11 +1,11 @@
-/// Ascending numbers as Golomb-Rice coded gaps (Rice 1979): unary quotient, `parameter` low bits.
+/// Encodes ascending numbers as Golomb-Rice coded gaps (Rice 1979): a unary quotient and `parameter` low bits.
 ///
-/// A page of hashes so coded is a Bloom filter with one function, compressed (Mitzenmacher 2002): log2(1/ε) + 1.5 bits
-/// per key.
+/// A page of hashes in this encoding is a compressed Bloom filter with one function (Mitzenmacher 2002). It takes
+/// log2(1/ε) + 1.5 bits per key.
 enum RiceCoding {
     static let parameterMax = 31
 
-    /// The parameter with the fewest bits for geometric gaps of mean `mean`, and those bits per number.
+    /// Returns the optimal parameter for geometric gaps of mean `mean`, and the resulting bits per number.
     static func best(mean: Double) -> (parameter: Int, bits: Double) {
         var best = (parameter: 0, bits: Double.infinity)
         for parameter in 0...parameterMax {
@@ -18,7 +18,7 @@ enum RiceCoding {
         return best
     }
 
-    /// Codes strictly ascending numbers; the first as its distance from `base`.
+    /// Encodes strictly ascending numbers, the first one as its distance from `base`.
     static func encode(_ values: some Sequence<UInt32>, base: UInt32, parameter: Int) -> [UInt8] {
         var writer = BitWriter(capacity: 1_200)
         var next = UInt64(base)
@@ -31,7 +31,7 @@ enum RiceCoding {
         return writer.finished()
     }
 
-    /// Reads `count` numbers in `base`..<`end`; nil unless the bytes hold exactly these.
+    /// Decodes `count` numbers in `base`..<`end`; returns nil unless the bytes contain exactly these.
     static func decode(_ bytes: [UInt8], count: Int, base: UInt32, end: UInt64, parameter: Int) -> [UInt32]? {
         // Each number takes at least its low bits and one more.
         guard (0...parameterMax).contains(parameter), count * (parameter + 1) <= bytes.count * 8 else { return nil }
@@ -50,7 +50,7 @@ enum RiceCoding {
     }
 }
 
-/// Appends bits, highest first.
+/// Appends bits, most significant first.
 struct BitWriter: Sendable {
     private(set) var bytes: [UInt8] = []
     private var gathered: UInt64 = 0
@@ -65,7 +65,7 @@ struct BitWriter: Sendable {
         drain()
     }
 
-    /// `length` ones and a zero.
+    /// Appends `length` ones and a zero.
     mutating func appendUnary(_ length: Int) {
         var rest = length
         while rest >= 24 {
@@ -75,7 +75,7 @@ struct BitWriter: Sendable {
         append((1 << UInt32(rest + 1)) - 2, width: rest + 1)
     }
 
-    /// The bytes so far; the last one is filled up with zeros.
+    /// Returns the bytes written so far, with the last one padded with zeros.
     func finished() -> [UInt8] {
         count == 0 ? bytes : bytes + [UInt8(truncatingIfNeeded: gathered << UInt64(8 - count))]
     }
@@ -88,7 +88,7 @@ struct BitWriter: Sendable {
     }
 }
 
-/// Reads bits, highest first; nil at the end.
+/// Reads bits, most significant first; reads return nil at the end.
 struct BitReader: Sendable {
     private let bytes: [UInt8]
     private var position = 0
@@ -130,7 +130,7 @@ struct BitReader: Sendable {
         return nil
     }
 
-    /// Whether nothing but the filling of the last byte is left, and that is zero.
+    /// Whether only zero padding of the last byte remains.
     var isAtEnd: Bool {
         guard remaining < 8 else { return false }
         var rest = self

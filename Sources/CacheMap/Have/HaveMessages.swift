@@ -1,15 +1,15 @@
 package import ClusterModel
 internal import OCI
 
-/// "Do you really hold these?": exact cache keys, before anyone relies on a digest's hit.
+/// A query whether a peer holds exact cache keys, which confirms a hit in its digest.
 package struct HaveQuery: Hashable, Sendable {
-    /// Chosen by the requester; the answer repeats it.
+    /// A number that the requester chooses and the response repeats.
     package var number: UInt32
     package var keys: [CacheKey]
 
-    /// Keys in one datagram of 1,200 B.
+    /// The number of keys that fit a datagram of 1,200 B.
     package static let keysPerDatagramMax = 35
-    /// Keys in one message of a stream.
+    /// The maximum number of keys in one stream message.
     package static let keysMax = 8_192
 
     package init(number: UInt32, keys: [CacheKey]) {
@@ -18,14 +18,14 @@ package struct HaveQuery: Hashable, Sendable {
         self.keys = keys
     }
 
-    /// Keys that fit a datagram with so many bytes for the request.
+    /// Returns the number of keys that fit a request of `bytes`.
     package static func keysPerDatagram(bytes: Int) -> Int {
         max(0, min(keysPerDatagramMax, (bytes - headerBytesMax) / Digest.byteCount))
     }
 
     private static let headerBytesMax = 4 + 2
 
-    /// Encoded size in bytes, at most.
+    /// An upper bound on the encoded size in bytes.
     var byteCount: Int { Self.headerBytesMax + keys.count * Digest.byteCount }
 
     package func encoded() -> [UInt8] {
@@ -50,12 +50,12 @@ package struct HaveQuery: Hashable, Sendable {
     }
 }
 
-/// The exact answer to a `HoldingQuery`, key by key in its order.
+/// The response to a `HaveQuery`, with one entry per key in the query's order.
 package struct HaveResponse: Hashable, Sendable {
     package var number: UInt32
-    /// Bytes of the result's layers for a key that is held, nil for one that is not.
+    /// The size of each held result's layers; nil for a key that is not held.
     package var sizes: [UInt64?]
-    /// The holder's exact load now.
+    /// The holder's current load.
     package var running: UInt16
     package var queued: UInt16
 

@@ -58,7 +58,7 @@ package struct ContainerdFilter: Sendable {
     package func requireFields(in known: [String]) throws(FilterError) {
         for term in alternatives.joined() where !known.contains(term.field) {
             let names = "\(known.dropLast().joined(separator: ", ")) or \(known.last ?? "")"
-            throw FilterError("filter field '\(term.field)' is not known; use \(names)")
+            throw FilterError("filter field '\(term.field)' is unknown; use \(names)")
         }
     }
 

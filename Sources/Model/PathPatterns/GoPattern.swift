@@ -52,7 +52,7 @@ package struct GoPattern: Sendable, Hashable {
                 rest.removeFirst()
                 high = try parseClassCharacter(&rest, in: pattern)
             }
-            guard low <= high else { throw .malformed(pattern, "a range in [ ] runs backwards") }
+            guard low <= high else { throw .malformed(pattern, "a range in [ ] is reversed") }
             ranges.append(low...high)
         }
     }
@@ -130,7 +130,7 @@ package enum PatternError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .malformed(let pattern, let why): "syntax error in pattern \"\(pattern)\": \(why)"
+        case .malformed(let pattern, let reason): "syntax error in pattern \"\(pattern)\": \(reason)"
         }
     }
 }

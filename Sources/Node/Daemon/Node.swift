@@ -32,7 +32,7 @@ package final class Node: Sendable {
     let logger: Logger
     let jobs = TaskRegistry()
     let root: NodeRoot
-    let peers: PeerParts
+    let peers: ClusterComponents
     let registry: RegistryClient
     let steps: ContainerExecutor
     let executing: ExecutionParts
@@ -44,10 +44,10 @@ package final class Node: Sendable {
     let server: PeerServer
 
     let machine: MachineSampler
-    let addressNews: Mutex<AddressNews>
+    let addressAnnouncer: Mutex<AddressAnnouncer>
     /// Until when the node is not ready; nil once it has met another node, and for a node without seeds.
     let joinDeadline: Mutex<ContinuousClock.Instant?>
-    private let listeners = NewestValue<Void>()
+    private let listeners = LatestValue<Void>()
     private let leaving = Mutex<AsyncStream<Void>.Continuation?>(nil)
 
     var selfID: PeerID { root.selfID }
@@ -61,7 +61,7 @@ package final class Node: Sendable {
         self.settings = settings
         self.logger = logger
         root = try NodeRoot(settings, logger)
-        peers = try await PeerParts(settings, root: root, jobs: jobs, logger: logger)
+        peers = try await ClusterComponents(settings, root: root, jobs: jobs, logger: logger)
 
         let hasClusterKey = root.ring.hasClusterKey
         registry = RegistryClient(
@@ -93,14 +93,14 @@ package final class Node: Sendable {
             settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
         server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
-            live: peers.liveNode(root.stores, jobs),
+            dashboard: peers.dashboardService(root.stores, jobs),
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
             spans: settings.process.spans, logger: logger)
         machine = MachineSampler(root: root.path)
         joinDeadline = Mutex(settings.cluster.join.isEmpty ? nil : .now + settings.cluster.seedTimeout)
-        addressNews = Mutex(AddressNews(peers.toldAddresses))
-        await listen()
+        addressAnnouncer = Mutex(AddressAnnouncer(peers.announcedAddresses))
+        await connectComponents()
     }
 
     private static func stepExecutor(
@@ -150,20 +150,20 @@ package final class Node: Sendable {
                 prefix + "network": (settings.worker.networkMode == .automatic ? .bridge : settings.worker.networkMode).rawValue,
             ]) { $1 }, platforms: settings.worker.platforms, version: settings.process.version)
         if let disk = FileSystem.space(at: settings.root) {
-            worker.collectionPolicies = settings.disk.policies(on: disk.total)
+            worker.gcPolicies = settings.disk.policies(on: disk.total)
         }
         return worker
     }
 
     /// Lets the floors call each other and this node, which is there as a whole now.
-    private func listen() async {
+    private func connectComponents() async {
         await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
         await executing.records.invalidations.start { [weak solver = coordinator.solver] in await solver?.invalidated($0) }
-        live.show(self)
+        dashboard.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
-        builds.audience.fulfil(live)
-        await keepDisk()
+        builds.audience.fulfil(dashboard)
+        await startGarbageCollector()
         await closePorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.closePorts() } }
     }
@@ -172,7 +172,7 @@ package final class Node: Sendable {
 
     /// Joins the cluster and serves peers until the task is cancelled or the node was told to leave.
     package func run() async throws {
-        await peers.links.setWaitingMessage { [server] in server.services[$0]?.service.queuedMessage }
+        await peers.links.setQueuedMessage { [server] in server.services[$0]?.service.queuedMessage }
         await peers.links.setHandler { [server] service, peer, stream in
             await server.serve(service, from: peer, stream)
         }
@@ -186,8 +186,8 @@ package final class Node: Sendable {
                 await replicator.run(counters: counters, logger: logger)
             }
         }
-        jobs.start { [executing] in await executing.executor.capabilities.watchNetwork() }
-        jobs.start { [live] in await live.run() }
+        jobs.start { [executing] in await executing.runner.capabilities.watchNetwork() }
+        jobs.start { [dashboard] in await dashboard.run() }
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
         jobs.start { await scrubber.run() }
@@ -198,7 +198,7 @@ package final class Node: Sendable {
             group.addTask { await self.peers.cluster.run(seeds: addresses, listener: self.listener()) }
             group.addTask { await self.watchLoad() }
             group.addTask { await self.coordinator.scout.run() }
-            group.addTask { await self.keepAccounts() }
+            group.addTask { await self.maintainLayerMetadata() }
             group.addTask { await self.executing.disk.run() }
             group.addTask { await self.peers.keys.run() }
             group.addTask { await self.history.run() }
@@ -219,7 +219,7 @@ package final class Node: Sendable {
         if isLeaving { await peers.cluster.leave() }
         await peers.discovery?.stop()
         await jobs.stop()
-        writeUses()
+        flushUsageTimes()
         await peers.links.stop()
         steps.shutdown()
         stores.snapshots.backgroundRemover.finish()
@@ -230,12 +230,12 @@ package final class Node: Sendable {
     /// Takes nodes on this node's links as seeds, beside those that it was given.
     private func discover() async {
         guard let discovery = peers.discovery else { return }
-        await peers.seeds.foundOnLink([])
+        await peers.seeds.setDiscovered([])
         // Anybody on the link can cause a change: there is one look-up at a time.
-        let found = NewestValue<[PeerAddress]>()
+        let found = LatestValue<[PeerAddress]>()
         jobs.start { [seeds = peers.seeds, cluster = peers.cluster] in
             await found.forEach { addresses in
-                await seeds.foundOnLink(addresses)
+                await seeds.setDiscovered(addresses)
                 await cluster.seedsResolved(seeds.lookUp())
             }
         }
@@ -259,7 +259,7 @@ package final class Node: Sendable {
     private func memberChanged(_ change: MemberChange) async {
         let peer = change.member.id
         if peer != selfID, change.member.isUp { joinDeadline.withLock { $0 = nil } }
-        if change.kind != .load, change.kind != .holdings { listeners.put(()) }
+        if change.kind != .load, change.kind != .cacheSummary { listeners.put(()) }
         await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
         await executing.reunion.memberChanged(change)
         await executing.records.invalidations.memberChanged(change)

@@ -7,11 +7,11 @@ struct CancelCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "cancel", abstract: "Cancel a build on any node")
 
-    @OptionGroup var node: NodeOptions
+    @OptionGroup var node: ConnectionFlags
     @Argument(help: "Reference of the build") var build: String
 
     func run() async throws {
         try await node.withNode { [build] in try await AttachedBuild(reference: build).cancel(on: $0) }
-        Terminal.printError("peerbuild: build \(build) is cancelled")
+        Terminal.printError("peerbuild: cancelled build \(build)")
     }
 }

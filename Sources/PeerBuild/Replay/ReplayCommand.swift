@@ -14,8 +14,8 @@ struct ReplayCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "replay", abstract: "Rebuild an image from its provenance")
 
-    @OptionGroup var node: NodeOptions
-    @OptionGroup var options: ReplayOptions
+    @OptionGroup var node: ConnectionFlags
+    @OptionGroup var options: ReplayFlags
 
     func run() async throws {
         do { try await replay() } catch {
@@ -23,7 +23,7 @@ struct ReplayCommand: AsyncParsableCommand {
             let text: String
             switch error {
             case is RecordedBuildError, is StoredImageError: text = "\(options.image): \(error)"
-            case is RegistryError: text = "\(options.image) can't be read: \(error)"
+            case is RegistryError: text = "\(options.image) cannot be read: \(error)"
             default: throw error
             }
             throw BuildPlanError(ReplayReport.line(text))
@@ -32,10 +32,10 @@ struct ReplayCommand: AsyncParsableCommand {
 
     private func replay() async throws {
         let environment = ProcessInfo.processInfo.environment
-        try await ShownBuild.prepareWithoutRoot(node, environment)
+        try await BuildRunner.enterUserNamespaceIfNeeded(node, environment)
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
-        let credentials = try ShownBuild.credentials(environment)
+        let credentials = try BuildRunner.credentials(environment)
         let wanted = try options.platform.map { text in
             guard let platform = Platform(text) else {
                 throw BuildPlanError(usage: "--platform \(text): no such platform")
@@ -45,19 +45,19 @@ struct ReplayCommand: AsyncParsableCommand {
         let image = try await StoredImage(in: try await store(credentials, scratch), platform: wanted)
         let recorded = try Self.recorded(image)
         let archive = options.verify ? try scratch.make() + "/image.tar" : nil
-        let world = BuildPlan.World(
+        let system = BuildPlan.ClientSystem(
             environment: environment, standardInput: { [] }, temporaryDirectory: scratch.make)
         let plan: ReplayPlan
         do {
             plan = try ReplayPlan(
-                recorded, options, platform: image.platform.description, archive: archive, world)
+                recorded, options, platform: image.platform.description, archive: archive, system)
         } catch let error as BuildPlanError {
             throw BuildPlanError(ReplayReport.line("\(options.image): \(error)"))
         }
-        for remark in plan.remarks { Terminal.printError("peerbuild: \(remark)") }
+        for warning in plan.warnings { Terminal.printError("peerbuild: \(warning)") }
         var request = plan.request
         request.credentials = credentials
-        let outcome = try await ShownBuild(node: node, environment: environment, progress: options.progress)
+        let outcome = try await BuildRunner(node: node, environment: environment, progress: options.progress)
             .run(request)
         if let file = options.metadataFile {
             try OutputPath.write(
@@ -105,7 +105,7 @@ struct ReplayCommand: AsyncParsableCommand {
             configuration: RegistryConfiguration(hosts: try hosts()),
             logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })
         let logins = ClosureCredentials { host in
-            try await credentials.login(forHost: host).map {
+            try await credentials.credentials(forHost: host).map {
                 RegistryCredentials(username: $0.username, secret: $0.secret)
             }
         } token: { request in
@@ -118,7 +118,7 @@ struct ReplayCommand: AsyncParsableCommand {
     private func hosts() throws -> [String: RegistryHostConfiguration] {
         guard let file = options.config else { return [:] }
         guard let text = try? String(contentsOfFile: file, encoding: .utf8) else {
-            throw BuildPlanError("--config \(file) can't be read")
+            throw BuildPlanError("--config \(file) cannot be read")
         }
         return try ConfigurationFile.parse(text, path: file).registries
     }

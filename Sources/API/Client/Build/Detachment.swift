@@ -18,7 +18,7 @@ package final class Detachment: Sendable {
     /// `release` is called once, with the build's reference, when its first home has the client's files.
     package init(release: @escaping @Sendable (_ reference: String) async -> Void) { self.release = Mutex(release) }
 
-    func filesAreRead(by reference: String) async { await release.withLock { $0.take() }?(reference) }
+    func contextUploaded(by reference: String) async { await release.withLock { $0.take() }?(reference) }
 
     /// A definition of its own for each source of a result that is read from the client's disk.
     static func sources(of result: Moby_Buildkit_V1_Frontend_Result) throws -> [Pb_Definition] {
@@ -27,7 +27,7 @@ package final class Detachment: Sendable {
         let references = [result.ref] + result.refs.refs.values + attested
         guard references.allSatisfy({ $0.id.isEmpty || $0.hasDef }) else {
             throw RPCError(
-                code: .unknown, message: "the build's graph is too large to find its files in it; leave out --detach")
+                code: .unknown, message: "the build's graph is too large to find its local sources; build without --detach")
         }
         for graph in references.map(\.def) {
             for bytes in graph.def {
@@ -65,8 +65,8 @@ package final class Detachment: Sendable {
             guard first != hash else { return }
             throw RPCError(
                 code: .unknown,
-                message: "files in \(directory) have changed since the detached build began, and the node that had "
-                    + "them is gone; give the command again")
+                message: "files in \(directory) have changed since the detached build started, and the node that had "
+                    + "them is unreachable; rerun the build")
         }
     }
 

@@ -26,7 +26,7 @@ package struct SBOMRequest: Hashable, Sendable {
             }
         }
         guard !generator.isEmpty else {
-            throw DockerfileError(.invalidAttribute, "sbom generator cannot be empty; name an image by generator=IMAGE")
+            throw DockerfileError(.invalidAttribute, "sbom generator cannot be empty; set generator=IMAGE")
         }
         do { self.generator = try Reference(parsing: generator) } catch {
             throw DockerfileError(.invalidAttribute, "failed to parse sbom generator \(generator): \(error)")

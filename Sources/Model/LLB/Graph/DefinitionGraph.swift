@@ -41,7 +41,7 @@ package struct DefinitionGraph: Sendable {
                 throw .invalid("invalid LLB: op \(vertex.digest) has the unknown input \(input.vertex)")
             }
             guard positions[vertex.digest] == nil else { continue }
-            try OperationCheck.check(vertex)
+            try OperationValidator.check(vertex)
             positions[vertex.digest] = vertices.count
             vertices.append(vertex)
         }
@@ -70,7 +70,7 @@ package struct DefinitionGraph: Sendable {
         var inputs: [Edge] = []
         for input in operation.inputs {
             guard let from = Digest(input.digest) else {
-                throw .invalid("invalid LLB: op \(digest) has the input \"\(input.digest)\", which is no sha256 digest")
+                throw .invalid("invalid LLB: op \(digest) has the input \"\(input.digest)\", which is not a sha256 digest")
             }
             guard input.index >= 0, let index = Int(exactly: input.index) else {
                 throw .invalid("invalid LLB: op \(digest) takes output \(input.index) of \(from)")
@@ -99,7 +99,7 @@ package enum DefinitionError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .invalid(let why): why
+        case .invalid(let reason): reason
         }
     }
 }

@@ -8,8 +8,8 @@
 // For information on using the generated types, please see the documentation:
 //   https://github.com/apple/swift-protobuf/
 
-/// What nodes say to each other over peer-link streams. One stream is one call; its name is the service, its first
-/// message the request. Digests are 32 raw bytes.
+/// The messages of the peer services. One stream is one call: the stream names the service, and its first message is the
+/// request. Digests are 32 raw bytes. For rolling upgrades, never reuse a field number or change its meaning.
 
 #if canImport(FoundationEssentials)
 package import FoundationEssentials
@@ -48,7 +48,7 @@ package nonisolated struct Peerbuild_Peer_V1_Layer: Sendable {
   /// Clears the value of `blob`. Subsequent reads from it will return its default value.
   package mutating func clearBlob() {self._blob = nil}
 
-  /// When the step that made it ended, in nanoseconds since 1970; 0 when no step did.
+  /// The end of the step that produced it, in nanoseconds since 1970; 0 if no step did.
   package var created: Int64 = 0
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -69,7 +69,7 @@ package nonisolated struct Peerbuild_Peer_V1_Blob: Sendable {
 
   package var size: Int64 = 0
 
-  /// Where else the blob can be had.
+  /// Includes other sources of the blob.
   package var annotations: Dictionary<String,String> = [:]
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -77,7 +77,7 @@ package nonisolated struct Peerbuild_Peer_V1_Blob: Sendable {
   package init() {}
 }
 
-/// A file tree as layers, lowest first. `absent` stands for an output that the op does not have.
+/// A snapshot as layers, lowest first. `absent` marks an output that the op does not have.
 package nonisolated struct Peerbuild_Peer_V1_Chain: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -104,7 +104,7 @@ package nonisolated struct Peerbuild_Peer_V1_Record: Sendable {
 
   package var holders: [UInt64] = []
 
-  /// The runs that the result derives from, and those that the alias which found it relies on (`Lineage.encoded`).
+  /// The runs that the result derives from, and those that the matching alias depends on (`Lineage.encoded`).
   package var lineage: Data = Data()
 
   package var reads: Data = Data()
@@ -114,7 +114,7 @@ package nonisolated struct Peerbuild_Peer_V1_Record: Sendable {
   package init() {}
 }
 
-/// Service "invalidations": apply these invalidations, or compare your table with mine.
+/// Service "invalidations": applies invalidations, or compares the two nodes' tables by checksum.
 package nonisolated struct Peerbuild_Peer_V1_InvalidationRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -185,10 +185,10 @@ package nonisolated struct Peerbuild_Peer_V1_Failure: Sendable {
 
   package var cancelled: Bool = false
 
-  /// Whose fault it is: 0 the work's own, 1 to 7 that of the node that had it (NodeFault), 255 nobody can tell.
+  /// The `FailureCause`: 0 is the step itself, 1 to 7 are faults of its node, 255 is unknown.
   package var blame: UInt32 = 0
 
-  /// What the step left behind: a tree for each mount, or each file action; one without holders stands for none.
+  /// The failed step's snapshots, one per mount or file action. An entry without holders is a placeholder.
   package var left: [Peerbuild_Peer_V1_Input] = []
 
   /// The file action that failed, counted from 1.
@@ -199,7 +199,7 @@ package nonisolated struct Peerbuild_Peer_V1_Failure: Sendable {
   package init() {}
 }
 
-/// Service "have": which of these keys does the peer hold? Answered in the same order.
+/// Service "have": returns the peer's cache records for these keys, in the same order.
 package nonisolated struct Peerbuild_Peer_V1_HaveRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -207,7 +207,7 @@ package nonisolated struct Peerbuild_Peer_V1_HaveRequest: Sendable {
 
   package var keys: [Data] = []
 
-  /// As in `LeaseRequest`, for the layers of the records in the answer.
+  /// As in `LeaseRequest`, for the layers of the records in the response.
   package var leaseOwner: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -220,7 +220,7 @@ package nonisolated struct Peerbuild_Peer_V1_HaveResponse: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// A record without canonical key: not held.
+  /// A record without a canonical key is a cache miss.
   package var records: [Peerbuild_Peer_V1_Record] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -228,8 +228,8 @@ package nonisolated struct Peerbuild_Peer_V1_HaveResponse: Sendable {
   package init() {}
 }
 
-/// Service "copies": keep these results. The taker begins with an empty answer, and then answers each offer.
-package nonisolated struct Peerbuild_Peer_V1_CopyOffer: Sendable {
+/// Service "copies": replicates results. The target first sends an empty response, then one response per offer.
+package nonisolated struct Peerbuild_Peer_V1_ReplicaOffer: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
@@ -260,7 +260,7 @@ package nonisolated struct Peerbuild_Peer_V1_CopyOffer: Sendable {
 
   package var name: String = String()
 
-  /// The copy is not worth more than so many bytes of layers that the taker lacks; 0 for no limit.
+  /// The target refuses the offer if it would have to fetch more bytes than this; 0 is no limit.
   package var bytesMax: Int64 = 0
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -270,18 +270,18 @@ package nonisolated struct Peerbuild_Peer_V1_CopyOffer: Sendable {
   fileprivate var _record: Peerbuild_Peer_V1_Record? = nil
 }
 
-package nonisolated struct Peerbuild_Peer_V1_CopyAnswer: Sendable {
+package nonisolated struct Peerbuild_Peer_V1_ReplicaResponse: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// Why the taker does not keep the result; empty when it does.
+  /// The reason for a refusal; empty if the target stored the replica.
   package var refusal: String = String()
 
-  /// The taker may leave: this answer does not count, and no other follows.
+  /// The target is draining: this replica does not count, and no further response follows.
   package var draining: Bool = false
 
-  /// Of the layers that the taker lacked.
+  /// The size of the layers that the target had to fetch.
   package var bytes: Int64 = 0
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -289,13 +289,13 @@ package nonisolated struct Peerbuild_Peer_V1_CopyAnswer: Sendable {
   package init() {}
 }
 
-/// Service "drain": go out of service, or back.
+/// Service "drain": drains, cordons or uncordons the peer.
 package nonisolated struct Peerbuild_Peer_V1_DrainRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// Take no new steps, or take all work again; without it: drain.
+  /// True cordons and false uncordons. If absent, the peer drains.
   package var cordon: Bool {
     get {_cordon ?? false}
     set {_cordon = newValue}
@@ -305,7 +305,7 @@ package nonisolated struct Peerbuild_Peer_V1_DrainRequest: Sendable {
   /// Clears the value of `cordon`. Subsequent reads from it will return its default value.
   package mutating func clearCordon() {self._cordon = nil}
 
-  /// Of a drain; without it the node's own limit counts.
+  /// The timeout of a drain. If absent, the peer uses its own setting.
   package var timeoutMilliseconds: UInt32 {
     get {_timeoutMilliseconds ?? 0}
     set {_timeoutMilliseconds = newValue}
@@ -330,7 +330,7 @@ package nonisolated struct Peerbuild_Peer_V1_DrainEvent: Sendable {
 
   package var event: Peerbuild_Peer_V1_DrainEvent.OneOf_Event? = nil
 
-  /// Lines for people; all but the first end the call.
+  /// Messages for the user. Every case but the first ends the call.
   package var underWay: String {
     get {
       if case .underWay(let v)? = event {return v}
@@ -363,7 +363,7 @@ package nonisolated struct Peerbuild_Peer_V1_DrainEvent: Sendable {
     set {event = .failed(newValue)}
   }
 
-  /// The answer to `cordon`.
+  /// The response to `cordon`.
   package var done: Bool {
     get {
       if case .done(let v)? = event {return v}
@@ -375,12 +375,12 @@ package nonisolated struct Peerbuild_Peer_V1_DrainEvent: Sendable {
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
-    /// Lines for people; all but the first end the call.
+    /// Messages for the user. Every case but the first ends the call.
     case underWay(String)
     case complete(String)
     case incomplete(String)
     case failed(String)
-    /// The answer to `cordon`.
+    /// The response to `cordon`.
     case done(Bool)
 
   }
@@ -388,7 +388,7 @@ package nonisolated struct Peerbuild_Peer_V1_DrainEvent: Sendable {
   package init() {}
 }
 
-/// Service "claim": the right to execute a key. The claim lives as long as the stream.
+/// Service "claim": grants the right to execute a key. The claim lasts as long as the stream.
 package nonisolated struct Peerbuild_Peer_V1_ClaimRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -434,7 +434,7 @@ package nonisolated struct Peerbuild_Peer_V1_ClaimReply: Sendable {
     set {reply = .failure(newValue)}
   }
 
-  /// The node that has the key meanwhile; a grant or an outcome follows.
+  /// The node that currently holds the claim; a grant or an outcome follows.
   package var holder: UInt64 {
     get {
       if case .holder(let v)? = reply {return v}
@@ -449,7 +449,7 @@ package nonisolated struct Peerbuild_Peer_V1_ClaimReply: Sendable {
     case granted(Bool)
     case record(Peerbuild_Peer_V1_Record)
     case failure(Peerbuild_Peer_V1_Failure)
-    /// The node that has the key meanwhile; a grant or an outcome follows.
+    /// The node that currently holds the claim; a grant or an outcome follows.
     case holder(UInt64)
 
   }
@@ -491,7 +491,7 @@ package nonisolated struct Peerbuild_Peer_V1_ClaimFinish: Sendable {
   package init() {}
 }
 
-/// Service "offer": what would it cost you to run on these layers?
+/// Service "offer": returns the peer's load and its cost of running a step on these layers.
 package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -499,17 +499,17 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
 
   package var layers: [Peerbuild_Peer_V1_Layer] = []
 
-  /// How many of them, from the front, make up the primary input.
+  /// The number of leading layers that make up the primary input.
   package var primary: UInt32 = 0
 
-  /// As in `ExecuteRequest`; without a build no spare slot is offered.
-  package var group: String = String()
+  /// The build's ID. If empty, the peer offers no spare slot.
+  package var build: String = String()
 
   package var priority: Int32 = 0
 
-  /// Without it the answer has no `wait_seconds`.
-  package var outlook: Peerbuild_Peer_V1_Outlook {
-    get {_outlook ?? Peerbuild_Peer_V1_Outlook()}
+  /// If absent, the response has no `wait_seconds`.
+  package var outlook: Peerbuild_Peer_V1_DurationEstimate {
+    get {_outlook ?? Peerbuild_Peer_V1_DurationEstimate()}
     set {_outlook = newValue}
   }
   /// Returns true if `outlook` has been explicitly set.
@@ -521,7 +521,7 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
 
   package init() {}
 
-  fileprivate var _outlook: Peerbuild_Peer_V1_Outlook? = nil
+  fileprivate var _outlook: Peerbuild_Peer_V1_DurationEstimate? = nil
 }
 
 package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
@@ -541,13 +541,13 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
 
   package var holdsPrimary: Bool = false
 
-  /// It asks other nodes for free slots itself, and has a step for any that it finds.
+  /// The peer is rebalancing: it has queued steps for any free slot that it finds.
   package var seeksSlots: Bool = false
 
   /// The step would start at once in a spare slot.
   package var lendsSlot: Bool = false
 
-  /// Until the step would have a slot, by the outlooks of the steps there.
+  /// The expected queue delay, from the duration estimates of the peer's steps.
   package var waitSeconds: Double {
     get {_waitSeconds ?? 0}
     set {_waitSeconds = newValue}
@@ -564,7 +564,7 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
   fileprivate var _waitSeconds: Double? = nil
 }
 
-/// Service "times": keep what these steps took, and say what those take. Steps go by their coarse names; times are seconds.
+/// Service "times": stores and returns the run times of steps, in seconds, by their coarse names.
 package nonisolated struct Peerbuild_Peer_V1_TimesRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -591,8 +591,8 @@ package nonisolated struct Peerbuild_Peer_V1_TimesResponse: Sendable {
   package init() {}
 }
 
-/// The times that a home expects of a step, in seconds.
-package nonisolated struct Peerbuild_Peer_V1_Outlook: Sendable {
+/// The coordinator's duration estimate for a step, in seconds.
+package nonisolated struct Peerbuild_Peer_V1_DurationEstimate: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
@@ -602,7 +602,7 @@ package nonisolated struct Peerbuild_Peer_V1_Outlook: Sendable {
   /// From the start of the step to the end of its build.
   package var chainSeconds: Double = 0
 
-  /// Of all steps of its build whose times are known.
+  /// The sum over all steps of the build that have an estimate.
   package var buildSeconds: Double = 0
 
   package var small: Bool = false
@@ -635,7 +635,7 @@ package nonisolated struct Peerbuild_Peer_V1_Input: Sendable {
   fileprivate var _chain: Peerbuild_Peer_V1_Chain? = nil
 }
 
-/// The requirements for the node of a vertex. The executor checks them, and rebalances its queue by them.
+/// The placement constraints of a vertex. The executor checks them, and rebalances its queue by them.
 package nonisolated struct Peerbuild_Peer_V1_Constraints: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -712,8 +712,8 @@ package nonisolated struct Peerbuild_Peer_V1_Requester: Sendable {
   package init() {}
 }
 
-/// Service "execute": run one vertex. Cancelled by resetting the stream. Any message after the request says that the build
-/// moves to another home: the step goes on as if the link had broken.
+/// Service "execute": runs one vertex. A reset of the stream cancels it. Any message after the request means that the
+/// build moves to another coordinator: the step keeps running, as after a broken link.
 package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -733,7 +733,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._coordinator = newValue}
   }
 
-  /// Empty: join the run of the key, if the node has one.
+  /// If empty, the caller joins the peer's running execution of the key, if any.
   package var operation: Data {
     get {_storage._operation}
     set {_uniqueStorage()._operation = newValue}
@@ -784,7 +784,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   /// Clears the value of `build`. Subsequent reads from it will return its default value.
   package mutating func clearBuild() {_uniqueStorage()._build = nil}
 
-  /// A client may look into what a failure leaves behind: keep it.
+  /// Keeps the snapshots of a failed step, so that a client can debug it.
   package var debuggable: Bool {
     get {_storage._debuggable}
     set {_uniqueStorage()._debuggable = newValue}
@@ -818,13 +818,13 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._resetMounts = newValue}
   }
 
-  /// What later vertices of the segment read and that exists already.
+  /// Existing inputs of later vertices of the segment.
   package var prefetch: [Peerbuild_Peer_V1_Prefetch] {
     get {_storage._prefetch}
     set {_uniqueStorage()._prefetch = newValue}
   }
 
-  /// While the step waits for a slot it may be given back for a node that has a free one, but for none of `shunned`.
+  /// A queued step may be requeued for a node with a free slot, unless that node is in `shunned`.
   package var movable: Bool {
     get {_storage._movable}
     set {_uniqueStorage()._movable = newValue}
@@ -844,8 +844,8 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   /// Clears the value of `constraints`. Subsequent reads from it will return its default value.
   package mutating func clearConstraints() {_uniqueStorage()._constraints = nil}
 
-  package var outlook: Peerbuild_Peer_V1_Outlook {
-    get {_storage._outlook ?? Peerbuild_Peer_V1_Outlook()}
+  package var outlook: Peerbuild_Peer_V1_DurationEstimate {
+    get {_storage._outlook ?? Peerbuild_Peer_V1_DurationEstimate()}
     set {_uniqueStorage()._outlook = newValue}
   }
   /// Returns true if `outlook` has been explicitly set.
@@ -853,7 +853,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   /// Clears the value of `outlook`. Subsequent reads from it will return its default value.
   package mutating func clearOutlook() {_uniqueStorage()._outlook = nil}
 
-  /// For a step that ignores the cache: its key within its build, under which later homes of the build find the run.
+  /// For a step that ignores the cache: its key within its build, by which a later coordinator finds the run.
   package var keyInBuild: Data {
     get {_storage._keyInBuild}
     set {_uniqueStorage()._keyInBuild = newValue}
@@ -866,8 +866,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   fileprivate var _storage = _StorageClass.defaultInstance
 }
 
-/// Service "prefetch", without an answer, and part of "execute": a tree, or the part of it that will be read, may come
-/// early.
+/// Service "prefetch", and part of "execute": fetches a snapshot, or a part of it, before a step needs it.
 package nonisolated struct Peerbuild_Peer_V1_Prefetch: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -882,7 +881,7 @@ package nonisolated struct Peerbuild_Peer_V1_Prefetch: Sendable {
   /// Clears the value of `input`. Subsequent reads from it will return its default value.
   package mutating func clearInput() {self._input = nil}
 
-  /// None: all of it.
+  /// If empty, the whole snapshot.
   package var selections: [Peerbuild_Peer_V1_Selection] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -939,7 +938,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     set {event = .failed(newValue)}
   }
 
-  /// Index of an input whose layers nobody could give.
+  /// The index of an input whose layers no holder could provide.
   package var inputLost: UInt32 {
     get {
       if case .inputLost(let v)? = event {return v}
@@ -948,7 +947,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     set {event = .inputLost(newValue)}
   }
 
-  /// True: no room, place it elsewhere, or no run to join. False: the run was joined.
+  /// True: the queue is full, or there is no execution to join. False: the caller has joined.
   package var busy: Bool {
     get {
       if case .busy(let v)? = event {return v}
@@ -957,13 +956,13 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     set {event = .busy(newValue)}
   }
 
-  /// The step has not begun, and this node has a free slot: place it there.
-  package var givenBackFor: UInt64 {
+  /// The step has not started and is requeued for the named node, which has a free slot.
+  package var requeuedFor: UInt64 {
     get {
-      if case .givenBackFor(let v)? = event {return v}
+      if case .requeuedFor(let v)? = event {return v}
       return 0
     }
-    set {event = .givenBackFor(newValue)}
+    set {event = .requeuedFor(newValue)}
   }
 
   /// The node does not satisfy the constraints; the value is its current capabilities, as gossip encodes them.
@@ -983,12 +982,12 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     case progress(Peerbuild_Peer_V1_ExecuteEvent.Progress)
     case finished(Peerbuild_Peer_V1_ExecuteEvent.Finished)
     case failed(Peerbuild_Peer_V1_Failure)
-    /// Index of an input whose layers nobody could give.
+    /// The index of an input whose layers no holder could provide.
     case inputLost(UInt32)
-    /// True: no room, place it elsewhere, or no run to join. False: the run was joined.
+    /// True: the queue is full, or there is no execution to join. False: the caller has joined.
     case busy(Bool)
-    /// The step has not begun, and this node has a free slot: place it there.
-    case givenBackFor(UInt64)
+    /// The step has not started and is requeued for the named node, which has a free slot.
+    case requeuedFor(UInt64)
     /// The node does not satisfy the constraints; the value is its current capabilities, as gossip encodes them.
     case rejected(UInt32)
 
@@ -1042,7 +1041,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     /// Clears the value of `record`. Subsequent reads from it will return its default value.
     package mutating func clearRecord() {self._record = nil}
 
-    /// True when somebody else had run it meanwhile.
+    /// True if another execution produced the result in the meantime.
     package var merged: Bool = false
 
     package var pulledBytes: Int64 = 0
@@ -1057,10 +1056,10 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
 
     package var registryBytes: Int64 = 0
 
-    /// Of the pulled bytes: those that came before the step waited for them.
+    /// The part of the pulled bytes that arrived before the step needed it.
     package var prefetchedBytes: Int64 = 0
 
-    /// Of the pulled bytes: what each node gave.
+    /// The pulled bytes by source node.
     package var servedBytes: Dictionary<UInt64,Int64> = [:]
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1073,7 +1072,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
   package init() {}
 }
 
-/// Service "session": what a step on another node asks of the client, by way of the home node.
+/// Service "session": forwards a step's request through the coordinator to the client.
 package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1106,7 +1105,7 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
     set {ask = .credentialsHost(newValue)}
   }
 
-  /// Checks for, or with the second connects to, an SSH agent.
+  /// The first checks for an SSH agent, the second connects to it.
   package var hasSshAgent_p: String {
     get {
       if case .hasSshAgent_p(let v)? = ask {return v}
@@ -1123,8 +1122,8 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
     set {ask = .sshAgent(newValue)}
   }
 
-  /// Index of one of the client's exporters: what follows on the stream is for it, bytes of a file, or packets of
-  /// fsutil both ways. A reply ends it.
+  /// The index of one of the client's exporters. The stream then carries the bytes of a file, or fsutil packets in
+  /// both directions, until a reply ends it.
   package var fileOutput: UInt32 {
     get {
       if case .fileOutput(let v)? = ask {return v}
@@ -1149,7 +1148,7 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
     set {ask = .registryToken(newValue)}
   }
 
-  /// What the exporter tells the client beside its output.
+  /// Metadata that the exporter sends with its output.
   package var metadata: Dictionary<String,String> = [:]
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1157,11 +1156,11 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
   package nonisolated enum OneOf_Ask: Equatable, Sendable {
     case secret(String)
     case credentialsHost(String)
-    /// Checks for, or with the second connects to, an SSH agent.
+    /// The first checks for an SSH agent, the second connects to it.
     case hasSshAgent_p(String)
     case sshAgent(String)
-    /// Index of one of the client's exporters: what follows on the stream is for it, bytes of a file, or packets of
-    /// fsutil both ways. A reply ends it.
+    /// The index of one of the client's exporters. The stream then carries the bytes of a file, or fsutil packets in
+    /// both directions, until a reply ends it.
     case fileOutput(UInt32)
     case directoryOutput(UInt32)
     case registryToken(Peerbuild_Peer_V1_RegistryTokenRequest)
@@ -1216,7 +1215,7 @@ package nonisolated struct Peerbuild_Peer_V1_RegistryTokenRequest: Sendable {
   package init() {}
 }
 
-/// Part of a tree.
+/// A part of a snapshot.
 package nonisolated struct Peerbuild_Peer_V1_Selection: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1232,7 +1231,7 @@ package nonisolated struct Peerbuild_Peer_V1_Selection: Sendable {
 
   package var exclude: [String] = []
 
-  /// Below the path; they must be there whatever the patterns say.
+  /// Paths below `path` that must be present regardless of the patterns.
   package var required: [String] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1240,7 +1239,7 @@ package nonisolated struct Peerbuild_Peer_V1_Selection: Sendable {
   package init() {}
 }
 
-/// Service "content": the digest of what an op reads of a tree that the peer holds.
+/// Service "content": computes the content digest of a part of a snapshot that the peer holds.
 package nonisolated struct Peerbuild_Peer_V1_ContentRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1278,7 +1277,7 @@ package nonisolated struct Peerbuild_Peer_V1_ContentResponse: Sendable {
   package init() {}
 }
 
-/// Service "lease": keep these layers a while, I am coming for them.
+/// Service "lease": protects layers from GC for a while, until the caller has fetched them.
 package nonisolated struct Peerbuild_Peer_V1_LeaseRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1286,7 +1285,7 @@ package nonisolated struct Peerbuild_Peer_V1_LeaseRequest: Sendable {
 
   package var layers: [Data] = []
 
-  /// Who may release the leases before they expire, usually a build's reference; empty for nobody.
+  /// The owner can release the leases early; usually a build's reference. If empty, they only expire.
   package var owner: String = String()
 
   /// Owners whose earlier leases end at the same time.
@@ -1310,7 +1309,7 @@ package nonisolated struct Peerbuild_Peer_V1_LeaseResponse: Sendable {
   package init() {}
 }
 
-/// Services "layer" and "blob": the first message; then the Transfer protocol.
+/// Services "layer" and "blob": the first message, which the Transfer protocol follows. Also the request of "corruption".
 package nonisolated struct Peerbuild_Peer_V1_PullRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1323,8 +1322,8 @@ package nonisolated struct Peerbuild_Peer_V1_PullRequest: Sendable {
   package init() {}
 }
 
-/// Service "export": export trees that the peer holds. An image goes from there to the registry, all else by way of the
-/// home node to the client.
+/// Service "export": exports snapshots that the peer holds. It pushes images directly to the registry, and sends other
+/// outputs through the coordinator to the client.
 package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1352,10 +1351,10 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
   /// Type of the exporter.
   package var exporter: String = String()
 
-  /// Which of the client's exporters it is.
+  /// The position among the client's exporters.
   package var index: UInt32 = 0
 
-  /// The result has a tree for each platform, if only one: the image gets an index.
+  /// The result is multi-platform, even with one platform, so the image gets an index.
   package var platforms: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1380,7 +1379,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
 
     package var baseConfig: Data = Data()
 
-    /// What is stated about the tree.
+    /// The attestations of the snapshot.
     package var statements: [Peerbuild_Peer_V1_ExportRequest.Statement] = []
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1390,7 +1389,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
     fileprivate var _tree: Peerbuild_Peer_V1_Input? = nil
   }
 
-  /// An in-toto statement without its predicate, which the home node has as a blob.
+  /// An in-toto statement without its predicate, which the coordinator has as a blob.
   package nonisolated struct Statement: Sendable {
     // SwiftProtobuf.Message conformance is added in an extension below. See the
     // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1425,7 +1424,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
     /// Hexadecimal digits by algorithm.
     package var digests: Dictionary<String,String> = [:]
 
-    /// What is exported, under a further name.
+    /// The subject is the exported artifact, under an additional name.
     package var exported: Bool = false
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1493,7 +1492,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportEvent: Sendable {
 
     package var registryBytes: Int64 = 0
 
-    /// Of the pulled bytes: what each node gave.
+    /// The pulled bytes by source node.
     package var servedBytes: Dictionary<UInt64,Int64> = [:]
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1504,7 +1503,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportEvent: Sendable {
   package init() {}
 }
 
-/// Service "cachePush": pack layers that the peer holds, and put them into a cache outside the cluster.
+/// Service "cachePush": compresses layers that the peer holds and writes them to a remote cache.
 package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1523,7 +1522,7 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
 
   package var hasSession_p: Bool = false
 
-  /// The cache as the client has named it.
+  /// The cache backend and its attributes, as the client gave them.
   package var type: String = String()
 
   package var attributes: Dictionary<String,String> = [:]
@@ -1577,7 +1576,7 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushEvent: Sendable {
 
   }
 
-  /// A layer as the cache has it now.
+  /// A layer as stored in the remote cache.
   package nonisolated struct Blob: Sendable {
     // SwiftProtobuf.Message conformance is added in an extension below. See the
     // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1613,7 +1612,7 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushEvent: Sendable {
   package init() {}
 }
 
-/// Service "usage": what the peer keeps, or removes. Its first event comes at once, and others at least every few seconds.
+/// Service "usage": lists or prunes the peer's cache. The peer sends an event at once, then at least every few seconds.
 package nonisolated struct Peerbuild_Peer_V1_UsageRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1621,7 +1620,7 @@ package nonisolated struct Peerbuild_Peer_V1_UsageRequest: Sendable {
 
   package var filters: [String] = []
 
-  /// Absent: what matches is only listed.
+  /// If absent, matching records are only listed.
   package var prune: Peerbuild_Peer_V1_UsageRequest.Prune {
     get {_prune ?? Peerbuild_Peer_V1_UsageRequest.Prune()}
     set {_prune = newValue}
@@ -1633,7 +1632,7 @@ package nonisolated struct Peerbuild_Peer_V1_UsageRequest: Sendable {
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
-  /// Of what one policy lets go; 0 is no limit.
+  /// One GC policy; 0 is no limit.
   package nonisolated struct Prune: Sendable {
     // SwiftProtobuf.Message conformance is added in an extension below. See the
     // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1666,7 +1665,7 @@ package nonisolated struct Peerbuild_Peer_V1_UsageEvent: Sendable {
 
   package var event: Peerbuild_Peer_V1_UsageEvent.OneOf_Event? = nil
 
-  /// The peer is at it.
+  /// A keepalive.
   package var working: Bool {
     get {
       if case .working(let v)? = event {return v}
@@ -1702,7 +1701,7 @@ package nonisolated struct Peerbuild_Peer_V1_UsageEvent: Sendable {
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
-    /// The peer is at it.
+    /// A keepalive.
     case working(Bool)
     case record(Peerbuild_Peer_V1_UsageEvent.Record)
     case done(Peerbuild_Peer_V1_UsageEvent.Done)
@@ -2936,8 +2935,8 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".CopyOffer"
+nonisolated extension Peerbuild_Peer_V1_ReplicaOffer: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ReplicaOffer"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}aliases\0\u{1}record\0\u{1}created\0\u{3}last_used\0\u{1}cost\0\u{1}name\0\u{4}!alias_reads\0\u{4}F\u{1}bytes_max\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
@@ -2995,7 +2994,7 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_Peer_V1_CopyOffer, rhs: Peerbuild_Peer_V1_CopyOffer) -> Bool {
+  package static func ==(lhs: Peerbuild_Peer_V1_ReplicaOffer, rhs: Peerbuild_Peer_V1_ReplicaOffer) -> Bool {
     if lhs.key != rhs.key {return false}
     if lhs.aliases != rhs.aliases {return false}
     if lhs.aliasReads != rhs.aliasReads {return false}
@@ -3010,8 +3009,8 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_CopyAnswer: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".CopyAnswer"
+nonisolated extension Peerbuild_Peer_V1_ReplicaResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ReplicaResponse"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}refusal\0\u{1}draining\0\u{1}bytes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
@@ -3041,7 +3040,7 @@ nonisolated extension Peerbuild_Peer_V1_CopyAnswer: SwiftProtobuf.Message, Swift
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_Peer_V1_CopyAnswer, rhs: Peerbuild_Peer_V1_CopyAnswer) -> Bool {
+  package static func ==(lhs: Peerbuild_Peer_V1_ReplicaResponse, rhs: Peerbuild_Peer_V1_ReplicaResponse) -> Bool {
     if lhs.refusal != rhs.refusal {return false}
     if lhs.draining != rhs.draining {return false}
     if lhs.bytes != rhs.bytes {return false}
@@ -3377,7 +3376,7 @@ nonisolated extension Peerbuild_Peer_V1_ClaimFinish: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}group\0\u{1}priority\0\u{2}\u{1d}outlook\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}outlook\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3387,7 +3386,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.layers) }()
       case 2: try { try decoder.decodeSingularUInt32Field(value: &self.primary) }()
-      case 70: try { try decoder.decodeSingularStringField(value: &self.group) }()
+      case 70: try { try decoder.decodeSingularStringField(value: &self.build) }()
       case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       case 100: try { try decoder.decodeSingularMessageField(value: &self._outlook) }()
       default: break
@@ -3406,8 +3405,8 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if self.primary != 0 {
       try visitor.visitSingularUInt32Field(value: self.primary, fieldNumber: 2)
     }
-    if !self.group.isEmpty {
-      try visitor.visitSingularStringField(value: self.group, fieldNumber: 70)
+    if !self.build.isEmpty {
+      try visitor.visitSingularStringField(value: self.build, fieldNumber: 70)
     }
     if self.priority != 0 {
       try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 71)
@@ -3421,7 +3420,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
   package static func ==(lhs: Peerbuild_Peer_V1_OfferRequest, rhs: Peerbuild_Peer_V1_OfferRequest) -> Bool {
     if lhs.layers != rhs.layers {return false}
     if lhs.primary != rhs.primary {return false}
-    if lhs.group != rhs.group {return false}
+    if lhs.build != rhs.build {return false}
     if lhs.priority != rhs.priority {return false}
     if lhs._outlook != rhs._outlook {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
@@ -3568,8 +3567,8 @@ nonisolated extension Peerbuild_Peer_V1_TimesResponse: SwiftProtobuf.Message, Sw
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_Outlook: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".Outlook"
+nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".DurationEstimate"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}chain_seconds\0\u{3}build_seconds\0\u{1}small\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
@@ -3603,7 +3602,7 @@ nonisolated extension Peerbuild_Peer_V1_Outlook: SwiftProtobuf.Message, SwiftPro
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_Peer_V1_Outlook, rhs: Peerbuild_Peer_V1_Outlook) -> Bool {
+  package static func ==(lhs: Peerbuild_Peer_V1_DurationEstimate, rhs: Peerbuild_Peer_V1_DurationEstimate) -> Bool {
     if lhs.seconds != rhs.seconds {return false}
     if lhs.chainSeconds != rhs.chainSeconds {return false}
     if lhs.buildSeconds != rhs.buildSeconds {return false}
@@ -3853,7 +3852,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _movable: Bool = false
     var _shunned: [UInt64] = []
     var _constraints: Peerbuild_Peer_V1_Constraints? = nil
-    var _outlook: Peerbuild_Peer_V1_Outlook? = nil
+    var _outlook: Peerbuild_Peer_V1_DurationEstimate? = nil
     var _keyInBuild: Data = Data()
 
       // This property is used as the initial default value for new instances of the type.
@@ -4092,7 +4091,7 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}busy\0\u{4}5given_back_for\0\u{1}rejected\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}busy\0\u{4}5requeued_for\0\u{1}rejected\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4181,7 +4180,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
         try decoder.decodeSingularFixed64Field(value: &v)
         if let v = v {
           if self.event != nil {try decoder.handleConflictingOneOf()}
-          self.event = .givenBackFor(v)
+          self.event = .requeuedFor(v)
         }
       }()
       case 61: try {
@@ -4231,8 +4230,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
       guard case .busy(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularBoolField(value: v, fieldNumber: 7)
     }()
-    case .givenBackFor?: try {
-      guard case .givenBackFor(let v)? = self.event else { preconditionFailure() }
+    case .requeuedFor?: try {
+      guard case .requeuedFor(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularFixed64Field(value: v, fieldNumber: 60)
     }()
     case .rejected?: try {

@@ -2,8 +2,8 @@ package import Solver
 
 extension PeerMessage {
     /// The times that a home expects of a step.
-    package static func outlook(_ outlook: DurationEstimate) -> Peerbuild_Peer_V1_Outlook {
-        var message = Peerbuild_Peer_V1_Outlook()
+    package static func outlook(_ outlook: DurationEstimate) -> Peerbuild_Peer_V1_DurationEstimate {
+        var message = Peerbuild_Peer_V1_DurationEstimate()
         message.seconds = outlook.seconds
         message.chainSeconds = outlook.chainSeconds
         message.buildSeconds = outlook.buildSeconds
@@ -12,7 +12,7 @@ extension PeerMessage {
     }
 
     /// Takes times that no step has as the nearest ones in range.
-    package static func outlook(_ message: Peerbuild_Peer_V1_Outlook) -> DurationEstimate {
+    package static func outlook(_ message: Peerbuild_Peer_V1_DurationEstimate) -> DurationEstimate {
         DurationEstimate(
             seconds: message.seconds, chainSeconds: message.chainSeconds,
             buildSeconds: message.buildSeconds, isSmall: message.small)

@@ -10,12 +10,12 @@ internal import Synchronization
 internal import Telemetry
 
 /// The state of a build's vertices as clients and reports see it.
-final class BuildProgress: Sendable {
+package final class BuildProgress: Sendable {
     private struct State {
         var vertices: [Digest: VertexProgress] = [:]
         var order: [Digest] = []
         var reports: [Digest: BuildReport.Vertex] = [:]
-        var exportMoved = MovedBytes()
+        var exportMoved = TransferredBytes()
         var notes = StoryNotes()
         /// Until it is shown.
         var link: String?
@@ -139,7 +139,7 @@ final class BuildProgress: Sendable {
 
     func status(of digest: Digest, _ status: ProgressStatus) {
         let now = UnixTime.now()
-        log.append(.status(StatusProgress(status, vertex: digest, started: now, at: now)))
+        log.append(.status(VertexStatus(status, vertex: digest, started: now, at: now)))
     }
 
     /// Returns the callback that shows progress within a vertex.
@@ -163,7 +163,7 @@ final class BuildProgress: Sendable {
         return (report?.outcome == .loaded ? .read : report?.outcome == .merged ? .shared : .ran, node)
     }
 
-    func addExport(_ moved: MovedBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }
+    func addExport(_ moved: TransferredBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }
 
     /// `name` is what a node is called.
     func report(reference: String, coordinator: String, name: (PeerID) -> String) -> BuildReport {
@@ -178,28 +178,28 @@ final class BuildProgress: Sendable {
     }
 
     @discardableResult
-    func changeStory<Value: Sendable>(_ body: (inout StoryNotes) -> Value) -> Value {
+    func updateTimeline<Value: Sendable>(_ body: (inout StoryNotes) -> Value) -> Value {
         state.withLock { body(&$0.notes) }
     }
 
     /// The build for the live page; `summary` has what the request says.
-    func story(_ summary: BuildStory.Summary) -> BuildStory {
-        var story = BuildStory(summary, steps: [])
+    func timeline(_ summary: BuildTimeline.Summary) -> BuildTimeline {
+        var timeline = BuildTimeline(summary, steps: [])
         state.withLock { state in
-            (story.summary.ended, story.summary.error) = (state.notes.ended, state.notes.failure)
+            (timeline.summary.ended, timeline.summary.error) = (state.notes.ended, state.notes.failure)
             for digest in state.order {
                 guard let vertex = state.vertices[digest], !vertex.name.hasPrefix(Self.linkPrefix) else { continue }
-                story.summary.total += 1
-                if vertex.completed != nil { story.summary.completed += 1 }
-                if vertex.isCached { story.summary.cached += 1 }
-                guard story.steps.count < BuildStory.stepsMax else { continue }
-                story.steps.append(
-                    StepStory(
+                timeline.summary.total += 1
+                if vertex.completed != nil { timeline.summary.completed += 1 }
+                if vertex.isCached { timeline.summary.cached += 1 }
+                guard timeline.steps.count < BuildTimeline.stepsMax else { continue }
+                timeline.steps.append(
+                    StepTimeline(
                         vertex, kind: state.notes.kinds[digest] ?? .other, report: state.reports[digest],
-                        trail: state.notes.trails[digest] ?? StepTrail()))
+                        activity: state.notes.activities[digest] ?? StepActivity()))
             }
         }
-        return story
+        return timeline
     }
 
     func view(reference: String, coordinator: String) -> BuildView {

@@ -17,13 +17,13 @@ final class NodeDrain: Sendable {
     /// Between two pieces of news, so that a listener can tell a slow drain from a lost one.
     private static let progressInterval = Duration.seconds(1)
 
-    let door = AdmissionGate()
+    let admissionGate = AdmissionGate()
     let work = PeerCallCounter()
     private let name: String
     /// For drains that name no limit.
     private let timeout: Duration
     private let stores: NodeStores
-    private let peers: PeerParts
+    private let peers: ClusterComponents
     private let executing: ExecutionParts
     private let builds: BuildController
     private let isStopping = Atomic(false)
@@ -32,7 +32,7 @@ final class NodeDrain: Sendable {
     /// How far the last drain has come, for the live page.
     var lastProgress: String? { lastMessage.withLock(\.self) }
 
-    init(_ settings: NodeConfiguration, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
+    init(_ settings: NodeConfiguration, stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, builds: BuildController)
     {
         (name, timeout) = (settings.name, settings.cluster.drainTimeout)
         self.stores = stores
@@ -44,7 +44,7 @@ final class NodeDrain: Sendable {
     /// Keeps new steps from the node, or takes it back into service as a whole, which ends a drain.
     func setCordoned(_ isCordoned: Bool) async throws(DrainError) {
         guard isCordoned || !isStopping.load(ordering: .acquiring) else { throw .stopping(name) }
-        if !isCordoned { door.refusal = nil }
+        if !isCordoned { admissionGate.refusal = nil }
         await peers.cluster.setDraining(isCordoned)
     }
 
@@ -55,10 +55,10 @@ final class NodeDrain: Sendable {
     /// - Throws: `DrainError.uncordoned`, `CancellationError`, and the errors of `tell`.
     func run(within timeout: Duration?, beforeStop: Bool = false, onProgress: Listener) async throws {
         if beforeStop { isStopping.store(true, ordering: .releasing) }
-        door.refusal =
+        admissionGate.refusal =
             isStopping.load(ordering: .acquiring)
-            ? "node \(name) is stopping and begins no more builds; use another node of its cluster"
-            : "node \(name) is drained and begins no builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
+            ? "node \(name) is stopping and accepts no new builds; use another node of its cluster"
+            : "node \(name) is drained and accepts no new builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
         await peers.cluster.setDraining(true)
         let replicator = Replicator(
             copies: 1, costMin: 0, stores: stores, records: executing.records, digests: peers.digests,
@@ -87,13 +87,13 @@ final class NodeDrain: Sendable {
             var state = DrainState(limit: timeout)
             var (isCopying, reportedAt, wakeup) = (false, began, Wakeup.poll)
             while true {
-                guard door.refusal != nil else { throw DrainError.uncordoned(name) }
+                guard admissionGate.refusal != nil else { throw DrainError.uncordoned(name) }
                 let sight = sight(isCopying: isCopying)
                 for order in state.orders(for: sight, after: .now - began) {
                     switch order {
                     case .end(let isLate): return (sight, isLate)
                     case .moveSteps: executing.executor.evictions.evict()
-                    case .handOver: door.sendsBuildsOn = true
+                    case .handOver: admissionGate.migratesBuilds = true
                     case .copy:
                         isCopying = true
                         group.addTask {
@@ -122,7 +122,7 @@ final class NodeDrain: Sendable {
 
     private func sight(isCopying: Bool) -> DrainState.Sight {
         var sight = DrainState.Sight()
-        sight.builds = max(builds.views.count, door.clientsAtWork(at: .now))
+        sight.builds = max(builds.views.count, admissionGate.activeClients(at: .now))
         // Steps whose home was lost have a slot and no stream.
         let slots = executing.slots.current
         sight.steps = max(work.count, slots.running + slots.queued)
@@ -143,10 +143,10 @@ enum DrainError: Error, CustomStringConvertible {
 
     var description: String {
         switch self {
-        case .stopping(let node): "node \(node) is stopping; it is in service again after its next start"
-        case .uncordoned(let node): "node \(node) was uncordoned before its drain was over"
+        case .stopping(let node): "node \(node) is stopping; it returns to service when it is restarted"
+        case .uncordoned(let node): "node \(node) was uncordoned before its drain finished"
         case .ambiguous(let node, let ids):
-            "several members are called \"\(node)\"; name one by its id: \(ids.map { "\($0)" }.joined(separator: ", "))"
+            "several nodes are named \"\(node)\"; select one by its ID: \(ids.map { "\($0)" }.joined(separator: ", "))"
         case .unanswered(let node, let cause):
             "node \(node) has stopped or is unreachable (\(cause)); "
                 + "see `peerbuild status`, or address it with --addr"
@@ -171,15 +171,15 @@ struct DrainFormatter {
         lastError = status.remaining > 0 ? status.lastError : mountsLeft > 0 ? mountError : nil
         remaining = [
             (sight.builds, "build", ""), (sight.steps, "step", ""),
-            (status.remaining, "result", " without a copy on a node in service"),
-            (mountsLeft, "cache mount", " without a copy on a node in service"),
+            (status.remaining, "result", " without a replica on a node in service"),
+            (mountsLeft, "cache mount", " without a replica on a node in service"),
         ].filter { $0.0 > 0 }.map { Self.count($0.0, $0.1) + $0.2 }
     }
 
     private static func count(_ count: Int, _ noun: String) -> String { "\(count) \(noun)\(count == 1 ? "" : "s")" }
 
     var underWay: DrainProgress {
-        let state = remaining.isEmpty ? "looks for results to hand over" : "has " + remaining.joined(separator: ", ")
+        let state = remaining.isEmpty ? "is looking for results to replicate" : "has " + remaining.joined(separator: ", ")
         return DrainProgress(.underWay, "node \(node) is draining: it \(state)")
     }
 
@@ -187,11 +187,11 @@ struct DrainFormatter {
     func last(after timeout: Duration?) -> DrainProgress {
         guard timeout != nil || !remaining.isEmpty else {
             let moved = status.bytes < 10_000_000 ? "\(status.bytes / 1_000) kB" : "\(status.bytes / 1_000_000) MB"
-            let results = "other nodes have its \(Self.count(status.kept, "result")), for which \(moved) moved"
+            let results = "other nodes have its \(Self.count(status.kept, "result")) (\(moved) transferred)"
             return DrainProgress(.complete, "node \(node) is drained: \(status.kept == 0 ? "it has no results" : results)")
         }
         var text = "node \(node) is not drained" + (timeout.map { " after \($0.components.seconds) s" } ?? "")
-        text += remaining.isEmpty ? ": it may have only copies of results" : ": it has " + remaining.joined(separator: ", ")
+        text += remaining.isEmpty ? ": some results may not be replicated" : ": it has " + remaining.joined(separator: ", ")
         if let lastError { text += " (\(lastError))" }
         return DrainProgress(.incomplete, text)
     }
@@ -200,7 +200,7 @@ struct DrainFormatter {
 /// The drain operations of the client API and of a shutdown.
 extension Node {
     /// Says which clients the node's client API lets begin builds.
-    package var door: AdmissionGate { server.drains.own.door }
+    package var admissionGate: AdmissionGate { server.drains.own.admissionGate }
 
     package func setDraining(node name: String, _ draining: Bool) async throws {
         try await server.drains.request(name, .cordon(draining)) { _ in }

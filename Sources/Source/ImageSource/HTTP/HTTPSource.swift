@@ -19,7 +19,7 @@ package final class HTTPSource: Sendable {
     private let snapshots: SnapshotStore
     private let cache: HTTPSourceCache
     /// Resolved URLs, which stay fixed for the rest of a session.
-    private let sessionCache = Mutex(SessionMemory<Digest, HTTPSourceCache.Entry>())
+    private let sessionCache = Mutex(SessionCache<Digest, HTTPSourceCache.Entry>())
 
     /// Creates a source that stores the validators of past downloads in `cacheDirectory`, which is created if
     /// necessary.

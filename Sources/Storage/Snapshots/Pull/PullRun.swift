@@ -3,13 +3,13 @@ internal import Synchronization
 internal import Tasks
 internal import Transfer
 
-/// Carries out a `PullPlan`: streams to holders, checks on threads of their own.
+/// Executes a `PullPlan`: manages the streams to holders, and verifies packs on other threads.
 final class PullRun: Sendable {
-    /// How often silent holders are looked for.
+    /// The interval between checks for stalled holders.
     private static let checkInterval = Duration.milliseconds(500)
-    /// Packs of one holder that are checked or wait for it; together with what the stream buffers this bounds its memory.
+    /// The maximum number of a holder's packs in verification; with the stream's buffer, this bounds memory.
     ///
-    /// More than there are processors here, so that none waits for the next pack to come whole.
+    /// It is large enough that no CPU has to wait for the next pack to arrive.
     private static let checksMax = 4
 
     private struct Session {
@@ -21,11 +21,11 @@ final class PullRun: Sendable {
     private struct State {
         var plan: PullPlan
         var sessions: [Int: Session] = [:]
-        /// The disk's error, which no holder can mend.
+        /// A local error, such as a full disk, that no other holder can fix.
         var failure: (any Error)?
         var isOver: Bool
         var reason = "no known holder"
-        /// Why holders were dropped, which their streams do not say.
+        /// The reasons for dropping holders, which their streams do not report.
         var dropped: [Int: TransferError] = [:]
     }
 
@@ -35,14 +35,14 @@ final class PullRun: Sendable {
     }
 
     private let target: PulledLayer
-    /// Set when what is pulled is a part of the layer that is asked for.
-    private let part: LayerPart?
+    /// Set for a partial pull.
+    private let part: PartialLayer?
     private let observer: PullObserver
     private let state: Mutex<State>
     private let clock = ContinuousClock()
     private let start: ContinuousClock.Instant
 
-    init(_ plan: PullPlan, _ target: PulledLayer, _ observer: PullObserver, part: LayerPart? = nil) {
+    init(_ plan: PullPlan, _ target: PulledLayer, _ observer: PullObserver, part: PartialLayer? = nil) {
         self.target = target
         self.part = part
         self.observer = observer
@@ -52,7 +52,7 @@ final class PullRun: Sendable {
 
     private var now: MonotonicInstant { .zero + (clock.now - start) }
 
-    /// Returns when all is stored.
+    /// Runs until all chunks are stored.
     func run(first: (holder: LayerHolder, stream: any PeerStream)?, others: [LayerHolder]) async throws {
         await withTaskCancellationHandler {
             await withTaskGroup(of: Ended.self) { group in
@@ -110,14 +110,14 @@ final class PullRun: Sendable {
         }
     }
 
-    /// Tells the plan and does what it orders, except checks, which it returns.
+    /// Passes an event to the plan and executes its effects, except verifications, which it returns.
     @discardableResult
     private func handle(_ event: PullPlan.Event) -> [PullPlan.Request] {
         let effects = state.withLock { $0.isOver ? [] : $0.plan.handle(event, at: now) }
         var checks: [PullPlan.Request] = []
         for effect in effects {
             switch effect {
-            case .ask(let holder, let request):
+            case .send(let holder, let request):
                 _ = state.withLock { $0.sessions[holder] }?.requests.yield(request)
             case .check(_, let request): checks.append(request)
             case .drop(let number, let reason):
@@ -126,10 +126,10 @@ final class PullRun: Sendable {
                     return state.sessions.removeValue(forKey: number)
                 }
                 guard let session else { continue }
-                if reason == .lied { observer.sentCorruptData(session.holder) }
+                if reason == .corrupt { observer.sentCorruptData(session.holder) }
                 session.stream.reset()
             case .finished: stop(nil)
-            // Sessions that end make room for other holders.
+            // Other holders are started when sessions end.
             case .starved: break
             }
         }
@@ -165,11 +165,11 @@ final class PullRun: Sendable {
             let (isOver, works, why) = state.withLock { state in
                 let why = state.dropped[number].map { "\($0)" } ?? "\(error)"
                 if !state.isOver { state.reason = why }
-                return (state.isOver, state.plan.works(number), why)
+                return (state.isOver, state.plan.isActive(number), why)
             }
             if !isOver {
-                // One that the plan has dropped is not expected to send anything; if it lied, that has been told.
-                if works, let error = error as? TransferError, error.isLie { observer.sentCorruptData(holder.id) }
+                // Ignore messages from a dropped holder; any corruption has already been reported.
+                if works, let error = error as? TransferError, error.isProtocolViolation { observer.sentCorruptData(holder.id) }
                 observer.failed(holder.id, why)
             }
         }
@@ -182,14 +182,15 @@ final class PullRun: Sendable {
             var running = 0
             var assembler = PackAssembler()
             var inbox = messages
-            while let (message, bytes) = try await inbox.next({ handle(.heard(number, .waiting)) }) {
+            while let (message, bytes) = try await inbox.next({ handle(.progressed(number, .waiting)) }) {
                 guard let pack = try assembler.receive(message, expected: { self.expected($0, of: number) }) else {
-                    handle(.heard(number, .part(bytes: bytes)))
+                    handle(.progressed(number, .part(bytes: bytes)))
                     continue
                 }
                 observer.received(holder, Int64(pack.plainBytes), Int64(pack.encodedBytes))
                 for request in handle(.arrived(number, request: pack.request)) {
-                    // Before one is waited for, which may fail: a pack that nobody checks would be missing for ever.
+                    // Start the check before awaiting another, which may throw: an unchecked pack would be missing
+                    // forever.
                     checks.addTask { try await self.check(pack, request, number) }
                     running += 1
                     if running > Self.checksMax {
@@ -213,13 +214,13 @@ final class PullRun: Sendable {
             try await BlockingThread.runPooled { [target] in
                 guard let wrong = try target.store(ranges, pack.plainParts()) else { return }
                 let chunk = target.table.chunks[wrong]
-                throw TransferError.wrongChunk(
-                    path: target.manifest.entries[chunk.place.entry].displayPath, expected: chunk.digest)
+                throw TransferError.chunkMismatch(
+                    path: target.manifest.entries[chunk.location.entry].displayPath, expected: chunk.digest)
             }
             handle(.stored(request: request.number))
         } catch let error as TransferError {
             state.withLock { $0.dropped[number] = error }
-            handle(.refuted(number, request: request.number))
+            handle(.rejected(number, request: request.number))
             throw error
         } catch {
             stop(error)

@@ -3,7 +3,9 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// Reads chunks of a committed layer, best in the layer's order: neighbours share open files and reads.
+/// Reads chunks of a committed layer.
+///
+/// Layer order is fastest, because adjacent chunks share open files and reads.
 struct ChunkReader: ~Copyable {
     private let manifest: LayerManifest
     private let root: FileDescriptor
@@ -15,19 +17,19 @@ struct ChunkReader: ~Copyable {
         root = try FileDescriptor.directory(path)
     }
 
-    /// Fills `buffer` from a file of the layer; nobody has checked the bytes.
+    /// Fills `buffer` with unverified bytes from a file of the layer.
     ///
-    /// - Throws: `.corruptLayer` when the file is gone or too short.
+    /// - Throws: `SnapshotError` if the file is missing or too short.
     mutating func read(
-        into buffer: UnsafeMutableRawBufferPointer, from place: ChunkTable.Place
+        into buffer: UnsafeMutableRawBufferPointer, from location: ChunkTable.Location
     ) throws(SnapshotError) {
-        let file = try open(place.entry)
-        guard try file.fill(buffer, at: place.offset, manifest.entries[place.entry].displayPath) else {
-            throw .corruptLayer(manifest.id, "\(manifest.entries[place.entry].displayPath) is too short")
+        let file = try open(location.entry)
+        guard try file.fill(buffer, at: location.offset, manifest.entries[location.entry].displayPath) else {
+            throw .corruptLayer(manifest.id, "\(manifest.entries[location.entry].displayPath) is too short")
         }
     }
 
-    /// Fills `buffer` with the bytes of `chunks`, one behind the other; it is as long as they are.
+    /// Fills `buffer` with the concatenated `chunks`, whose total size it must have.
     mutating func read(
         _ chunks: [ChunkTable.Chunk], into buffer: UnsafeMutableRawBufferPointer
     ) throws(SnapshotError) {
@@ -40,14 +42,14 @@ struct ChunkReader: ~Copyable {
     ) throws(SnapshotError) {
         var filled = 0
         while filled < buffer.count {
-            let (place, length) = runs.next(atMost: buffer.count - filled)
-            try read(into: UnsafeMutableRawBufferPointer(rebasing: buffer[filled..<filled + length]), from: place)
+            let (location, length) = runs.next(atMost: buffer.count - filled)
+            try read(into: UnsafeMutableRawBufferPointer(rebasing: buffer[filled..<filled + length]), from: location)
             filled += length
         }
     }
 
-    /// The bytes of `chunks` one behind the other, read into messages of `bytesMax` bytes each, the last one maybe
-    /// shorter, behind what `head` gives for the message's number.
+    /// Reads the concatenated `chunks` into messages with up to `bytesMax` payload bytes, each prefixed with its
+    /// `head`.
     mutating func messages(
         of chunks: [ChunkTable.Chunk], bytesMax: Int, head: (_ number: Int) -> [UInt8]
     ) throws(SnapshotError) -> [[UInt8]] {
@@ -71,32 +73,32 @@ struct ChunkReader: ~Copyable {
         return messages
     }
 
-    /// The stretches of files that chunks are in, neighbours joined.
+    /// The file ranges of a list of chunks, with adjacent ranges merged.
     private struct Runs {
-        private var runs: [(place: ChunkTable.Place, length: Int)] = []
+        private var runs: [(location: ChunkTable.Location, length: Int)] = []
         private var index = 0
         private var done = 0
-        /// Bytes that have not been handed out.
+        /// The number of remaining bytes.
         private(set) var rest = 0
 
         init(_ chunks: [ChunkTable.Chunk]) {
             for chunk in chunks {
                 rest += chunk.length
-                if let last = runs.last, last.place.entry == chunk.place.entry,
-                    last.place.offset + Int64(last.length) == chunk.place.offset
+                if let last = runs.last, last.location.entry == chunk.location.entry,
+                    last.location.offset + Int64(last.length) == chunk.location.offset
                 {
                     runs[runs.count - 1].length += chunk.length
                 } else {
-                    runs.append((chunk.place, chunk.length))
+                    runs.append((chunk.location, chunk.length))
                 }
             }
         }
 
-        /// The next stretch; there must be a rest.
-        mutating func next(atMost maximum: Int) -> (place: ChunkTable.Place, length: Int) {
-            let (place, whole) = runs[index]
+        /// Returns the next range; `rest` must be positive.
+        mutating func next(atMost maximum: Int) -> (location: ChunkTable.Location, length: Int) {
+            let (location, whole) = runs[index]
             let length = min(maximum, whole - done)
-            let start = ChunkTable.Place(entry: place.entry, offset: place.offset + Int64(done))
+            let start = ChunkTable.Location(entry: location.entry, offset: location.offset + Int64(done))
             done += length
             rest -= length
             if done == whole { (index, done) = (index + 1, 0) }
