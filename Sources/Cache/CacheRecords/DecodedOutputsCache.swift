@@ -4,12 +4,14 @@ internal import FoundationEssentials
 internal import OCI
 internal import Synchronization
 
-/// The outputs of the records that were read last: a record names all layers below its own, and decoding them takes ten
-/// times as long as finding the row.
+/// Caches the decoded outputs of recently read records.
 ///
-/// An entry counts only for the very text that it was made of, so no change of the store has to tell it.
+/// A record lists all layers below its own, and decoding them takes ten times as long as finding the row. An entry is
+/// only used for the exact text that it was decoded from, so writes to the store need not invalidate it.
 final class DecodedOutputsCache: Sendable {
-    /// Of all texts, whose values take about twice as much; with more, all are forgotten.
+    /// The maximum total size of the cached texts; the cache is cleared beyond it.
+    ///
+    /// Decoded values take about twice as much.
     static let bytesMax = 256 << 10
 
     private let state = Mutex<(entries: [CacheKey: (text: String, outputs: [LayerChain?])], bytes: Int)>(([:], 0))
@@ -21,12 +23,13 @@ final class DecodedOutputsCache: Sendable {
         var description: String { "its checksum does not match" }
     }
 
-    /// The stored form of outputs: their JSON and its checksum, as SQLite does not notice a changed byte in a row.
+    /// Returns the stored form of outputs: their JSON and a checksum, because SQLite does not detect a changed byte in
+    /// a row.
     static func text(ofJSON json: Data) -> String {
         String(decoding: json, as: UTF8.self) + " " + Digest.of(json).hex.prefix(checksumBytes - 1)
     }
 
-    /// - Throws: an error when `text` is damaged, or is not the stored form of outputs.
+    /// - Throws: an error if `text` is corrupt or is not the stored form of outputs.
     func outputs(of key: CacheKey, from text: String) throws -> [LayerChain?] {
         if let known = state.withLock({ $0.entries[key] }), known.text == text { return known.outputs }
         let json = Data(Data(text.utf8).dropLast(Self.checksumBytes))

@@ -1,16 +1,16 @@
 package import Interfaces
 
-/// What an operator decides about a node's disk: policies, which are followed after builds, and a ceiling, which holds always.
+/// The garbage collection settings of a node: policies, which are applied after builds, and a hard limit, which always
+/// applies.
 ///
-/// What is not said is as in BuildKit: the cache may have 80 % of the disk, at most 100 GB, and a fifth of the disk stays
-/// free. Steps need a disk with room, so the ceiling holds for nodes that collect nothing otherwise, too. A size of 0 is as
-/// good as none.
+/// The defaults are BuildKit's: the cache may use 80 % of the disk, at most 100 GB, and 20 % of the disk stays free.
+/// Steps need disk space, so the hard limit also applies when garbage collection is disabled. A size of 0 means unset.
 package struct DiskLimits: Sendable, Hashable {
-    /// One policy as it is configured.
+    /// A garbage collection policy as configured.
     package struct Policy: Sendable, Hashable {
         package var filters: [String] = []
         package var includesAll = false
-        /// Nanoseconds; 0 is no such time.
+        /// In nanoseconds; 0 means unset.
         package var keepDuration: Int64 = 0
         package var reserved: DiskSpace?
         package var maximum: DiskSpace?
@@ -18,7 +18,7 @@ package struct DiskLimits: Sendable, Hashable {
 
         package init() {}
 
-        /// The policy on a disk of `total` bytes.
+        /// Resolves the policy for a disk of `total` bytes.
         func policy(on total: Int64) -> GCPolicy {
             GCPolicy(
                 filters: filters, includesAll: includesAll, keepDuration: keepDuration,
@@ -27,19 +27,19 @@ package struct DiskLimits: Sendable, Hashable {
         }
     }
 
-    /// Whether policies are followed.
+    /// Whether the policies are applied.
     package var collects = true
-    /// In the order in which they are followed; nil means the usual ones with the limits below.
+    /// The policies in the order in which they apply; nil selects the default policies with the limits below.
     package var policies: [Policy]?
     package var reserved: DiskSpace?
-    /// The cache's largest size; also the ceiling.
+    /// The maximum size of the cache, which is also the hard limit.
     package var maximum: DiskSpace?
     package var minimumFree: DiskSpace?
-    /// How much one step may write; nil is the default, and 0 is no limit.
+    /// The maximum that one step may write; nil selects the default, and 0 means no limit.
     package var step: DiskSpace?
-    /// Nodes that should have each result that is worth keeping, this one included.
+    /// The minimum number of nodes, including this one, that should store each replicated result.
     package var copiesMin = 1
-    /// Seconds that a step has to have taken for its result to be worth keeping.
+    /// The minimum duration in seconds of a step whose result is replicated.
     package var replicatedCostMin = 10.0
 
     package init() {}
@@ -47,21 +47,21 @@ package struct DiskLimits: Sendable, Hashable {
     // MARK: Policies
 
     private static let hour: Int64 = 3_600_000_000_000
-    /// Within this time clients' directories and cache mounts are kept while the cache is small.
+    /// The time for which build contexts and cache mounts are kept while the cache is small.
     private static let sourcesMaxAge = 48 * hour
     private static let sourcesBytes: Int64 = 512_000_000
     private static let cacheMaxAge = 60 * 24 * hour
     private static let defaultReservedMax: Int64 = 10_000_000_000
     private static let defaultBytesMax: Int64 = 100_000_000_000
 
-    /// Whether the operator says how much of the disk stays free.
+    /// Whether the operator has configured how much of the disk stays free.
     var hasFreeSpaceTarget: Bool { policies != nil || (minimumFree?.bytes(of: .max) ?? 0) > 0 }
 
-    /// What is followed on a disk of `total` bytes, in this order; none when the node collects nothing.
+    /// Returns the policies for a disk of `total` bytes, in order; none if garbage collection is disabled.
     package func policies(on total: Int64) -> [GCPolicy] {
         guard collects else { return [] }
         if let policies {
-            // The operator's own policies replace the usual ones, but not the wish for free space.
+            // Custom policies replace the default ones, but the free space target still applies.
             let free = GCPolicy(
                 includesAll: true, reservedBytes: reservedBytes(of: total),
                 freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
@@ -75,7 +75,7 @@ package struct DiskLimits: Sendable, Hashable {
             last.bytesMax = min(DiskSpace.percent(80).bytes(of: total), Self.defaultBytesMax)
             last.freeBytesMin = DiskSpace.percent(20).bytes(of: total)
         }
-        // What is made again most easily goes first, then what nobody has used for long, then whatever there is.
+        // Evict what is cheapest to recreate first, then what has long been unused, then anything else.
         let sources = GCPolicy(
             filters: ["type==source.local", "type==exec.cachemount", "type==source.git.checkout"],
             keepDuration: Self.sourcesMaxAge, bytesMax: Self.sourcesBytes)
@@ -85,7 +85,7 @@ package struct DiskLimits: Sendable, Hashable {
         return [sources, old, last, all]
     }
 
-    /// No more than the cache may have.
+    /// Returns the reserved space, capped at the maximum cache size.
     private func reservedBytes(of total: Int64) -> Int64 {
         let (reserved, most) = (reserved?.bytes(of: total) ?? 0, maximum?.bytes(of: total) ?? 0)
         return most > 0 ? min(reserved, most) : reserved
@@ -95,10 +95,11 @@ package struct DiskLimits: Sendable, Hashable {
 
     /// With the default policies, garbage collection keeps half of the cache beside a step that writes up to a third.
     private static let stepShare = DiskSpace.percent(30)
-    /// A disk of which other programs leave less than this counts as filled by them.
+    /// A disk counts as filled by other programs if they leave less than this share.
     private static let usableShareMin = DiskSpace.percent(20)
 
-    /// The disk limit of a step on a disk of `total` bytes, of which other programs leave `share`; nil if there is none.
+    /// Returns a step's disk limit on a disk of `total` bytes, of which other programs leave `share`; nil if there is
+    /// none.
     package func stepLimit(on total: Int64, share: Int64) -> StepDiskLimit? {
         guard let bytes = step?.bytes(of: total) else {
             // Some file systems report no size.
@@ -111,18 +112,21 @@ package struct DiskLimits: Sendable, Hashable {
         return bytes > 0 ? StepDiskLimit(bytes: bytes) : nil
     }
 
-    // MARK: Ceiling
+    // MARK: Hard limit
 
-    /// What the disk has free before a step begins, whatever the policies say.
+    /// The free space that is required before a step starts, regardless of the policies.
     private static let hardFreeSpace = DiskSpace.percent(10)
-    /// More than what a disk needs not to be called low, at which steps go to other nodes.
-    private static let hardFreeBytesMax: Int64 = 2 << 30
-    /// The floor is at most this part of what other programs leave: they must not cost a node its whole cache.
+    /// The cap on `hardFreeSpace`.
     ///
-    /// With a smaller part more nodes would count as low though they could make room.
+    /// It is above the low-disk watermark, below which steps are scheduled on other nodes.
+    private static let hardFreeBytesMax: Int64 = 2 << 30
+    /// The required free space is at most what other programs leave, divided by this, so they cannot evict the whole
+    /// cache.
+    ///
+    /// With a larger divisor, more nodes would count as low on disk although they could free space.
     private static let hardFreeDivisor: Int64 = 3
 
-    /// The ceiling on a disk of `total` bytes, of which other programs leave `share`.
+    /// Returns the hard limit on a disk of `total` bytes, of which other programs leave `share`.
     package func hardLimit(on total: Int64, share: Int64) -> DiskHardLimit {
         DiskHardLimit(
             bytesMax: maximum.map { $0.bytes(of: total) }.flatMap { $0 > 0 ? $0 : nil },
@@ -131,12 +135,12 @@ package struct DiskLimits: Sendable, Hashable {
     }
 }
 
-/// The limits under which work may begin.
+/// The disk limits that must hold before work starts.
 package struct DiskHardLimit: Sendable, Hashable {
-    /// Of all that the node keeps; nil is no limit.
+    /// The maximum size of everything that the node stores; nil means no limit.
     package var bytesMax: Int64?
     package var freeBytesMin: Int64
-    /// What the operator wants kept even if other programs fill the disk.
+    /// The space that stays reserved for the cache even if other programs fill the disk.
     package var reservedBytes: Int64
 
     package init(bytesMax: Int64?, freeBytesMin: Int64, reservedBytes: Int64 = 0) {
@@ -145,20 +149,21 @@ package struct DiskHardLimit: Sendable, Hashable {
         self.reservedBytes = reservedBytes
     }
 
-    /// Whether work that needs `room` may begin on a disk with `free` bytes, on which the node has `total`.
+    /// Whether work that needs `space` bytes may start, given `free` bytes on disk and `total` bytes used by the node.
     package func admits(_ space: Int64, total: Int64, free: Int64) -> Bool {
         guard free - space >= freeBytesMin else { return false }
         return bytesMax.map { total + space <= $0 } ?? true
     }
 
-    /// A collection goes on to this part below the ceiling: the next step would have to wait for another one otherwise.
+    /// Garbage collection frees an extra `bytesMax` divided by this, so that the next step need not wait for another
+    /// run.
     private static let headroomDivisor: Int64 = 10
-    /// It leaves this part more than the floor, for the same reason.
+    /// Garbage collection frees an extra `freeBytesMin` divided by this, for the same reason.
     private static let freeHeadroomDivisor: Int64 = 2
 
-    /// What makes so much room, whatever it takes but the reserve.
+    /// Returns a policy that frees `space` bytes by evicting anything above the reserved space.
     package func policy(for space: Int64) -> GCPolicy {
-        // At least 1: 0 would be no limit.
+        // At least 1, because 0 means no limit.
         GCPolicy(
             includesAll: true, reservedBytes: reservedBytes,
             bytesMax: bytesMax.map { max(1, $0 - $0 / Self.headroomDivisor - space) } ?? 0,
@@ -167,10 +172,10 @@ package struct DiskHardLimit: Sendable, Hashable {
 }
 
 extension GCPolicy {
-    /// The policy on a disk of which other programs leave `share` bytes: free space that no collection can make is no aim.
+    /// Adapts the policy to a disk of which other programs leave `share` bytes.
     ///
-    /// The cache keeps half of what they leave then, as it would go as a whole otherwise, and in vain. Where nobody has asked
-    /// for that much free space, it always keeps half.
+    /// An unreachable free space target would evict the whole cache in vain, so it is lowered to half of `share`. A
+    /// target that the operator has not configured is always capped at that half.
     func within(_ share: Int64, isConfigured: Bool) -> GCPolicy {
         guard freeBytesMin > (isConfigured ? share : share / 2) else { return self }
         var policy = self
@@ -179,16 +184,16 @@ extension GCPolicy {
     }
 }
 
-/// Room on a disk, as operators write it: a number of bytes, or a share of the whole disk.
+/// An amount of disk space: a number of bytes, or a percentage of the disk.
 package enum DiskSpace: Sendable, Hashable {
     case bytes(Int64)
     case percent(Int64)
 
-    /// The bytes that it is on a disk of `total` bytes.
+    /// Returns the amount in bytes on a disk of `total` bytes.
     package func bytes(of total: Int64) -> Int64 {
         switch self {
         case .bytes(let bytes): bytes
-        // Divided first: a disk may be larger than a hundredth of the greatest number.
+        // Dividing first avoids an overflow on very large disks.
         case .percent(let share): total / 100 * share
         }
     }

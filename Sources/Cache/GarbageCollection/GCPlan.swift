@@ -1,36 +1,36 @@
 package import GoFormats
 package import Interfaces
 
-/// What has to go from a disk, in the order in which it goes.
+/// The cache entries that garbage collection evicts, in eviction order.
 ///
-/// Longest unused first, where time counts more for what other nodes have too; and nothing before what was made from it: a
-/// record never outlives a layer that it needs. What is in use stays, with all that it was made from. Each policy sees what
-/// those before it have left.
+/// The least recently used entries are evicted first, and entries that other nodes also hold age faster. Children are
+/// evicted before their parents, so a record never outlives a layer that it needs. Entries in use are kept, with all
+/// their ancestors. Each policy applies to what the earlier ones have left.
 package struct GCPlan: Sendable {
-    /// What goes, children before their parents.
+    /// The entries to evict, children before their parents.
     package private(set) var removals: [CacheUsage] = []
-    /// Bytes of all that stays.
+    /// The total size of the remaining entries.
     package private(set) var total: Int64
-    /// Free bytes of the disk once the removals are gone.
+    /// The free disk space after the evictions.
     package private(set) var free: Int64
 
-    /// What another node has too goes as if it were unused so many times as long.
+    /// An entry that another node also holds counts as idle for this many times as long.
     ///
-    /// It costs a transfer when it is missed, not a step. But it does not go first of all: what every node has is what every
-    /// build needs.
+    /// Missing it costs a transfer instead of a step. It is still not evicted first, because entries that every node
+    /// holds are those that every build needs.
     private static let replicatedAgeFactor: Int64 = 4
-    /// Longer times are all one: 36 years in nanoseconds.
+    /// The cap on idle times: 36 years in nanoseconds.
     private static let idleMax: Int64 = 1 << 60
 
     private let records: [CacheUsage]
     private let graph: UsageGraph
-    /// When each was used last, for the order in which they go.
+    /// The last-used time of each entry, adjusted for the eviction order.
     private let effectiveLastUsed: [Int64]
     private var isRemoved: [Bool]
     /// Nanoseconds since 1970.
     private let now: Int64
 
-    /// Begins with nothing to remove; `now` is in nanoseconds since 1970.
+    /// Creates an empty plan; `now` is in nanoseconds since 1970.
     package init(_ report: DiskUsageReport, now: Int64) {
         records = report.records
         let graph = UsageGraph(report.records)
@@ -46,9 +46,9 @@ package struct GCPlan: Sendable {
         self.now = now
     }
 
-    /// Adds what a policy lets go, until it is content.
+    /// Adds evictions until the policy is satisfied.
     ///
-    /// - Throws: when one of its filters cannot be read.
+    /// - Throws: `FilterError` if one of its filters is invalid.
     package mutating func apply(_ policy: GCPolicy) throws(FilterError) {
         let filter = try UsageFilter(policy.filters)
         guard !policy.isSatisfied(total: total, free: free) else { return }
@@ -64,18 +64,19 @@ package struct GCPlan: Sendable {
         }
     }
 
-    /// Adds what a node's limits let go on a disk of `diskBytes`, and then whatever else makes `room` below the ceiling.
+    /// Applies a node's policies on a disk of `diskBytes`, then evicts more until `space` bytes fit within the hard
+    /// limit.
     ///
-    /// Returns whether there is that room then; what is in use, and other programs, may take too much. Nothing goes for room
-    /// that cannot be made, unless it `isUrgent`: then work has failed for want of it, and each byte may help. Nothing goes of
-    /// a disk of unknown size.
+    /// Returns whether the space is available afterwards; entries in use and other programs may prevent that. Nothing
+    /// is evicted for space that cannot be freed, unless `isUrgent` says that work has already failed on a full disk.
+    /// Nothing is evicted from a disk of unknown size.
     ///
-    /// - Throws: when a filter of a policy cannot be read.
+    /// - Throws: `FilterError` if a filter of a policy is invalid.
     package mutating func enforce(
         _ limits: DiskLimits, on diskBytes: Int64, for space: Int64, isUrgent: Bool = false
     ) throws(FilterError) -> Bool {
         guard diskBytes > 0 else { return true }
-        // What other programs leave, whoever has it now.
+        // The space that other programs leave, whether it is free or used by the cache.
         let share = total + free
         for policy in limits.policies(on: diskBytes) {
             try apply(policy.within(share, isConfigured: limits.hasFreeSpaceTarget))
@@ -92,9 +93,10 @@ package struct GCPlan: Sendable {
         return hardLimit.admits(space, total: total, free: free)
     }
 
-    /// Bytes of what is there in truth if the disk has `free` bytes after the removals.
+    /// Returns the actual usage, given that the disk has `free` bytes after the evictions.
     ///
-    /// Some may have come into use meanwhile, and files that other things have too are not gone yet.
+    /// It can exceed `total`: entries may have come into use meanwhile, and files shared with other entries still take
+    /// space.
     package func total(whenFree free: Int64) -> Int64 { total + max(0, self.free - free) }
 
     private func isEvictable(_ index: Int, _ policy: GCPolicy, _ filter: UsageFilter) -> Bool {
@@ -112,12 +114,14 @@ package struct GCPlan: Sendable {
     }
 }
 
-/// What was made from what, by position in a list of records.
+/// The parent relation of usage records, by their index in a list.
 struct UsageGraph {
     private var parents: [[Int]]
-    /// How many generations are below; parents may form a circle, as equal layers are one.
+    /// The number of generations of ancestors.
+    ///
+    /// Parents may form a cycle, because equal layers are stored once.
     private(set) var depth: [Int]
-    /// Of the record or of anything that was made from it, whichever is later.
+    /// The latest use of each record or any of its descendants.
     private(set) var lastUsed: [Int64]
 
     init(_ records: [CacheUsage]) {
@@ -129,7 +133,7 @@ struct UsageGraph {
         lastUsed = propagatedToParents(records.map { $0.lastUsed ?? $0.created })
     }
 
-    /// These times, or those of what was made from each record if they are later.
+    /// Raises each record's time to the latest time of its descendants.
     func propagatedToParents(_ times: [Int64]) -> [Int64] {
         var times = times
         for index in times.indices.sorted(by: { depth[$0] > depth[$1] }) {
@@ -139,7 +143,7 @@ struct UsageGraph {
     }
 
     private mutating func measure(_ start: Int) {
-        // Without recursion: a chain may be as long as the list.
+        // Iterative, because a chain may be as long as the list.
         var path = [start]
         while let last = path.last {
             guard depth[last] < 0 else {
@@ -156,7 +160,7 @@ struct UsageGraph {
         }
     }
 
-    /// These records, what they were made from, and so on.
+    /// Returns the given records and all their ancestors.
     func withAncestors(of indices: [Int]) -> Set<Int> {
         var done = Set(indices)
         var rest = indices
@@ -167,17 +171,18 @@ struct UsageGraph {
     }
 }
 
-/// Finds what has to go from a disk, and counts on another node's copy only if that node has promised to keep it.
+/// Plans evictions, and relies on another node's replica only after that node has granted a lease on it.
 ///
-/// Two nodes would remove the last two copies of a result otherwise, each because the other one has it.
+/// Otherwise two nodes could evict the last two replicas of a result, each because the other one holds it.
 package struct EvictionPlanner: Sendable {
     package enum Step: Sendable {
-        /// `answered` has to say which of these other nodes promise to keep for now.
+        /// The caller requests leases on these entries from other nodes, and passes the result to `confirmed`.
         case confirm([CacheUsage])
         case done(GCPlan, hasSpace: Bool)
     }
 
-    /// Then what nobody has promised counts as the only copy: a full disk does not wait for more answers.
+    /// After this many rounds, entries without a lease count as the only replica, so that a full disk does not keep
+    /// waiting.
     private static let queriesMax = 4
 
     private var report: DiskUsageReport
@@ -189,7 +194,7 @@ package struct EvictionPlanner: Sendable {
     private var leased: Set<String> = []
     private var queries = 0
 
-    /// Begins a search for what `GCPlan.follow` makes of the limits.
+    /// Creates a planner; the arguments are those of `GCPlan.enforce`.
     package init(_ report: DiskUsageReport, _ limits: DiskLimits, for space: Int64, isUrgent: Bool, now: Int64) {
         self.report = report
         self.limits = limits
@@ -198,9 +203,9 @@ package struct EvictionPlanner: Sendable {
         self.now = now
     }
 
-    /// What comes next.
+    /// Returns the next step.
     ///
-    /// - Throws: when a filter of a policy cannot be read.
+    /// - Throws: `FilterError` if a filter of a policy is invalid.
     package mutating func next() throws(FilterError) -> Step {
         while true {
             var plan = GCPlan(report, now: now)
@@ -213,14 +218,14 @@ package struct EvictionPlanner: Sendable {
         }
     }
 
-    /// Takes the names of those things in `asked` that another node keeps.
+    /// Records the ids of the entries in `asked` that another node has leased.
     package mutating func confirmed(_ asked: [CacheUsage], leased kept: Set<String>) {
         leased.formUnion(kept)
         let denied = Set(asked.map(\.id)).subtracting(kept)
         clearHolders { denied.contains($0.id) }
     }
 
-    /// Counts these things as only copies from now on.
+    /// Treats the matching entries as the only replica from now on.
     private mutating func clearHolders(where isDenied: (CacheUsage) -> Bool) {
         for index in report.records.indices where isDenied(report.records[index]) { report.records[index].keepers = [] }
     }

@@ -1,6 +1,6 @@
 package import ClusterModel
 
-/// "Send me your digest": what the requester has of it.
+/// A request for a node's digest, with the position that the requester already has.
 package struct DigestRequest: Hashable, Sendable {
     /// 0 when the requester has nothing; owners' epochs begin at 1.
     package let epoch: UInt32
@@ -14,13 +14,14 @@ package struct DigestRequest: Hashable, Sendable {
     package static let everything = DigestRequest(epoch: 0, sequence: 0)
 }
 
-/// A part of the answer to a `DigestRequest`: deltas that follow the requester's sequence, or pages.
+/// One part of the response to a `DigestRequest`: the deltas after the requester's sequence, or pages.
 package struct DigestPages: Hashable, Sendable {
-    /// The owner's position that the requester has after the last part.
+    /// The owner's position, which the requester reaches after the last part.
     package let position: MapPosition
-    /// What the pages promise.
+    /// The false hit rate of the pages.
     package let rate: FalseHitRate
-    /// The pages replace everything that the requester has; otherwise only what they overlap.
+    /// Whether the pages replace the requester's whole replica; otherwise they only replace the pages that they
+    /// overlap.
     package let isWhole: Bool
     package let isFirst: Bool
     package let isLast: Bool
@@ -28,14 +29,14 @@ package struct DigestPages: Hashable, Sendable {
     let pages: [DigestPage]
     let deltas: [MapDelta]
 
-    /// Below a stream message's 1 MiB.
+    /// Less than the 1 MiB limit of a stream message.
     package static let encodedBytesMax = 1_000_000
-    /// Pages in one part.
+    /// The maximum number of pages in one part.
     static let pagesMax = 700
     static let deltasMax = CacheMapDigest.logMax
 }
 
-/// Where one node's digest stands, by the word of another node.
+/// The position of one node's digest, as reported by another node.
 package struct MapSummary: Hashable, Sendable {
     package let owner: PeerID
     package let position: MapPosition
@@ -59,27 +60,27 @@ package struct MapSummary: Hashable, Sendable {
     }
 }
 
-/// A message about digests.
+/// A message of the cache-map protocol.
 ///
-/// The first byte says which.
+/// The first byte is its tag.
 package enum DigestMessage: Hashable, Sendable {
-    /// By gossip: one user record.
+    /// Sent by gossip as one user record.
     case delta(MapDelta)
-    /// By stream.
+    /// Sent by stream.
     case request(DigestRequest)
-    /// By stream.
+    /// Sent by stream.
     case pages(DigestPages)
-    /// By gossip: a new epoch began, fetch it.
+    /// Sent by gossip: the digest has moved to a new position, which peers must fetch.
     case moved(MapPosition)
-    /// By datagram: the roots of the sender's digests in `bucketCount` parts by owner.
+    /// Sent by datagram: the roots of the digests that the sender knows, in `bucketCount` buckets by owner.
     case buckets([UInt32])
-    /// By datagram: the sender's word on the buckets that differ. By stream: on all.
+    /// The positions that the sender knows: by datagram for the buckets that differ, by stream for all.
     case summaries([MapSummary])
-    /// By stream: asks for all summaries.
+    /// Sent by stream: requests all summaries.
     case summaryRequest
-    /// By datagram.
+    /// Sent by datagram.
     case have(HaveQuery)
-    /// By datagram.
+    /// Sent by datagram.
     case haveAnswer(HaveResponse)
 
     private enum Tag: UInt8 {
@@ -89,10 +90,10 @@ package enum DigestMessage: Hashable, Sendable {
 
     package static let tagBytes = 1
     package static let bucketCount = 32
-    /// All members of the largest cluster.
+    /// Enough for all members of the largest cluster.
     package static let summariesMax = 16_384
 
-    /// Summaries that fit a datagram of `bytes`.
+    /// Returns the number of summaries that fit a datagram of `bytes`.
     package static func summaries(fitting bytes: Int) -> Int { max(0, (bytes - tagBytes - 3) / MapSummary.byteCount) }
 
     package func encoded() -> [UInt8] {

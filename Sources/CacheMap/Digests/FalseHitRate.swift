@@ -1,27 +1,31 @@
-/// The promised rate of false hits, 1 in `oneIn` per lookup and node: 0.1 / N follows the cluster's size.
+/// The guaranteed false hit rate, 1 in `oneIn` per lookup and node.
 ///
-/// N is taken as a power of two that is not below the cluster's size, so that the promise is always kept, and goes down
-/// only when the cluster is a quarter of it: a cluster that breathes around a power of two does not flap.
+/// It is 0.1 / N for a cluster of size N.
+///
+/// N is rounded up to a power of two, so the guarantee always holds. It only decreases when the cluster has shrunk to a
+/// quarter of it, so the rate does not flap around a power of two.
 package struct FalseHitRate: Hashable, Sendable {
     /// Lookups per false hit.
     package private(set) var oneIn: Int
 
-    /// A cluster of so many nodes meets at most 0.1 false holders per lookup.
+    /// `oneIn` per node of the cluster, so that a lookup finds at most 0.1 false holders.
     static let lookupsPerNode = 10
-    /// The largest membership; beyond it pages would hold too few keys.
+    /// The largest supported cluster; beyond it, pages would hold too few keys.
     static let clusterSizeMax = 65_536
-    /// Small clusters start with room to grow: a bit per key for every doubling that needs no new pages.
+    /// Small clusters start with headroom.
+    ///
+    /// Each doubling that needs no new pages costs one bit per key.
     static let clusterSizeMin = 16
     static let oneInMax = lookupsPerNode * clusterSizeMax
-    /// The rate falls when this many times fewer nodes than it was made for are left.
+    /// The rate is recomputed when the cluster has shrunk by this factor.
     static let shrinkFactor = 4
 
     package init(clusterSize: Int) { oneIn = Self.lookupsPerNode * Self.powerOfTwo(clusterSize) }
 
-    /// A fixed rate, for measurements: 2...2^20.
+    /// Creates a fixed rate for measurements, clamped to 2...`oneInMax`.
     package init(oneIn: Int) { self.oneIn = min(max(2, oneIn), Self.oneInMax) }
 
-    /// The rate that a cluster of that size needs now; itself while it still fits.
+    /// Returns the rate for a cluster of this size, which is the current rate if that still fits.
     package func following(clusterSize: Int) -> FalseHitRate {
         let made = oneIn / Self.lookupsPerNode
         let fits = clusterSize <= made && max(clusterSize, Self.clusterSizeMin) * Self.shrinkFactor > made

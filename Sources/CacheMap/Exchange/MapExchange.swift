@@ -1,58 +1,61 @@
 package import ClusterModel
 
-/// One node's part in keeping all digests known everywhere, as a state machine over gossip and streams.
+/// Replicates all nodes' digests to all nodes, as a state machine over gossip and streams.
 ///
-/// Give each event with the present time and carry out the effects in order. Deltas spread by gossip; what is missing is
-/// fetched from its owner; the root over all digests, which rides in pings and acks, finds what was lost without anybody
-/// noticing. Equal events and times give equal effects. `Protocol.md` has the messages, states and invariants.
+/// Pass each event with the current time, and perform the effects in order. Deltas spread by gossip, and missing ones
+/// are fetched from their owner. Pings and acks carry a root over all digests, which detects unnoticed losses. The
+/// state machine is deterministic. `Protocol.md` describes the messages, states and invariants.
 package struct MapExchange: Sendable {
     package struct Settings: Sendable {
-        /// Protocol period T of the membership.
+        /// The membership protocol's period T.
         package var period: Duration = .seconds(1)
-        /// Payload of a datagram to one member.
+        /// The maximum payload of a datagram.
         package var datagramBytesMax = 1_000
         package init() {}
     }
 
-    /// Changes wait this long for others, unless they fill a delta, or their result was costly.
+    /// The minimum time for which changes are batched, unless they fill a delta or their result was expensive.
     ///
-    /// Each member hears every delta of all: the larger the cluster, the longer they wait, so that traffic stays bounded.
+    /// Every member receives every delta, so the delay grows with the cluster to keep traffic bounded.
     static let flushDelayMin: Duration = .seconds(1)
     static let flushDelayMax: Duration = .seconds(5)
-    /// Members for whose deltas the shortest wait is paid.
+    /// The largest cluster that uses the minimum delay.
     static let flushMembers = 16
-    /// Seconds that a step took whose result is announced at once.
+    /// The result of a step that took at least this many seconds is announced at once.
     static let urgentCost = 10.0
-    /// Streams to owners at once; and one each.
+    /// The maximum number of concurrent fetches; there is at most one per owner.
     static let fetchesMax = 8
-    /// More deltas than this in one flush are not gossiped: everybody fetches, pages or deltas, whatever is shorter.
+    /// A flush with more deltas is not gossiped.
+    ///
+    /// Peers then fetch pages or deltas, whichever is smaller.
     static let gossipedDeltasMax = 128
-    /// The cluster has to have another size for this many periods before pages are made anew, and up to so many more,
-    /// so that not all nodes do it at once.
+    /// The number of periods for which the cluster size must differ before pages are rebuilt.
+    ///
+    /// Up to `resizeSpreadPeriods` are added as jitter, so that nodes do not all rebuild at once.
     static let resizePeriods = 5
     static let resizeSpreadPeriods = 10
-    /// A lasting difference is looked into by stream no more often than this, in periods.
+    /// The minimum number of periods between stream comparisons for a persistent root difference.
     static let streamPeriods = 8
-    /// A failed fetch is tried again after T, then twice as long each time, up to 2 to this power T.
+    /// The maximum backoff exponent: a failed fetch is retried after T, 2 T, and so on up to 2 to this power times T.
     static let backoffMax = 4
 
     struct Peer: Sendable {
         var isLive = false
         var bootID: UInt64 = 0
-        /// Since when it is not live, if it is not.
+        /// The time at which the peer went down, if it is not live.
         var downSince = MonotonicInstant.zero
         var repair: Repair?
     }
 
-    /// Something of a peer's digest is missing.
+    /// A pending repair of a peer's digest.
     struct Repair: Sendable {
         var dueAt: MonotonicInstant
-        /// Where the digest stands at least; nil when that is not known.
+        /// The minimum position of the owner's digest; nil if unknown.
         var target: MapPosition?
         var isWhole = false
         var failures = 0
         var fetch: FetchID?
-        /// The answer's last part has come.
+        /// Whether the last part of the response has arrived.
         var isAnswered = false
     }
 
@@ -62,7 +65,7 @@ package struct MapExchange: Sendable {
     package internal(set) var digests: PeerDigests
     package internal(set) var counters = MapCounters()
     var peers: [PeerID: Peer] = [:]
-    /// Who an outgoing stream leads to, and whether it is for summaries.
+    /// The peer of each outgoing stream, and whether it fetches summaries.
     var fetches: [FetchID: (peer: PeerID, isSummary: Bool)] = [:]
     var fetchCount: UInt64 = 0
     var effects: [Effect] = []
@@ -84,7 +87,8 @@ package struct MapExchange: Sendable {
         root = own.position.isInitial ? 0 : own.position.contribution(of: selfID)
     }
 
-    /// This exchange with the counters and the stream numbers of the one that it replaces, whose answers may still come.
+    /// Returns this exchange with the counters and fetch numbers of the one that it replaces, whose responses may still
+    /// arrive.
     package func continuing(_ former: MapExchange) -> MapExchange {
         var next = self
         next.counters = former.counters
@@ -92,7 +96,9 @@ package struct MapExchange: Sendable {
         return next
     }
 
-    /// Over all live nodes' digests as they are known here: equal at two nodes that know the same.
+    /// The root over this node's replicas of all live nodes' digests.
+    ///
+    /// Two nodes with equal replicas have equal roots.
     package var mapRoot: UInt32 { root }
 
     // MARK: Events
@@ -106,7 +112,7 @@ package struct MapExchange: Sendable {
             flushSoon(at: now)
         case .removed(let keys):
             for key in keys { own.remove(key) }
-            // Told before anything is deleted.
+            // Removals are announced before anything is deleted.
             if own.hasChanges { flush(at: now) }
         case .delivered(let bytes, let peer): deliver(bytes, from: peer, at: now)
         case .direct(let bytes, let peer): direct(bytes, from: peer, at: now)
@@ -153,7 +159,7 @@ package struct MapExchange: Sendable {
         return min(max(grown, Self.flushDelayMin), Self.flushDelayMax)
     }
 
-    /// Announces what changed.
+    /// Announces the pending changes.
     mutating func flush(at now: MonotonicInstant) {
         let urgent = isUrgent
         flushAt = nil
@@ -197,9 +203,9 @@ package struct MapExchange: Sendable {
         if isLive { scheduleRepair(peer, after: jitter(peer, within: settings.period / 2), at: now) }
     }
 
-    /// Forgets the member that has been down for longest, with its digest; false when all are up.
+    /// Drops the member that has been down longest, with its digest; returns false if all are live.
     ///
-    /// Members whose identity lived for one start only would fill the table for good.
+    /// Otherwise members whose identity lasted for only one start would fill the table permanently.
     private mutating func forgetLongestDown() -> Bool {
         let down = peers.filter { !$0.value.isLive }
         let longest = down.min { ($0.value.downSince, $0.key) < ($1.value.downSince, $1.key) }
@@ -231,13 +237,13 @@ package struct MapExchange: Sendable {
         effects.append(.save(own.saved))
     }
 
-    /// A wait that differs from node to node and from peer to peer.
+    /// Returns a deterministic delay that differs for each pair of node and peer.
     func jitter(_ peer: PeerID, within limit: Duration) -> Duration {
         let share = SplitMix64.mix(peer.rawValue ^ SplitMix64.mix(selfID.rawValue)) >> 44
         return .nanoseconds(Int64(Double(share) / Double(1 << 20) * Double(limit.nanoseconds)))
     }
 
-    // MARK: Root and wake
+    // MARK: Root and timer
 
     private mutating func updateRoot() {
         let fresh = bucketRoots().reduce(0, ^)
@@ -246,7 +252,7 @@ package struct MapExchange: Sendable {
         effects.append(.rootChanged(fresh))
     }
 
-    /// The roots of all live nodes' digests, by the top bits of the owner's mixed id.
+    /// Returns the roots of all live nodes' digests, bucketed by the owner's mixed id.
     func bucketRoots() -> [UInt32] {
         var roots = [UInt32](repeating: 0, count: DigestMessage.bucketCount)
         for summary in summaries() where !summary.position.isInitial {
@@ -259,7 +265,7 @@ package struct MapExchange: Sendable {
         Int(SplitMix64.mix(owner.rawValue) % UInt64(DigestMessage.bucketCount))
     }
 
-    /// What is known of live nodes, this one included; in no order.
+    /// Returns the known positions of all live nodes, including this one, in no particular order.
     func summaries() -> [MapSummary] {
         var known = digests.views.compactMap { owner, view in
             view.isUsable ? MapSummary(owner: owner, position: view.position) : nil
@@ -307,8 +313,9 @@ package struct MapExchange: Sendable {
         }
     }
 
-    /// A digest is begun and kept up only for a member that is up: one that was forgotten would come back with a late
-    /// record, and nobody would say that it is down.
+    /// Whether the peer's digest is tracked, which requires a live member.
+    ///
+    /// Otherwise a late record could bring back a dropped member, and no event would ever mark it as down.
     private func isTracked(_ peer: PeerID) -> Bool { peers[peer]?.isLive == true }
 
     mutating func direct(_ bytes: [UInt8], from peer: PeerID, at now: MonotonicInstant) {
@@ -325,7 +332,9 @@ package struct MapExchange: Sendable {
         }
     }
 
-    /// One datagram of summaries of the buckets that differ; what does not fit has its turn next time.
+    /// Sends one datagram with summaries of the buckets that differ.
+    ///
+    /// Summaries that do not fit are sent next time.
     private mutating func answer(_ theirs: [UInt32], _ peer: PeerID) {
         let mine = bucketRoots()
         let differing = summaries().filter { summary in
@@ -342,9 +351,7 @@ package struct MapExchange: Sendable {
 
     // MARK: Repair
 
-    /// Notes that something of the digest of `peer` is missing.
-    ///
-    /// A little later it may have come by itself.
+    /// Schedules a fetch of `peer`'s digest after `delay`, by which time gossip may have filled the gap.
     mutating func scheduleRepair(
         _ peer: PeerID, target: MapPosition? = nil, isWhole: Bool = false, after delay: Duration,
         at now: MonotonicInstant
@@ -362,7 +369,7 @@ package struct MapExchange: Sendable {
         switch outcome {
         case .applied, .ignored: break
         case .behind:
-            // Records of gossip overtake each other: the missing one is mostly on its way.
+            // Gossip reorders records, so the missing one is usually still in flight.
             scheduleRepair(peer, target: target, after: settings.period / 4, at: now)
         case .unusable(.unknown): scheduleRepair(peer, target: target, after: jitter(peer, within: settings.period / 2), at: now)
         case .unusable(.full): scheduleRepair(peer, isWhole: true, after: .zero, at: now)
@@ -376,7 +383,7 @@ package struct MapExchange: Sendable {
         }
     }
 
-    /// Opens the streams that are due, those due longest first.
+    /// Starts the fetches that are due, longest overdue first.
     mutating func startFetches(at now: MonotonicInstant) {
         guard fetches.count < Self.fetchesMax else { return }
         let due = peers.compactMap { peer, state -> (MonotonicInstant, PeerID)? in
@@ -425,7 +432,7 @@ package struct MapExchange: Sendable {
         effects.append(.abandon(id))
     }
 
-    // MARK: Answers
+    // MARK: Fetch responses
 
     mutating func fetched(_ id: FetchID, _ bytes: [UInt8], at now: MonotonicInstant) {
         guard let (peer, isSummary) = fetches[id] else { return }
@@ -453,7 +460,7 @@ package struct MapExchange: Sendable {
         digests.endFetch(from: peer)
         guard let repair = peers[peer]?.repair, repair.fetch == id else { return }
         guard repair.isAnswered else { return retry(peer, at: now) }
-        // The owner itself has answered: what somebody else said of it before is settled, unless it is newer still.
+        // The owner's response supersedes other nodes' reports, unless they name a newer position.
         let isOpen = repair.target.flatMap { target in digests.position(of: peer)?.isBehind(target) } ?? false
         let hasGap = digests.views[peer]?.hasGap == true
         peers[peer]?.repair = nil
@@ -480,7 +487,7 @@ package struct MapExchange: Sendable {
         effects.append(.notice(.malformed(from: peer, error)))
     }
 
-    // MARK: Questions of others
+    // MARK: Requests of peers
 
     mutating func request(_ token: UInt64, _ bytes: [UInt8], at now: MonotonicInstant) {
         guard let message = try? DigestMessage(decoding: bytes) else {
@@ -490,7 +497,7 @@ package struct MapExchange: Sendable {
         }
         switch message {
         case .request(let request):
-            // Pages are as of the last delta.
+            // Pages must reflect the last delta.
             flush(at: now)
             let parts = own.answer(request, at: now)
             effects.append(.answer(token: token, parts.map { DigestMessage.pages($0).encoded() }))
@@ -503,7 +510,7 @@ package struct MapExchange: Sendable {
         }
     }
 
-    // MARK: Differences
+    // MARK: Root differences
 
     mutating func rootDiffers(_ peer: PeerID, at now: MonotonicInstant) {
         counters.rootDifferences += 1
@@ -529,7 +536,7 @@ package struct MapExchange: Sendable {
     }
 }
 
-/// Differing map roots, since when.
+/// Timestamps that rate-limit the handling of differing map roots.
 struct RootDifferences: Sendable {
     var since: MonotonicInstant?
     var lastAt: MonotonicInstant?

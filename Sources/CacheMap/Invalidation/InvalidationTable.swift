@@ -1,7 +1,7 @@
 package import ClusterModel
 internal import OCI
 
-/// The statement that all runs of a cache key before a generation are obsolete, with everything derived from them.
+/// Declares all runs of a cache key before a generation obsolete, together with everything derived from them.
 package struct Invalidation: Hashable, Sendable {
     package var key: CacheKey
     /// A hybrid logical clock in Unix nanoseconds (`InvalidationTable.nextGeneration`).
@@ -20,7 +20,7 @@ package struct Invalidation: Hashable, Sendable {
 ///
 /// Every node has a replica; replicas converge whatever the order of merges.
 package struct InvalidationTable: Sendable {
-    /// Entries beyond which the oldest quarter is dropped; the table then takes about 8 MB.
+    /// The number of entries beyond which the oldest quarter is dropped; the table then takes about 8 MB.
     package static let capacityDefault = 65_536
     /// Anti-entropy compares one checksum per bucket, and sends the buckets that differ.
     package static let bucketCount = 256
@@ -51,9 +51,9 @@ package struct InvalidationTable: Sendable {
         entries.isEmpty || lineage.runs.allSatisfy { $0.generation >= entries[$0.key]?.generation ?? 0 }
     }
 
-    /// A generation above all known ones, even if this node's clock is behind.
+    /// Returns a generation above all known ones, even if this node's clock is behind.
     ///
-    /// `now` is in Unix nanoseconds. `jitter` is random: it separates nodes that count on from the same generation.
+    /// `now` is in Unix nanoseconds. The random `jitter` separates nodes that start from the same generation.
     package func nextGeneration(now: Int64, jitter: UInt16) -> Int64 {
         max(now, min(newest, .max - 1 - Int64(jitter)) + 1 + Int64(jitter))
     }
@@ -97,7 +97,7 @@ package struct InvalidationTable: Sendable {
 
     /// Whether this replica has the newest entry that a peer with that horizon dropped.
     ///
-    /// If not, the node was away for so long that it missed invalidations which nobody can tell it any more.
+    /// If not, this node was unreachable for so long that it missed invalidations which no peer still has.
     package func reaches(_ horizon: Int64) -> Bool {
         horizon <= self.horizon || entries.values.contains { $0.generation == horizon }
     }

@@ -87,7 +87,7 @@ package enum SourcePolicyError: Error, Hashable, Sendable, CustomStringConvertib
         switch self {
         case .denied(let source): "source \"\(source)\" denied by policy: source denied by policy"
         case .convertedTooOften(let source):
-            "too many mutations on a single source: too many operations: the rules convert \(source) in a circle"
+            "too many mutations on a single source: too many operations: the rules convert \(source) in a cycle"
         case .withoutDestination: "error mutating source policy: missing destination for convert rule"
         case .unknownAction(let action, let selector, let source):
             "source policy: rule \(action) \(selector): unknown type \"\(source)\""

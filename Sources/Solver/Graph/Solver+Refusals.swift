@@ -40,9 +40,9 @@ extension Solver {
         let refusals = vertex.refusals + [refusal]
         live[id]?.refusals = refusals
         exclude(refusal.node, from: id)
-        let lacking = refusals.count(where: \.failure.cause.isOfSpecialNeed)
+        let lacking = refusals.count(where: \.failure.cause.isMissingCapability)
         guard refusals.count - lacking < Self.refusalsMax,
-            refusals.count(where: { $0.failure.cause == .unclear }) < Self.unclearFailuresMax,
+            refusals.count(where: { $0.failure.cause == .unknown }) < Self.unclearFailuresMax,
             refusals.count(where: { $0.failure.cause == .node(.disk) }) < Self.disksFilledMax
         else { return fail(id, refusals.failure) }
         guard lacking < Self.deviceRefusalsMax else { return unplaceable(id) }

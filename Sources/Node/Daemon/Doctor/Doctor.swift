@@ -80,7 +80,7 @@ final class Doctor: Sendable {
                 Finding(.ok, .overlayfs, "layers can be mounted"), Finding(.ok, .runtime, "a container starts"),
             ]
         }
-        let checks: [NodeFault: Finding.Check] = [.overlay: .overlayfs, .disk: .disk, .controlGroups: .cgroups]
+        let checks: [NodeFault: Finding.Check] = [.overlay: .overlayfs, .disk: .disk, .cgroups: .cgroups]
         var finding = Finding(.error, checks[lack.fault] ?? .runtime, describing: lack.fault.description)
         finding.message += " (\(lack.reason))"
         findings.append(finding)
@@ -92,7 +92,7 @@ final class Doctor: Sendable {
         let message = "\(disk.free / 1_000_000) MB are free"
         guard disk.free < DiskWatermark.lowBytes else { return Finding(.ok, .disk, message) }
         return Finding(
-            .warning, .disk, message + ", so steps go to other nodes",
+            .warning, .disk, message + ", so steps are scheduled on other nodes",
             remedy: "free space, run `peerbuild prune`, or move --root to a larger disk")
     }
 

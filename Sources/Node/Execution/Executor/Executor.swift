@@ -196,7 +196,7 @@ package struct Executor: Sendable {
                     return .requeued(for: move.node)
                 } catch let full as Slots.Full {
                     let text = "the node's queue is full (\(full.waiting) steps); add nodes, or build later"
-                    return .failed(VertexFailure(text, cause: .unclear))
+                    return .failed(VertexFailure(text, cause: .unknown))
                 }
             }
         }

@@ -80,7 +80,7 @@ package struct WorkerStepRunner: StepRunner {
         }
         guard failure.cause != .work, !failure.cause.isOfSpecialNeed else { return failure }
         let lack = await fitness.check()
-        guard failure.cause == .unclear, case .exec(let step) = execution.operation.op else { return failure }
+        guard failure.cause == .unknown, case .exec(let step) = execution.operation.op else { return failure }
         if let lack {
             failure.cause = .node(lack.fault)
         } else if case OperationError.notStarted = error, execution.resources == nil, step.network == .unset,

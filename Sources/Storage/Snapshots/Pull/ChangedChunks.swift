@@ -25,10 +25,10 @@ struct ChangedChunks: Sendable {
         var start = 0
         while start < missing.count {
             // Take as many chunks of one file as fit in a batch.
-            let entry = table.chunks[missing[start]].place.entry
+            let entry = table.chunks[missing[start]].location.entry
             var end = start
             var bytes = 0
-            while end < missing.count, table.chunks[missing[end]].place.entry == entry,
+            while end < missing.count, table.chunks[missing[end]].location.entry == entry,
                 bytes + table.chunks[missing[end]].length <= TransferMessage.packBytesMax
             {
                 bytes += table.chunks[missing[end]].length
@@ -52,18 +52,18 @@ struct ChangedChunks: Sendable {
 
     private func takes(_ other: ChangedChunks) -> Bool {
         bytes + other.bytes <= TransferMessage.packBytesMax && base.bytes + other.base.bytes <= PatchBase.bytesMax
-            && ordinals.count + other.ordinals.count <= PatchBase.stretchesMax
-            && base.stretches.count + other.base.stretches.count <= PatchBase.stretchesMax
+            && ordinals.count + other.ordinals.count <= PatchBase.extentsMax
+            && base.extents.count + other.base.extents.count <= PatchBase.extentsMax
     }
 
     private mutating func append(_ other: ChangedChunks) {
         ordinals += other.ordinals
-        for stretch in other.base.stretches { base.append(stretch) }
+        for stretch in other.base.extents { base.append(stretch) }
         bytes += other.bytes
     }
 
     /// Returns the chunks' ordinals at the holder; `part` is set for a partial pull.
-    func ranges(_ part: LayerPart?) -> [Range<Int>] {
+    func ranges(_ part: PartialLayer?) -> [Range<Int>] {
         var ranges: [Range<Int>] = []
         for ordinal in part?.ordinalsOfWhole(ordinals) ?? ordinals {
             if let last = ranges.last, last.upperBound == ordinal {
@@ -76,7 +76,7 @@ struct ChangedChunks: Sendable {
     }
 
     /// Returns the local ordinals in the holder's order.
-    func ownOrdinals(_ part: LayerPart?) -> [Int] {
+    func ownOrdinals(_ part: PartialLayer?) -> [Int] {
         guard let part else { return ordinals }
         return Array(part.ownRanges(ranges(part)).joined())
     }

@@ -47,7 +47,7 @@ package final class LayerPuller: Sendable {
     ///
     /// Otherwise it behaves like the pull of a whole layer.
     package func pull(
-        _ part: LayerPart, from holders: [LayerHolder], observer: PullObserver = PullObserver()
+        _ part: PartialLayer, from holders: [LayerHolder], observer: PullObserver = PullObserver()
     ) async throws {
         try await pullOnce(part.manifest.id) { directory in
             try await pull(part.whole, part, from: holders, in: directory, observer)
@@ -62,7 +62,7 @@ package final class LayerPuller: Sendable {
     ) async throws -> LayerManifest {
         if let known = manifestCache.withLock({ $0[id] }) { return known }
         var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
-        let answer = try await askManifest(of: id, from: &candidates, asked: holders.count, observer)
+        let answer = try await getManifest(of: id, from: &candidates, asked: holders.count, observer)
         answer.stream.reset()
         manifestCache.withLock { $0.insert(answer.manifest) }
         return answer.manifest
@@ -91,7 +91,7 @@ package final class LayerPuller: Sendable {
 
     /// Pulls layer `id`, or part of it, into `directory`, and moves it into the store.
     private func pull(
-        _ id: Digest, _ part: LayerPart?, from holders: [LayerHolder], in directory: String,
+        _ id: Digest, _ part: PartialLayer?, from holders: [LayerHolder], in directory: String,
         _ observer: PullObserver
     ) async throws {
         var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
@@ -102,7 +102,7 @@ package final class LayerPuller: Sendable {
         } else if let known = stagedManifest(id, in: directory) ?? manifestCache.withLock({ $0[id] }) {
             manifest = known
         } else {
-            let answer = try await askManifest(
+            let answer = try await getManifest(
                 of: id, from: &candidates, asked: holders.count, observer)
             manifest = answer.manifest
             first = (answer.holder, answer.stream)
@@ -112,7 +112,7 @@ package final class LayerPuller: Sendable {
             let target = try await BlockingThread.runPooled { [self] in try stage(manifest, in: directory) }
             async let marked: Void = BlockingThread.runPooled { [store] in try target.mark(store.disk) }
             var (missing, old) = try await BlockingThread.runPooled { [self] in try reuseLocalChunks(target, observer) }
-            if let idle = first, ContinuousClock.now - answered > limits.servedIdle / 2 {
+            if let idle = first, ContinuousClock.now - answered > limits.servingIdleTimeout / 2 {
                 // The holder's idle timeout for this stream may be about to expire.
                 idle.stream.reset()
                 candidates.insert(idle.holder, at: 0)
@@ -177,7 +177,7 @@ package final class LayerPuller: Sendable {
             try Task.checkCancellation()
             current.stream.reset()
             first = nil
-            if let error = error as? TransferError, error.isLie {
+            if let error = error as? TransferError, error.isProtocolViolation {
                 observer.sentCorruptData(current.holder.id)
                 candidates.append(current.holder)
             } else {
@@ -218,7 +218,7 @@ package final class LayerPuller: Sendable {
     /// Requests the manifest from each holder in turn, removing those tried from `candidates`.
     ///
     /// It waits for a busy holder only if no other known holder is left.
-    private func askManifest(
+    private func getManifest(
         of id: Digest, from candidates: inout [LayerHolder], asked: Int, _ observer: PullObserver
     ) async throws -> (manifest: LayerManifest, holder: LayerHolder, stream: any PeerStream) {
         var reason = "no known holder"
@@ -230,7 +230,7 @@ package final class LayerPuller: Sendable {
             do {
                 let stream = try await holder.open()
                 do {
-                    let manifest = try await askManifest(of: id, on: stream, waitsIfBusy: waitsIfBusy)
+                    let manifest = try await getManifest(of: id, on: stream, waitsIfBusy: waitsIfBusy)
                     return (manifest, holder, stream)
                 } catch {
                     stream.reset()
@@ -242,7 +242,7 @@ package final class LayerPuller: Sendable {
                 candidates.insert(holder, at: place)
             } catch {
                 try Task.checkCancellation()
-                if let error = error as? TransferError, error.isLie { observer.sentCorruptData(holder.id) }
+                if let error = error as? TransferError, error.isProtocolViolation { observer.sentCorruptData(holder.id) }
                 reason = "\(error)"
                 observer.failed(holder.id, reason)
             }
@@ -250,12 +250,12 @@ package final class LayerPuller: Sendable {
         throw PullFailure(asked: asked, reason: reason)
     }
 
-    private func askManifest(
+    private func getManifest(
         of id: Digest, on stream: any PeerStream, waitsIfBusy: Bool
     ) async throws -> LayerManifest {
         let limits = limits
         return try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress in
-            try await stream.send(TransferMessage.askManifest.encoded())
+            try await stream.send(TransferMessage.getManifest.encoded())
             var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy)
             var pull = ManifestPull(id)
             var assembler = PackAssembler()
@@ -270,7 +270,7 @@ package final class LayerPuller: Sendable {
                     continue
                 }
                 reportProgress(.answer)
-                if let manifest = try pull.receive(ReceivedPack.inOnePiece(pack.plainParts())) { return manifest }
+                if let manifest = try pull.receive(ReceivedPack.concatenated(pack.plainParts())) { return manifest }
             }
             throw TransferError.endedEarly
         }
