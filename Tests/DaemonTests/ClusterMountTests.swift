@@ -170,7 +170,7 @@ struct ClusterMountTests {
         var graph = TestGraph()
         let root = graph.directory()
         let steps = parallel.map { script in graph.add(.with { ($0.inputs, $0.exec) = ([root], step(script)) }) }
-        let joined = graph.runPass(root, requiring: steps)
+        let joined = graph.pass(root, requiring: steps)
         let target = graph.add(.with { ($0.inputs, $0.exec) = ([joined], step(last)) })
         var definition = try graph.definition(for: target)
         if filtered { definition.metadata[target.digest] = .with { $0.ignoreCache = true } }

@@ -57,7 +57,7 @@ struct KeylessClusterTests {
         let dialer = CuriousDialer()
         let share = ImageShare(
             content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
-            counters: RuntimeCounters(), standing: PeerReputation(), hasClusterKey: hasKey, logger: logger)
+            counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: hasKey, logger: logger)
         let login = RegistryCredentials(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
         let source = SharedSource(

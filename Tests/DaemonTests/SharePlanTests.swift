@@ -87,7 +87,7 @@ import Testing
     }
 
     private static let messages: [ShareMessage] = [
-        .ask(
+        .fetch(
             ShareMessage.Fetch(
                 mode: .get, blob: Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1 << 40),
                 offset: 77, repository: "registry.example:5000/team/image")),

@@ -66,7 +66,7 @@ struct WrongBlobTests {
             try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.share.counters.current.layerBytesPulled == UInt64(blob.bytes.count))
-            #expect(bench.share.standing.distrustedPeers.isEmpty)
+            #expect(bench.share.reputation.distrustedPeers.isEmpty)
         }
     }
 
@@ -106,7 +106,7 @@ struct WrongBlobTests {
             let (near, far) = MemoryStream.pair()
             let ask = ShareMessage.Fetch(
                 mode: .hold, blob: blob.descriptor, offset: offset, repository: bench.source.reference.name)
-            try await near.send(ShareMessage.ask(ask).proto)
+            try await near.send(ShareMessage.fetch(ask).proto)
             try await bench.first.executing.sharing.serve(far)
             let answer = try await near.receive()
             guard case .refused = try ShareMessage(decoding: try #require(answer)) else {
@@ -168,7 +168,7 @@ private struct Bench: Sendable {
             let dialer = BreakingDialer(cluster.nodes[0].cluster)
             let share = ImageShare(
                 content: cluster.nodes[0].parts.blobs, registry: registry, resolutions: ResolutionCache(),
-                dialer: dialer, counters: RuntimeCounters(), standing: PeerReputation(), hasClusterKey: false,
+                dialer: dialer, counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: false,
                 logger: logger)
             try await body(
                 Bench(
@@ -222,7 +222,7 @@ private final class BreakingDialer: PeerDialer {
 
     private static func give(some content: [UInt8], on stream: MemoryStream) async {
         defer { stream.reset() }
-        guard let message = try? await stream.receive(), case .ask(let ask)? = try? ShareMessage(decoding: message)
+        guard let message = try? await stream.receive(), case .fetch(let ask)? = try? ShareMessage(decoding: message)
         else { return }
         let some = [UInt8](content.dropFirst(Int(ask.offset)).prefix(bytesGiven))
         try? await stream.send(ShareMessage.bytes(some).proto)

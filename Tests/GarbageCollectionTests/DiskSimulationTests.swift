@@ -85,7 +85,7 @@ private struct SimulatedDisk {
         }
         removed += plan.removals.map(\.id)
         if plan.total != total || plan.free != free { faults.append("the plan counts otherwise") }
-        gauge.note(total: plan.total(whenFree: free), free: free)
+        gauge.record(total: plan.total(whenFree: free), free: free)
         gauge.collected(since: now, at: now, hasSpace: hasSpace)
         if let bytesMax = hardLimit.bytesMax, total > bytesMax, hasSpace { faults.append("\(total) bytes are too many") }
     }

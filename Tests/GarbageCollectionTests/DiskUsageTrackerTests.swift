@@ -63,20 +63,20 @@ struct DiskUsageTrackerTests {
 
     @Test func `a store that takes long to read is read more rarely`() {
         var gauge = DiskUsageTracker()
-        gauge.collected(since: 0, at: DiskUsageTracker.period, hasSpace: true)
+        gauge.collected(since: 0, at: DiskUsageTracker.activeInterval, hasSpace: true)
         gauge.recordActivity()
-        #expect(!gauge.isDue(at: 20 * DiskUsageTracker.period))
-        #expect(gauge.isDue(at: 21 * DiskUsageTracker.period))
+        #expect(!gauge.isDue(at: 20 * DiskUsageTracker.activeInterval))
+        #expect(gauge.isDue(at: 21 * DiskUsageTracker.activeInterval))
     }
 
     @Test func `policies are followed a minute after the last time if there was work, else after an hour`() {
         var gauge = DiskUsageTracker()
         #expect(gauge.isDue(at: 0))
         gauge.collected(since: 0, at: 0, hasSpace: true)
-        #expect(!gauge.isDue(at: DiskUsageTracker.period))
+        #expect(!gauge.isDue(at: DiskUsageTracker.activeInterval))
         #expect(gauge.isDue(at: DiskUsageTracker.idleInterval))
         gauge.recordActivity()
-        #expect(!gauge.isDue(at: DiskUsageTracker.period - 1))
-        #expect(gauge.isDue(at: DiskUsageTracker.period))
+        #expect(!gauge.isDue(at: DiskUsageTracker.activeInterval - 1))
+        #expect(gauge.isDue(at: DiskUsageTracker.activeInterval))
     }
 }

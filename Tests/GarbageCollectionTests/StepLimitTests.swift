@@ -13,7 +13,7 @@ struct StepLimitTests {
             let records = (0..<count).map { CacheUsage(id: "\($0)", kind: "regular", size: unit, created: 0) }
             let report = DiskUsageReport(records: records, freeBytes: share - count * unit - written, diskBytes: disk)
             var plan = GCPlan(report, now: 0)
-            _ = try plan.follow(limits, on: disk, for: 0)
+            _ = try plan.enforce(limits, on: disk, for: 0)
             return plan.total / unit
         }
         let before = try collected(share / unit * filled / 100, written: 0)

@@ -33,14 +33,14 @@ package final class ImageShare: ImageSharing {
     private let registry: RegistryClient
     private let resolutions: ResolutionCache
     private let dialer: any PeerDialer
-    private let counters: RuntimeCounters
+    let counters: RuntimeCounters
     /// Which nodes have sent wrong bytes, of blobs or of layers.
-    private let reputation: PeerReputation
+    let reputation: PeerReputation
     /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
     ///
     /// Without them they get what the registry gives to everybody, and the rest comes here from the registry.
     private let hasClusterKey: Bool
-    private let logger: Logger
+    let logger: Logger
     /// Blobs that are on their way: who leads a flight here takes it out, or puts a new one in its place.
     private let transfers = Mutex<[Digest: InFlightBlob]>([:])
 

@@ -187,8 +187,8 @@ struct DrainFormatter {
     func last(after timeout: Duration?) -> DrainProgress {
         guard timeout != nil || !remaining.isEmpty else {
             let moved = status.bytes < 10_000_000 ? "\(status.bytes / 1_000) kB" : "\(status.bytes / 1_000_000) MB"
-            let results = "other nodes have its \(Self.count(status.kept, "result")) (\(moved) transferred)"
-            return DrainProgress(.complete, "node \(node) is drained: \(status.kept == 0 ? "it has no results" : results)")
+            let results = "other nodes have its \(Self.count(status.complete, "result")) (\(moved) transferred)"
+            return DrainProgress(.complete, "node \(node) is drained: \(status.complete == 0 ? "it has no results" : results)")
         }
         var text = "node \(node) is not drained" + (timeout.map { " after \($0.components.seconds) s" } ?? "")
         text += remaining.isEmpty ? ": some results may not be replicated" : ": it has " + remaining.joined(separator: ", ")
