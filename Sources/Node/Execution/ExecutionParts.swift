@@ -103,7 +103,7 @@ package struct ExecutionParts: Sendable {
         let resolutions = ResolutionCache()
         sharing = ImageShare(
             content: blobs, registry: registry, resolutions: resolutions, dialer: cluster, counters: counters,
-            standing: fetcher.reputation, hasClusterKey: settings.hasClusterKey, logger: logger)
+            reputation: fetcher.reputation, hasClusterKey: settings.hasClusterKey, logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },

@@ -52,7 +52,7 @@ final class SimulatedDrain {
         let results = node.store.results.filter { keepers[$0.canonicalKey].map(takers.contains) != true }
         let wanted = results.map { record in
             let layers = record.result.layers
-            return ReplicationPlan.Wanted(
+            return ReplicationPlan.Item(
                 anchor: layers[min(1, layers.count - 1)].id,
                 hinted: world.announced[record.canonicalKey]?.map(\.node) ?? [])
         }
@@ -68,7 +68,7 @@ final class SimulatedDrain {
         for (taker, index) in offers {
             offer(results[index], to: taker) { [self] isKept in
                 if isKept {
-                    plan.kept(index, by: taker.id)
+                    plan.markStored(index, by: taker.id)
                     keepers[results[index].canonicalKey] = taker.id
                 }
                 open -= 1

@@ -173,13 +173,13 @@ final class SimulatedStore {
         guard let capacity else { return true }
         let limits = DiskLimits()
         let free = capacity - total
-        if limits.ceiling(on: capacity, share: capacity).admits(bytes, total: total, free: free) { return true }
+        if limits.hardLimit(on: capacity, share: capacity).admits(bytes, total: total, free: free) { return true }
         let report = DiskUsageReport(records: usage(), freeBytes: free, diskBytes: capacity)
         var search = EvictionPlanner(report, limits, for: bytes, isUrgent: bytes > free, now: world.now.nanoseconds)
         while let step = try? search.next() {
             switch step {
-            case .ask(let things): search.answered(things, promised: Set(things.filter(isLeasedOrEvicting).map(\.id)))
-            case .found(let plan, _):
+            case .confirm(let things): search.confirmed(things, leased: Set(things.filter(isLeased).map(\.id)))
+            case .done(let plan, _):
                 let numbers = plan.removals.compactMap { Int($0.id) }
                 world.audit.note(removalOf: Set(numbers), at: node)
                 for number in numbers where layers.removeValue(forKey: number) != nil {
@@ -191,7 +191,7 @@ final class SimulatedStore {
         preconditionFailure("the usual limits have a filter that cannot be read")
     }
 
-    private func isLeasedOrEvicting(_ thing: CacheUsage) -> Bool {
+    private func isLeased(_ thing: CacheUsage) -> Bool {
         guard let number = Int(thing.id),
             let keeper = thing.keepers.map({ world[$0] }).first(where: {
                 node.reaches($0) && $0.store.holds(number: number)

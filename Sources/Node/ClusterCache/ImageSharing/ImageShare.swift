@@ -152,7 +152,7 @@ package final class ImageShare: ImageSharing {
                 if isSoleSource, let corruptPeer = attempt.peer {
                     corruptPeers.insert(corruptPeer)
                     distrust(corruptPeer, for: blob)
-                    await PeerCalls(dialer: dialer).reportCorruption(of: blob.digest, to: corruptPeer, logger: logger)
+                    await PeerClient(dialer: dialer).reportCorruption(of: blob.digest, to: corruptPeer, logger: logger)
                 }
                 if failure == nil { failure = error }
                 logger.debug(
