@@ -45,12 +45,12 @@ struct BuildComparisonTests {
             (try Self.changes("a.c b=1", "a.c b=2 d/ d/x.c e/ e/y", sources), "d/x.c was added"),
             (
                 try Self.changes("a=1 d/ d/x=1 d/y d/z", "a=2 d/ d/x=2 d/y d/z", bytesMax: 100),
-                "a changed; d/ has a change, among too many files to list"
+                "a changed; d/ changed (too many files to list)"
             ),
             // Listed in one build, and too large in the other.
             (
                 try Self.changes("d/ d/x", "d/ d/x d/y d/z", bytesMax: 70),
-                "d/ has a change, among too many files to list"
+                "d/ changed (too many files to list)"
             ),
         ]
         for (found, expected) in cases { #expect(found == expected) }
@@ -98,10 +98,10 @@ struct BuildComparisonTests {
         let bytes = inputs.encoded
         #expect(!String(decoding: bytes, as: UTF8.self).contains("hunter2"))
         #expect(BuildInputs(decoding: bytes) == inputs)
-        for place in bytes.indices {
+        for position in bytes.indices {
             var flipped = bytes
-            flipped[place] ^= 3
-            for damaged in [flipped, Array(bytes[..<place])].compactMap(BuildInputs.init(decoding:)) {
+            flipped[position] ^= 3
+            for damaged in [flipped, Array(bytes[..<position])].compactMap(BuildInputs.init(decoding:)) {
                 if !damaged.steps.isEmpty { _ = Self.reasons(inputs, damaged) }
                 _ = damaged.listings.first?.changes(since: inputs.listings[0])
             }

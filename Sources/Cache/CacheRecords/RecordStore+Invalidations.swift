@@ -2,9 +2,9 @@ package import CacheMap
 internal import ClusterModel
 internal import OCI
 
-/// This node's replica of the cluster's `InvalidationTable`, and the deletion of the records that it invalidates.
+/// Stores this node's replica of the cluster's `InvalidationTable`, and deletes the records that it invalidates.
 extension RecordStore {
-    /// Rows that one query of a scan reads; lookups wait meanwhile.
+    /// The number of rows that a scan reads per query; lookups are blocked meanwhile.
     private static let scanPageRows = 256
 
     /// Reads the stored table.
@@ -20,7 +20,7 @@ extension RecordStore {
         return table
     }
 
-    /// Adds invalidations to the stored table; durable when it returns.
+    /// Durably adds invalidations to the stored table.
     package func store(_ invalidations: [Invalidation]) throws(RecordStoreError) {
         try transaction { (connection) throws(RecordStoreError) in
             for entry in invalidations {
@@ -45,7 +45,8 @@ extension RecordStore {
     /// - Returns: the deleted keys, aliases included; some may have a new record by now.
     package func sweep(_ table: InvalidationTable, horizon: Int64) throws(RecordStoreError) -> [CacheKey] {
         let createdMin = table.reaches(horizon) ? 0 : horizon / 1_000_000_000 + 1
-        // A record under the key of a build is only for that build after a failover, whatever was invalidated since.
+        // A record under a build-specific key only serves that build after a failover, so invalidations do not apply to
+        // it.
         let records = try invalidRows(
             "SELECT key, lineage, created FROM records WHERE key = canonical AND lineage IS NOT NULL AND key", table,
             createdMin)
@@ -57,7 +58,7 @@ extension RecordStore {
         for key in deleted.prefix(records.count) { deleted += try self.aliases(of: key) }
         guard !deleted.isEmpty || horizon > table.horizon else { return [] }
         try transaction { (connection) throws(RecordStoreError) in
-            // Comparing the lineage spares a row that was replaced since the scan.
+            // Comparing the lineage keeps a row that was replaced since the scan.
             for row in records { try connection.run("DELETE FROM records WHERE key = ? AND lineage = ?", row) }
             for row in aliases { try connection.run("DELETE FROM aliases WHERE alias = ? AND reads = ?", row) }
             try connection.run("DELETE FROM invalidations WHERE generation <= ?", [.integer(horizon)])
@@ -66,7 +67,9 @@ extension RecordStore {
         return deleted
     }
 
-    /// Key and lineage of the invalid rows of `query`, which selects key, lineage and time and ends with the key's column.
+    /// Returns the key and lineage of the invalid rows of `query`.
+    ///
+    /// The query selects key, lineage and creation time, and ends with the name of the key column.
     private func invalidRows(
         _ query: String, _ table: InvalidationTable, _ createdMin: Int64
     ) throws(RecordStoreError) -> [[SQLiteConnection.Value]] {

@@ -4,20 +4,23 @@ internal import FoundationEssentials
 package import OCI
 internal import Synchronization
 
-/// The node's cache records on disk, in SQLite.
+/// Stores the node's cache records in SQLite.
 ///
-/// Durability: WAL with `synchronous=FULL`, so a commit returns after its WAL frames are synced. A record that `store` has
-/// returned for survives SIGKILL and a power cut; one that it has not returned for is there whole or not at all. `NORMAL`
-/// would survive SIGKILL alone; the sync costs milliseconds for results that took seconds. Times of use are kept in
-/// memory and written with the next change: a crash may lose them, which costs a worse choice in `prune`, no record.
+/// The database uses WAL with `synchronous=FULL`, so a commit returns after its frames are synced. Once `store` has
+/// returned, the record survives SIGKILL and power loss; before that, it is stored completely or not at all. `NORMAL`
+/// would only survive SIGKILL, and the sync costs milliseconds for results that took seconds.
 ///
-/// Safe from any thread: one connection behind a lock; calls take well below a millisecond, writes one disk sync.
+/// Last-used times are buffered in memory and written with the next transaction. A crash may lose them, which affects
+/// the eviction order but loses no record.
+///
+/// The store is thread-safe: it has one connection behind a lock. Reads take well below a millisecond, and writes take
+/// one disk sync.
 package final class RecordStore: Sendable {
-    /// Times of use that wait in memory before they are written on their own.
+    /// The number of buffered last-used times that triggers a write.
     package static let pendingTouchesMax = 256
     private static let schemaVersion = 2
 
-    /// Uses of a record that are not written yet.
+    /// Unwritten uses of a record.
     struct Uses {
         var last: Int64
         var count: Int64
@@ -33,7 +36,7 @@ package final class RecordStore: Sendable {
     let path: String
     private let decoded = DecodedOutputsCache()
 
-    /// Opens the store at `path`, or makes an empty one.
+    /// Opens the store at `path`, or creates an empty one.
     package init(path: String) throws(RecordStoreError) {
         let connection = try SQLiteConnection(path: path)
         try Self.prepare(connection)
@@ -107,16 +110,14 @@ package final class RecordStore: Sendable {
         "INSERT INTO invalidation_horizon VALUES (0)",
     ]
 
-    // MARK: Changes
+    // MARK: Writes
 
-    /// Stores `record`, in place of one with the same key, and makes `aliases` lead to it.
-    ///
-    /// Durable when it returns.
+    /// Durably stores `record` and its `aliases`, replacing a record with the same key.
     package func store(_ record: CacheRecord, aliases: [CacheKey] = []) throws(RecordStoreError) {
         try store([(record, aliases)])
     }
 
-    /// Stores records with their aliases, all or none, with one write to the disk.
+    /// Stores records and their aliases in one transaction.
     package func store(_ records: [(record: CacheRecord, aliases: [CacheKey])]) throws(RecordStoreError) {
         var texts: [String] = []
         for (record, _) in records { texts.append(try encode(record)) }
@@ -128,7 +129,7 @@ package final class RecordStore: Sendable {
         }
     }
 
-    /// Runs `body` as one transaction, with the times of use that wait.
+    /// Runs `body` in a transaction that also writes the buffered last-used times.
     func transaction(
         _ body: @Sendable (SQLiteConnection) throws(RecordStoreError) -> Void
     ) throws(RecordStoreError) {
@@ -167,9 +168,9 @@ package final class RecordStore: Sendable {
         }
     }
 
-    /// Makes `alias` lead to the record of `key`; false when there is no such record.
+    /// Adds `alias` for the record of `key`; returns false if there is no such record.
     ///
-    /// A record of its own stays first. `reads` as in `CacheRecord`.
+    /// A record that is stored under `alias` itself takes precedence. See `CacheRecord.reads` for `reads`.
     @discardableResult
     package func addAlias(
         _ alias: CacheKey, reads: Lineage = Lineage(), to key: CacheKey
@@ -188,9 +189,7 @@ package final class RecordStore: Sendable {
         try connection.run("INSERT OR REPLACE INTO aliases VALUES (?, ?, ?)", [alias.value, key.value, .init(reads)])
     }
 
-    /// Notes that the record of `key` was used at `time` (Unix seconds).
-    ///
-    /// Reaches the disk with a later change.
+    /// Records a use of `key` at `time`, in Unix seconds; it is written with a later transaction.
     package func touch(_ key: CacheKey, at time: Int64) throws(RecordStoreError) {
         let isFull = state.withLock { state in
             let known = state.touches[key]
@@ -200,7 +199,7 @@ package final class RecordStore: Sendable {
         if isFull { try flush() }
     }
 
-    /// Writes pending times of use.
+    /// Writes the buffered last-used times.
     package func flush() throws(RecordStoreError) {
         let hasAny = state.withLock { !$0.touches.isEmpty || !$0.layerUses.isEmpty }
         if hasAny { try transaction { _ in } }
@@ -224,11 +223,11 @@ package final class RecordStore: Sendable {
         }
     }
 
-    // MARK: Questions
+    // MARK: Queries
 
     private static let columns = "key, canonical, outputs, created, last_used, cost, description, lineage"
 
-    /// The record of `key`, or of the key that it is an alias of.
+    /// Returns the record of a key or alias.
     package func record(for key: CacheKey) throws(RecordStoreError) -> CacheRecord? {
         let rows = try rows(
             """
@@ -240,7 +239,7 @@ package final class RecordStore: Sendable {
         return try decode(row)
     }
 
-    /// The cost in the record of `key` or of an alias, in seconds, without reading its outputs.
+    /// Returns the cost in seconds of the record of a key or alias, without decoding its outputs.
     package func cost(of key: CacheKey) throws(RecordStoreError) -> Double? {
         let rows = try rows(
             """
@@ -251,7 +250,7 @@ package final class RecordStore: Sendable {
         return cost
     }
 
-    /// All keys under which something is found, aliases too, with what their results are worth.
+    /// Returns the cache map entries of all keys and aliases.
     package func mapEntries() throws(RecordStoreError) -> [MapEntry] {
         try rows(
             """
@@ -266,13 +265,13 @@ package final class RecordStore: Sendable {
         }
     }
 
-    /// The other keys of the record of `key`, ascending.
+    /// Returns the aliases of the record of `key`, in ascending order.
     package func aliases(of key: CacheKey) throws(RecordStoreError) -> [CacheKey] {
         try rows("SELECT alias FROM aliases WHERE key = ? ORDER BY alias", [key.value])
             .compactMap { $0.first?.cacheKey }
     }
 
-    /// The same, each with the runs that it relies on.
+    /// Returns the aliases of the record of `key`, each with the runs that it depends on.
     package func aliasesWithReads(of key: CacheKey) throws(RecordStoreError) -> [(alias: CacheKey, reads: Lineage)] {
         try rows("SELECT alias, reads FROM aliases WHERE key = ? ORDER BY alias", [key.value]).compactMap { row in
             guard let alias = row[0].cacheKey, let reads = row[1].lineage else { return nil }
@@ -280,15 +279,15 @@ package final class RecordStore: Sendable {
         }
     }
 
-    /// Keys of the records that name `layer`, ascending: what is lost when it goes.
+    /// Returns the keys of the records that reference `layer`, in ascending order.
     package func keys(using layer: Digest) throws(RecordStoreError) -> [CacheKey] {
         try rows("SELECT key FROM record_layers WHERE layer = ? ORDER BY key", [.blob(layer.bytes)])
             .compactMap { $0.first?.cacheKey }
     }
 
-    /// Keys of the records that were stored at or after `time` (Unix seconds), the latest first.
+    /// Returns the keys of the records that were stored at or after `time`, in Unix seconds, newest first.
     package func keys(recordedSince time: Int64, atMost count: Int) throws(RecordStoreError) -> [CacheKey] {
-        // A record is used no earlier than it is stored: the index on times of use finds them.
+        // A record's last use is never before its creation, so the query can use the index on `last_used`.
         try rows(
             "SELECT key FROM records WHERE last_used >= ?1 AND created >= ?1 ORDER BY created DESC, key LIMIT ?2",
             [.integer(time), .integer(Int64(count))]

@@ -1,15 +1,21 @@
 internal import CSQLite
 
-/// One connection to a SQLite database; for one thread at a time.
+/// A connection to a SQLite database.
+///
+/// Only one thread may use it at a time.
 final class SQLiteConnection {
     private let database: OpaquePointer
     let path: String
-    /// By their text, of which there are few: preparing takes longer than most of them run.
+    /// Prepared statements by their SQL text.
+    ///
+    /// There are few, and preparing takes longer than running most of them.
     private var statements: [String: OpaquePointer] = [:]
-    /// Rows that were read or written so far: what a call touches must not grow with the store.
+    /// The number of rows returned so far.
+    ///
+    /// Tests check that a call's count does not grow with the store.
     private(set) var rowCount = 0
 
-    /// What a statement is given and gives.
+    /// A parameter or result value of a statement.
     enum Value: Equatable {
         case integer(Int64)
         case real(Double)
@@ -18,7 +24,7 @@ final class SQLiteConnection {
         case null
     }
 
-    /// Opens or makes the database.
+    /// Opens or creates the database.
     init(path: String) throws(RecordStoreError) {
         var handle: OpaquePointer?
         let flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_NOMUTEX
@@ -65,17 +71,17 @@ final class SQLiteConnection {
         }
     }
 
-    /// Rows that the last statement changed.
+    /// The number of rows that the last statement changed.
     var changes: Int { Int(sqlite3_changes(database)) }
 
-    /// Runs `body` as one transaction: all of it or, when it throws, nothing.
+    /// Runs `body` in a transaction, which is rolled back if it throws.
     func transaction(_ body: () throws(RecordStoreError) -> Void) throws(RecordStoreError) {
         try run("BEGIN IMMEDIATE")
         do {
             try body()
             try run("COMMIT")
         } catch {
-            // Some failures have rolled back already; then this one fails and says nothing new.
+            // SQLite has already rolled back after some failures, so the result of this rollback is ignored.
             _ = sqlite3_exec(database, "ROLLBACK", nil, nil, nil)
             throw error
         }

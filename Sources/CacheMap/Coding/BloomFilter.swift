@@ -1,10 +1,10 @@
 internal import ClusterModel
 
-/// A Bloom filter over hashes; `bits` has 8 places a byte, lowest first.
+/// A Bloom filter over hashes; `bits` holds 8 positions per byte, least significant first.
 struct BloomFilter: Hashable, Sendable {
     static let functionsMax = 24
 
-    /// Functions per hash, 1...24.
+    /// The number of hash functions, 1...24.
     let functions: Int
     let bits: [UInt8]
 
@@ -13,7 +13,7 @@ struct BloomFilter: Hashable, Sendable {
         self.bits = bits
     }
 
-    /// The smallest filter that keeps `rate` for these hashes.
+    /// Creates the smallest filter of these hashes that meets `rate`.
     init(of hashes: some Collection<UInt64>, rate: FalseHitRate) {
         functions = Self.functions(for: rate)
         var bits = [UInt8](repeating: 0, count: Self.byteCount(keys: hashes.count, rate: rate))
@@ -37,13 +37,15 @@ struct BloomFilter: Hashable, Sendable {
         return true
     }
 
-    /// k = log2(1/ε) functions are best.
+    /// Returns the optimal number of hash functions, k = log2(1/ε).
     static func functions(for rate: FalseHitRate) -> Int {
         min(functionsMax, max(1, Int(Logarithms.binary(Double(rate.oneIn)).rounded())))
     }
 
-    /// From (1 − e^(−kn/m))^k = ε: m = −kn / ln(1 − ε^(1/k)), and a percent more, because a filter as small as a page
-    /// is fuller than its mean half of the time.
+    /// Returns the filter size for a number of keys.
+    ///
+    /// From (1 − e^(−kn/m))^k = ε follows m = −kn / ln(1 − ε^(1/k)). One percent is added, because a page-sized filter
+    /// is fuller than the mean half of the time.
     static func byteCount(keys: Int, rate: FalseHitRate) -> Int {
         guard keys > 0 else { return 0 }
         let k = Double(functions(for: rate))
@@ -53,10 +55,9 @@ struct BloomFilter: Hashable, Sendable {
     }
 }
 
-/// The bit places of one hash: independent draws from a mixed sequence.
+/// The bit positions of one hash, drawn independently from a SplitMix64 sequence.
 ///
-/// Two plain hashes combined (Kirsch,
-/// Mitzenmacher 2006) would add to the rate of false hits in filters as small as a page.
+/// Double hashing (Kirsch, Mitzenmacher 2006) would raise the false hit rate of page-sized filters.
 struct BloomProbe {
     private var state: UInt64
     private let bits: UInt64

@@ -1,18 +1,20 @@
 package import ClusterModel
 
-/// The owner's side of a cache-map digest: the cache keys that it publishes, as hashes in pages, with a log of changes.
+/// A node's own cache-map digest: its published cache keys as hashes in pages, with a log of changes.
 ///
-/// `add` after the result is durable and `remove` at least one protocol period before it is deleted; `flush` and publish
-/// what it returns. Others ask with `DigestRequest`; `answer` gives the deltas that they miss, or the pages that changed,
-/// or all pages. Two keys may share a short hash: the owner counts, so removal is exact.
+/// Call `add` after a result is durable, and `remove` at least one protocol period before it is deleted. Then call
+/// `flush` and publish the deltas that it returns. For a peer's `DigestRequest`, `answer` returns the missing deltas,
+/// the changed pages, or all pages. Two keys may share a short hash; the owner counts them, so removal is exact.
 package struct CacheMapDigest: Sendable {
     package struct Settings: Hashable, Sendable {
-        /// Bytes of one page or delta: what fits a user record of gossip.
+        /// The size of one page or delta, which must fit a gossip user record.
         package var pageBytes = 1_000
-        /// Bytes of all pages: above it only the most valuable keys are published.
+        /// The maximum size of all pages.
+        ///
+        /// Beyond it, only the most valuable keys are published.
         package var budget = 64_000
         package var encoding = DigestPage.Encoding.smaller
-        /// For measurements: this rate at every cluster size.
+        /// A false hit rate that applies at every cluster size, for measurements.
         package var fixedRate: FalseHitRate?
 
         package init() {}
@@ -23,20 +25,26 @@ package struct CacheMapDigest: Sendable {
         var isPublished: Bool
     }
 
-    /// Deltas that are kept to answer a gap, and for how long; beyond them pages are sent.
+    /// The number of deltas that are kept to fill gaps, for at most `logMaxAge`.
+    ///
+    /// Larger gaps are filled with pages.
     package static let logMax = 1_024
     package static let logMaxAge: Duration = .seconds(600)
-    /// Deltas in one answer; where they would be longer than the pages, pages are sent.
+    /// The maximum size of the deltas in one response.
+    ///
+    /// Pages are also sent whenever they are smaller.
     static let logBytesMax = 500_000
-    /// Removals that go out as deltas however many keys are left.
+    /// Up to this many removals are always sent as deltas, however few keys remain.
     static let removesMin = 256
-    /// When the budget is exceeded so much of it stays published, and below the other share more is published again.
+    /// The share of the budget that stays published after an overflow.
+    ///
+    /// More keys are published again below `refillPercent`.
     private static let keptPercent = 90
     private static let refillPercent = 70
-    /// How far above the least that is published a held key has to rise by its use to be published too.
+    /// The margin by which a use must raise an unpublished key above the lowest published rank to publish it.
     ///
-    /// Worth twice as much, or used a half-life later: keys that are used in turn, more than the budget pays for, do not
-    /// take each other's place at every use.
+    /// It equals twice the cost, or a use one half-life later. It keeps a working set that exceeds the budget from
+    /// replacing keys on every use.
     private static let rankGainMin = 1.0
 
     package private(set) var epoch: UInt32
@@ -45,23 +53,23 @@ package struct CacheMapDigest: Sendable {
     package private(set) var rate: FalseHitRate
     package let settings: Settings
     private let hashKey: MapHashKey
-    /// By full hash.
+    /// The held keys by full hash.
     private(set) var entries: [UInt64: Entry] = [:]
-    /// Published keys by short hash; nearly always one.
+    /// The number of published keys per short hash, which is almost always one.
     private var published: [UInt32: UInt16] = [:]
-    /// Short hashes that changed since the last flush, and whether they were announced then.
+    /// The short hashes that changed since the last flush, and whether each was announced at that flush.
     private(set) var changed: [UInt32: Bool] = [:]
     private var announcedCount = 0
-    /// Lowest rank that is published while not all is.
+    /// The lowest published rank; nil if all keys are published.
     private var floor: Double?
     private(set) var partition: DigestPartition
     var log: [(at: MonotonicInstant, delta: MapDelta)] = []
     var rendered: (sequence: UInt32, pages: [DigestPage])?
 
-    /// Makes the digest of what is held now.
+    /// Creates the digest of the currently held keys.
     ///
-    /// `epoch` is higher than in earlier runs of this node: Unix seconds at the start, say. When the `last` run of this
-    /// node published exactly the same, its history goes on instead and nobody has to fetch anything.
+    /// `epoch` must be higher than in earlier runs of this node, such as the start time in Unix seconds. If the `last`
+    /// run published exactly the same keys, its epoch continues instead, and no peer has to fetch anything.
     package init(
         epoch: UInt32, hashKey: MapHashKey, clusterSize: Int, entries held: some Sequence<MapEntry>,
         settings: Settings = Settings(), last: SavedPosition? = nil
@@ -87,22 +95,22 @@ package struct CacheMapDigest: Sendable {
         resetAnnounced()
     }
 
-    // MARK: View
+    // MARK: State
 
-    /// Keys that are held.
+    /// The number of held keys.
     package var count: Int { entries.count }
-    /// Keys that are held, without those that the next flush announces: what the position stands for.
+    /// The number of held keys as of `position`, which excludes those that the next flush announces.
     package var announcedKeyCount: Int {
         entries.count - changed.count { short, wasAnnounced in !wasAnnounced && published[short] != nil }
     }
-    /// Keys that are published.
+    /// The number of published keys.
     package var publishedCount: Int { published.values.reduce(0) { $0 + Int($1) } }
     package var isPartial: Bool { floor != nil }
-    /// As of the last flush.
+    /// The position as of the last flush.
     package var position: MapPosition { MapPosition(epoch: epoch, sequence: sequence, root: root) }
     package var saved: SavedPosition { SavedPosition(position: position, rate: rate) }
     package var hasChanges: Bool { !changed.isEmpty }
-    /// About as many bytes as a delta of the changes would take.
+    /// The approximate size of a delta with the pending changes.
     package var changedBytes: Int { changed.count * 4 }
 
     // MARK: Changes
@@ -121,9 +129,9 @@ package struct CacheMapDigest: Sendable {
         if published.count > keysMax { publishLess() }
     }
 
-    /// A key that is held was used: it is worth more from now on; a key that is not held stays so.
+    /// Raises the rank of a held key after a use; other keys are ignored.
     ///
-    /// One that is not published is published when it gains enough by it, else with the next choice of the best.
+    /// An unpublished key is published at once if its rank rises enough, and otherwise competes in the next selection.
     package mutating func use(_ entry: MapEntry) {
         let hash = hashKey.hash(entry.key)
         let rank = entry.rank
@@ -142,13 +150,13 @@ package struct CacheMapDigest: Sendable {
         if floor != nil, published.count * 100 < keysMax * Self.refillPercent { publishMore() }
     }
 
-    /// Whether the node said that it holds `key`, or will with the next flush.
+    /// Whether `key` has been announced, or will be with the next flush.
     package func isPublished(_ key: CacheKey) -> Bool { entries[hashKey.hash(key)]?.isPublished ?? false }
 
-    /// The deltas for what changed since the last flush, in order; each fits a user record.
+    /// Returns the deltas since the last flush, in order; each fits a user record.
     ///
-    /// None, and a new epoch, if most of the digest is gone: pages are shorter then. The same if the epoch has no
-    /// sequences left.
+    /// Returns none and starts a new epoch if most keys were removed, because pages are smaller then, or if the epoch
+    /// has run out of sequence numbers.
     package mutating func flush(at now: MonotonicInstant) -> [MapDelta] {
         var adds: [UInt32] = []
         var removes: [UInt32] = []
@@ -161,7 +169,7 @@ package struct CacheMapDigest: Sendable {
         guard !adds.isEmpty || !removes.isEmpty else { return [] }
         adds.sort()
         removes.sort()
-        // Each delta has a change, so there are no more of them than changes.
+        // Each delta contains a change, so the number of changes bounds the number of deltas.
         let isOver = adds.count + removes.count >= Int(MapPosition.sequencesEnd - sequence)
         if isOver || removes.count > Self.removesMin && removes.count * 2 > announcedCount {
             for short in adds + removes { root ^= MapPosition.mix(short) }
@@ -203,9 +211,9 @@ package struct CacheMapDigest: Sendable {
         return deltas
     }
 
-    /// Makes pages for another rate of false hits; a new epoch begins.
+    /// Changes the false hit rate, which starts a new epoch.
     ///
-    /// Flush before.
+    /// Call `flush` first.
     package mutating func setRate(_ rate: FalseHitRate) {
         guard rate != self.rate else { return }
         self.rate = rate
@@ -223,7 +231,7 @@ package struct CacheMapDigest: Sendable {
         resetAnnounced()
     }
 
-    /// Everything that is published counts as announced.
+    /// Marks all published keys as announced.
     private mutating func resetAnnounced() {
         changed.removeAll()
         announcedCount = published.count
@@ -236,7 +244,7 @@ package struct CacheMapDigest: Sendable {
 
     // MARK: Budget
 
-    /// Keys that the budget pays for: a page's frame adds some 2 %.
+    /// The number of keys that fit the budget; page headers add about 2 %.
     private var keysMax: Int {
         let perPage = DigestPage.capacity(bytes: settings.pageBytes, rate: rate, encoding: settings.encoding)
         return max(1, settings.budget * perPage / settings.pageBytes)
@@ -265,7 +273,9 @@ package struct CacheMapDigest: Sendable {
         publishBest(entries.count <= keysMax ? entries.count : keysMax * Self.keptPercent / 100)
     }
 
-    /// Publishes the `count` entries of highest rank and no other; equal ranks by hash, so that a restart agrees.
+    /// Publishes exactly the `count` highest-ranked entries.
+    ///
+    /// Ties are broken by hash, so a restart selects the same ones.
     private mutating func publishBest(_ count: Int) {
         guard entries.count > count else {
             for (hash, entry) in entries where !entry.isPublished { publish(hash) }
@@ -280,7 +290,7 @@ package struct CacheMapDigest: Sendable {
 
     // MARK: Responses
 
-    /// All pages as of the last flush.
+    /// Returns all pages as of the last flush.
     package mutating func pages() -> [DigestPage] {
         if let rendered, rendered.sequence == sequence { return rendered.pages }
         precondition(changed.isEmpty, "pages are made after a flush")
@@ -297,7 +307,7 @@ package struct CacheMapDigest: Sendable {
         return pages
     }
 
-    /// A page that came out longer than the average goes as two.
+    /// Encodes a page, and splits it in two if it exceeds the page size.
     private func render(
         _ prefix: DigestPrefix, _ hashes: ArraySlice<UInt64>, version: UInt32, into pages: inout [DigestPage]
     ) {
@@ -313,9 +323,9 @@ package struct CacheMapDigest: Sendable {
         render(high, hashes[middle...], version: version, into: &pages)
     }
 
-    /// What brings the requester up to date, in order; each part fits one message of a stream.
+    /// Returns the messages that bring the requester up to date, in order; each fits one stream message.
     ///
-    /// Flush before.
+    /// Call `flush` first.
     package mutating func answer(_ request: DigestRequest, at now: MonotonicInstant) -> [DigestPages] {
         guard request.epoch == epoch, request.sequence <= sequence else { return answer(pages(), isWhole: true) }
         log.removeFirst(log.prefix { now - $0.at > Self.logMaxAge }.count)

@@ -28,13 +28,13 @@ package final class DashboardService: BuildObserver {
     }
 
     /// The stream for pages and terminals.
-    package var cluster: any LiveCluster { all }
+    package var cluster: any DashboardStream { all }
 
     /// Names the node, once; it is not kept alive by that.
     package func show(_ node: any DashboardSource) { own.source.fulfil { [weak node] in node } }
 
     /// Says once where people reach this node's page; a shared address leads to other nodes too.
-    package func setURL(at address: String, isShared: Bool) { links.own.fulfil((address, isShared)) }
+    package func setURL(_ address: String, isShared: Bool) { links.own.fulfil((address, isShared)) }
 
     /// Forgets old builds and writes the savings, again and again until the task is cancelled.
     package func run() async {

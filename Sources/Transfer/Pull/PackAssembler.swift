@@ -10,10 +10,10 @@ package struct ReceivedPack: Sendable {
     package let parts: [ArraySlice<UInt8>]
 
     /// All parts in one piece, copied unless there is only one.
-    package var bytes: ArraySlice<UInt8> { parts.count == 1 ? parts[0] : Self.inOnePiece(parts)[...] }
+    package var bytes: ArraySlice<UInt8> { parts.count == 1 ? parts[0] : Self.concatenated(parts)[...] }
 
     /// Copies part by part; the standard library's `joined()` would copy byte by byte.
-    package static func inOnePiece(_ parts: [ArraySlice<UInt8>]) -> [UInt8] {
+    package static func concatenated(_ parts: [ArraySlice<UInt8>]) -> [UInt8] {
         if parts.count == 1 { return Array(parts[0]) }
         var bytes: [UInt8] = []
         bytes.reserveCapacity(parts.reduce(0) { $0 + $1.count })
@@ -39,10 +39,10 @@ package struct PackAssembler: Sendable {
         _ message: TransferMessage, expected: (_ request: Int) -> Int?
     ) throws(TransferError) -> ReceivedPack? {
         switch (message, open) {
-        case (.failure(let why), _): throw .refused(why)
+        case (.failure(let reason), _): throw .refused(reason)
         case (.pack(let pack), nil):
             guard let size = expected(pack.request) else {
-                throw .unexpectedMessage("a pack \(pack.request) that nobody asked for")
+                throw .unexpectedMessage("an unrequested pack \(pack.request)")
             }
             precondition(
                 1...TransferMessage.packBytesMax ~= size, "pack \(pack.request) was asked for with \(size) bytes")
@@ -54,7 +54,7 @@ package struct PackAssembler: Sendable {
             guard !more.isEmpty else { throw .malformedMessage("an empty part of a pack") }
             parts.append(more)
             count += more.count
-        default: throw .unexpectedMessage("a message that belongs to no pack")
+        default: throw .unexpectedMessage("a message that is not part of a pack")
         }
         guard let pack = open, count >= pack.encodedBytes else { return nil }
         guard count == pack.encodedBytes else { throw .malformedMessage("a pack longer than announced") }

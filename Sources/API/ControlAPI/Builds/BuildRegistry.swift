@@ -37,7 +37,7 @@ final class BuildRegistry: Sendable {
     }
 
     /// Remembers that somebody has cancelled a build of any home.
-    func noteCancelled(_ reference: String) {
+    func recordCancelled(_ reference: String) {
         cancelled.withLock { $0 = $0.filter { $0 != reference }.suffix(Self.cancelledMax - 1) + [reference] }
     }
 
@@ -75,7 +75,7 @@ extension BuildRegistry: RunningBuilds {
     }
 
     func cancel(_ reference: String) async {
-        noteCancelled(reference)
+        recordCancelled(reference)
         try? await build(reference, within: .zero).cancel()
     }
 }

@@ -25,11 +25,11 @@ actor CacheImports {
         /// What the place is called.
         let place: String
         let reader: any CacheReader
-        let found: FoundCache
+        let found: ImportedCache
         /// When the highest layer of each tree was made, by the tree's name.
         let times: [Digest: Int64]
 
-        init(place: String, reader: any CacheReader, found: FoundCache) {
+        init(place: String, reader: any CacheReader, found: ImportedCache) {
             self.place = place
             self.reader = reader
             self.found = found
@@ -155,7 +155,7 @@ actor CacheImports {
             }
             var offer = RemoteCacheHit(
                 place: cache.place, bytes: ownBytes(of: found.values.map(\.layers)),
-                offeredInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
+                cachedInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
             offer.reads = match.reads
             return offer
         }

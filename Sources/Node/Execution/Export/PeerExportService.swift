@@ -38,13 +38,13 @@ package struct PeerExportService: Sendable {
                 PeerMessage.set(outcome.moved, in: &$0.done)
             }
         } catch {
-            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", blame: FailureCause(of: error))) }
+            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", cause: FailureCause(of: error))) }
         }
     }
 
     private func export(
         _ request: ExportRunner.Request, _ progress: @escaping OperationContext.Progress
-    ) async throws -> (response: [String: String], moved: MovedBytes) {
+    ) async throws -> (response: [String: String], moved: TransferredBytes) {
         for draft in request.items.flatMap(\.statements) {
             guard try await runner.fetcher.fetchBlob(draft.predicate, first: request.coordinator) else {
                 throw PeerCallError.malformed("a statement \(draft.predicate.digest) that no node has")
@@ -93,14 +93,14 @@ package struct PeerExportService: Sendable {
     /// A failure of the export itself is a `BuildError`; any other error means that the peer is lost, or cannot do it.
     package func export(
         _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
-    ) async throws -> (response: [String: String], moved: MovedBytes) {
+    ) async throws -> (response: [String: String], moved: TransferredBytes) {
         try await dialer.withStream(.export, to: peer) { stream in
             try await stream.send(message(request))
             while true {
                 switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
                 case .progress(let status): progress(PeerMessage.progress(status))
                 case .done(let done): return (done.response, PeerMessage.moved(done))
-                case .failed(let failure) where failure.blame == FailureCause.work.code: throw BuildError(failure.message)
+                case .failed(let failure) where failure.cause == FailureCause.work.code: throw BuildError(failure.message)
                 case .failed(let failure): throw PeerMessage.failure(failure)
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }
