@@ -2,47 +2,47 @@ internal import ClusterModel
 
 /// The settings of a node's membership protocol.
 ///
-/// All waits are multiples of `period`.
+/// All timeouts are multiples of `period`.
 package struct GossipConfiguration: Sendable {
-    /// Protocol period T: one probe each.
+    /// The protocol period T; a node sends one probe per period.
     package var period: Duration = .seconds(1)
-    /// Largest UDP payload, sealed, in bytes; 512 works.
+    /// The maximum UDP payload after encryption, in bytes; at least 512.
     package var packetLimit = 1_200
-    /// What the seal adds to a datagram, in bytes.
+    /// The overhead of encryption per datagram, in bytes.
     package var sealOverheadBytes = 44
-    /// Unix time minus the monotonic clock: lets all nodes number the periods alike (see `ProbeSchedule`).
+    /// Unix time minus the monotonic clock, with which all nodes number the periods alike (see `ProbeSchedule`).
     package var wallClockOffset: Duration = .zero
-    /// Shortest time from the first accusation to a verdict, in periods.
+    /// The minimum time from the first accusation to a verdict, in periods.
     ///
     /// A host that was frozen for less can still refute.
     package var suspicionPeriodsMin = 2.0
-    /// The same when too few confirm the accusation, before the share that grows with the cluster.
+    /// The suspicion timeout with too few confirmations, without the term that grows with the cluster.
     package var suspicionPeriodsMax = 4.0
-    /// How long dead and departed members are remembered; the dead are tried again all the while.
+    /// The time for which dead and departed members are remembered; dead ones are pinged throughout.
     package var tombstoneTTL: Duration = .seconds(24 * 3_600)
     /// Time after the start in which a node that is alone retries its seeds without backoff.
     package var seedTimeout: Duration = .zero
-    /// Rate at which news and repairs by datagram may leave, in bytes per second; bursts are twice as long.
+    /// The rate limit for broadcasts and datagram repairs, in bytes per second; a burst may use two seconds' worth.
     ///
-    /// Probes, accusations and refutations are never held back.
+    /// Probes, accusations and refutations are exempt.
     package var bytesPerSecond = 64_000
-    /// Least time between two snapshots for rejoin.
+    /// The minimum time between two membership snapshots.
     package var persistInterval: Duration = .seconds(5)
 
     package init() {}
 
-    /// (max + 2 · log2 n) periods.
+    /// Returns (max + 2 · log2 n) periods.
     func suspicionPeriodsMax(membersUp: Int) -> Double {
         suspicionPeriodsMax + 2 * Double(Int.bitWidth - membersUp.leadingZeroBitCount - 1)
     }
 
-    /// Smallest `packetLimit` that carries one probe with one member record.
+    /// The smallest `packetLimit` that fits one probe with one member record.
     static let packetLimitMin = 512
 
-    /// Plaintext bytes of a datagram.
+    /// The maximum plaintext size of a datagram.
     package var datagramBytesMax: Int { packetLimit - sealOverheadBytes }
 
-    /// The first fault, nil when the values fit together.
+    /// The first validation error; nil if the configuration is valid.
     var fault: GossipConfigurationError? {
         if packetLimit < Self.packetLimitMin || packetLimit > 65_507 {
             return .outOfRange(key: "packetLimit", value: "\(packetLimit)", allowed: "\(Self.packetLimitMin)...65507")
@@ -63,7 +63,7 @@ package struct GossipConfiguration: Sendable {
     }
 }
 
-/// Why a node's membership cannot start.
+/// An invalid configuration of the membership protocol.
 package enum GossipConfigurationError: Error, Hashable, Sendable, CustomStringConvertible {
     case outOfRange(key: String, value: String, allowed: String)
     /// The node's name, platforms, labels and version do not fit the gossiped member record.

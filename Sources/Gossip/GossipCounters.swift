@@ -1,25 +1,25 @@
-/// What a node's membership has done and met since its start; read by `status`.
+/// The counters of a node's membership protocol since its start, as `status` shows them.
 package struct GossipCounters: Hashable, Sendable, Codable {
-    /// Probes of any purpose that began, and those that ended without an answer.
+    /// Probes of any purpose that started, and those that failed.
     package var probes: UInt64 = 0
     package var probesFailed: UInt64 = 0
-    /// Probes that only a relay or only a stream answered.
+    /// Probes that were answered only through a relay, or only over TCP.
     package var probesRelayed: UInt64 = 0
     package var probesByStream: UInt64 = 0
-    /// Private accusations of this node, and those that a confirmer or the accused put aside.
+    /// This node's private accusations, and those that a confirmer or the accused cleared.
     package var accusations: UInt64 = 0
     package var accusationsCleared: UInt64 = 0
-    /// Members that became suspect, refuted, dead, and alive again here.
+    /// Members that became suspect, refuted, died or returned in this node's table.
     package var suspicions: UInt64 = 0
     package var refutations: UInt64 = 0
     package var deaths: UInt64 = 0
     package var returns: UInt64 = 0
     /// Times that this node had to refute an accusation of itself.
     package var ownRefutations: UInt64 = 0
-    /// Times that this node's own loop was late.
+    /// Times that this node's event loop was late.
     package var stalls: UInt64 = 0
     package var seedLookUps: UInt64 = 0
-    /// Times that this node took its place back from a copy of itself, under a higher boot id.
+    /// Times that this node reclaimed its identity from a clone with a higher boot ID.
     package var bootsTaken: UInt64 = 0
     package var antiEntropy = AntiEntropyRounds()
     package var received = Datagrams()
@@ -36,7 +36,7 @@ package struct GossipCounters: Hashable, Sendable, Codable {
         package init() {}
     }
 
-    /// Differences of two tables, by the way in which they were mended.
+    /// Differences between two tables, by repair method.
     package struct AntiEntropyRounds: Hashable, Sendable, Codable {
         package var differencesSeen: UInt64 = 0
         package var byDatagrams: UInt64 = 0
@@ -45,7 +45,7 @@ package struct GossipCounters: Hashable, Sendable, Codable {
         package init() {}
     }
 
-    /// Plaintext bytes by what they were for.
+    /// Plaintext bytes by traffic class.
     package struct Classes: Hashable, Sendable, Codable {
         package var probing: UInt64 = 0
         package var membership: UInt64 = 0
@@ -56,25 +56,25 @@ package struct GossipCounters: Hashable, Sendable, Codable {
         package init() {}
     }
 
-    /// What was not used or not sent, by cause.
+    /// Dropped input and output, by cause.
     package struct Drops: Hashable, Sendable, Codable {
-        /// Datagrams and state messages that no member writes.
+        /// Malformed datagrams and state messages.
         package var malformed: UInt64 = 0
-        /// Of a boot before the one that is known.
+        /// Datagrams with an outdated boot ID.
         package var oldBoot: UInt64 = 0
-        /// Under this node's own identity.
+        /// Datagrams with this node's own identity.
         package var ownIdentity: UInt64 = 0
-        /// Questions beyond the number that one datagram may ask.
+        /// Requests above the limit per datagram.
         package var questions: UInt64 = 0
-        /// Relays asked for beyond the number that may be under way.
+        /// Indirect probes above the limit of concurrent ones.
         package var relays: UInt64 = 0
-        /// Members beyond the size of the table.
+        /// Members that did not fit the table.
         package var members: UInt64 = 0
-        /// Own or passed-on records that the full queue pushed out.
+        /// Own or forwarded user records that were dropped from the full queue.
         package var userRecords: UInt64 = 0
-        /// Records that fit no packet of this node.
+        /// Records that exceed this node's packet limit.
         package var tooLong: UInt64 = 0
-        /// Datagrams that the token bucket held back.
+        /// Datagrams that the token bucket delayed.
         package var heldBack: UInt64 = 0
         /// Direct datagrams to members that are not up.
         package var directs: UInt64 = 0
@@ -84,14 +84,14 @@ package struct GossipCounters: Hashable, Sendable, Codable {
     }
 }
 
-/// What a membership keeps in memory, in things of each kind: every number has a bound.
+/// The number of objects of each kind that a membership keeps in memory; each is bounded.
 package struct GossipFootprint: Hashable, Sendable {
     package var members = 0
     package var suspicions = 0
     package var probes = 0
     package var relayedProbes = 0
     package var exchanges = 0
-    /// Records on their way, by class.
+    /// Queued broadcasts, by class.
     package var membershipBroadcasts = 0
     package var loadBroadcasts = 0
     package var userBroadcasts = 0
@@ -106,10 +106,10 @@ extension Membership {
             membershipBroadcasts: updates[0], loadBroadcasts: updates[1], userBroadcasts: updates[2])
     }
 
-    /// Most members that a table takes.
+    /// The maximum number of members in a table.
     package static var membersMax: Int { MemberTable.membersMax }
-    /// Most user records that wait to be sent.
+    /// The maximum number of queued user records.
     package static var userBroadcastsMax: Int { Dissemination.userItemsMax }
-    /// Most probes for others that are under way.
+    /// The maximum number of concurrent relayed probes.
     package static var relayedProbesMax: Int { RelayedProbes.countMax }
 }

@@ -1,98 +1,107 @@
 package import ClusterModel
 
 extension Membership {
-    /// What happened.
+    /// An input of the state machine.
     ///
-    /// Times are given beside the event.
+    /// The current time is passed separately.
     package enum Event: Sendable {
         /// Starts the protocol, or replaces the seed addresses of a running one.
         case join(seeds: [PeerAddress])
-        /// The answer to `.lookUpSeeds`: all addresses that the seeds' names mean now; replaces the former ones.
+        /// The result of `.lookUpSeeds`: the seeds' current addresses, which replace the previous ones.
         case seedsResolved([PeerAddress])
-        /// A datagram whose seal was good: its plaintext, where it came from, and who the seal says sent it.
+        /// An authenticated datagram: its plaintext, its source address and its sender.
         case datagram([UInt8], from: PeerAddress, sender: PeerID, bootID: UInt64)
-        /// The instant of the last `.wake` has come. Late or early is harmless.
+        /// The time of the last `.wake` has come.
+        ///
+        /// A late or early timer is harmless.
         case timer
-        /// The kernel or the network refused a datagram to this address: counts as a try that failed.
+        /// The kernel or the network refused a datagram to this address; that counts as a failed attempt.
         case sendFailed(to: PeerAddress)
-        /// The answer to `.connect`.
+        /// The result of `.connect`.
         case connectFinished(token: UInt64, ConnectOutcome)
-        /// The answer to `.exchange`.
+        /// The result of `.exchange`.
         case exchangeAnswered(ExchangeID, [UInt8])
         /// The stream for `.exchange` could not be opened, broke, or ended without an answer.
         case exchangeFailed(ExchangeID)
-        /// Another member asks for an exchange; `token` comes back in the answer.
+        /// Another member requests an exchange; the answer repeats `token`.
         case exchangeRequested(token: UInt64, [UInt8])
-        /// This node's load; `sequence` and the flags that the membership sets itself are filled in here.
+        /// This node's load.
+        ///
+        /// The protocol fills in `sequence` and its own flags.
         case loadChanged(LoadRecord)
         case cacheSummaryChanged(CacheSummary)
-        /// Root over the cache maps that this node knows; equal maps have equal roots.
+        /// The root hash over the cache maps that this node knows.
         case mapRootChanged(UInt32)
         case draining(Bool)
-        /// New metadata (at most `MemberMetadata.encodedBytesMax`); others learn it by a raised incarnation.
+        /// New metadata of at most `MemberMetadata.encodedBytesMax` bytes, which is announced with a higher
+        /// incarnation.
         case metadataChanged(MemberMetadata)
-        /// Unix time minus the monotonic clock, read again; see `ProbeSchedule`. Any jump is harmless.
+        /// A new reading of Unix time minus the monotonic clock; see `ProbeSchedule`.
+        ///
+        /// Any jump is harmless.
         case wallClockRead(offset: Duration)
-        /// Spreads an opaque record of 1...`publishBytesMax` bytes to all members, at best effort: an urgent one is
-        /// pushed at once, another rides on what is sent anyway and is pushed after `batchDelay` with its like.
+        /// Broadcasts an opaque record of 1...`publishBytesMax` bytes, best effort.
+        ///
+        /// An urgent record is pushed at once; others are piggybacked, and pushed in a batch after `batchDelay`.
         case publish([UInt8], isUrgent: Bool)
-        /// Sends 1...`directBytesMax` bytes to one member in one datagram, at best effort.
+        /// Sends 1...`directBytesMax` bytes to one member in one datagram, best effort.
         case sendDirect([UInt8], to: PeerID)
-        /// The answer to `.bootWanted`: from here on all that this node sends is sealed under this boot id, which is
-        /// written down.
+        /// The result of `.bootIDNeeded`: the new boot ID is persisted, and all further datagrams carry it.
         case bootIDAdvanced(UInt64)
-        /// Says good-bye; `.leaveFinished` follows.
+        /// Announces that this node leaves; `.leaveFinished` follows.
         case leave
     }
 
-    /// What to do, in this order.
+    /// An action for the shell; effects must be performed in order.
     package enum Effect: Sendable, Hashable {
-        /// At most `datagramBytesMax` plaintext bytes.
+        /// Send at most `datagramBytesMax` plaintext bytes.
         case send([UInt8], to: PeerAddress)
         /// Deliver `.timer` at this instant. Replaces the former wake.
         case wake(at: MonotonicInstant)
-        /// Look the seeds' names up and say `.seedsResolved`, with no addresses when that fails.
+        /// Resolve the seeds' names and deliver `.seedsResolved`, without addresses if that fails.
         case lookUpSeeds
-        /// Open a TCP connection, ask for the process's boot id if the kernel accepts it, close it, and say
-        /// `.connectFinished` with what is known after `within` at the latest.
+        /// Open a TCP connection, read the process's boot ID from the handshake, and close it.
+        ///
+        /// Deliver `.connectFinished` no later than `within`.
         case connect(token: UInt64, to: PeerAddress, peer: PeerID, within: Duration)
-        /// Open a stream, send this one message, and give back the one answer or the failure.
+        /// Open a stream, send this message, and deliver the answer or the failure.
         case exchange(ExchangeID, to: PeerAddress, expecting: PeerID?, [UInt8])
         /// The answer to `.exchangeRequested`; nil resets the stream.
         case answerExchange(token: UInt64, [UInt8]?)
         case report(MemberChange)
         case notice(GossipNotice)
-        /// A user record of another member, once each.
+        /// A user record from another member, delivered once.
         case deliver([UInt8], from: PeerID)
-        /// A datagram that a member sent to this node alone.
+        /// A datagram that a member sent only to this node.
         case deliverDirect([UInt8], from: PeerID)
-        /// This member's map root has differed from this node's for more than 2 periods: fetch what is missing.
+        /// This member's map root has differed from this node's for more than 2 periods; fetch the missing digests.
         case mapRootDiffers(PeerID)
         /// The members to remember for a rejoin, most useful first.
         case persist([MemberSnapshot])
-        /// Another process uses this node's identity under this boot id: take a higher one and say `.bootTaken`.
+        /// Another process uses this node's identity with this boot ID; persist a higher one and deliver
+        /// `.bootIDAdvanced`.
         ///
-        /// Until then the others take the other process for this node.
+        /// Until then, peers treat the other process as this node.
         case bootIDNeeded(above: UInt64)
-        /// The leave has been told; the process may end.
+        /// The leave has been broadcast; the process may exit.
         case leaveFinished
     }
 
-    /// What a TCP connection to a member showed: evidence that datagrams cannot give.
+    /// The result of a TCP probe of a member, which gives evidence that UDP cannot.
     package enum ConnectOutcome: Hashable, Sendable {
-        /// The host lives and says that nobody listens (RST): the process is gone.
+        /// The host refused the connection (RST), so the process is gone.
         case refused
-        /// The kernel accepted, the process said nothing in time: it is stopped or overloaded, not gone.
+        /// The kernel accepted but the process did not answer in time, so it is stopped or overloaded.
         case accepted
-        /// The process answered: only datagrams do not get through.
+        /// The process answered, so only UDP is blocked.
         case answered(bootID: UInt64)
-        /// Nothing came back in time.
+        /// There was no response in time.
         case silent
-        /// The network says that there is no way (ICMP).
+        /// The network reported the host as unreachable (ICMP).
         case unreachable
     }
 
-    /// Names one outgoing exchange.
+    /// Identifies one outgoing exchange.
     package struct ExchangeID: Hashable, Sendable {
         package let rawValue: UInt64
     }

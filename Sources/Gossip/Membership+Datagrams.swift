@@ -1,6 +1,6 @@
 internal import ClusterModel
 
-/// Datagrams that come in: what they say of their senders, and then record by record.
+/// Handles incoming datagrams: first their sender, then each record.
 extension Membership {
     mutating func receive(_ bytes: [UInt8], from origin: Origin, at now: MonotonicInstant) {
         guard local.stage != .waiting else { return }
@@ -35,7 +35,7 @@ extension Membership {
 
     private mutating func replyToOldBoot(of origin: Origin, known: UInt64, bytes: Int) {
         local.outbox.counters.dropped.oldBoot += 1
-        // Alive behind a copy of itself, it hears nothing that is sent to its identity. Shorter than any ping.
+        // A process that its clone has displaced receives nothing else. The reply is shorter than any ping.
         guard bytes >= GossipCodec.pingBytes else { return }
         let incarnation = local.table.incarnation(of: origin.id) ?? 0
         local.outbox.send([.clear(subject: origin.id, bootID: known, incarnation: incarnation)], to: origin.source)
@@ -87,7 +87,7 @@ extension Membership {
     private mutating func pingReceived(_ payload: ProbePayload, bytes: Int, from origin: Origin, at now: MonotonicInstant) {
         local.learn(payload, of: origin, at: now)
         local.answer(payload, to: origin, bytes: bytes, at: now)
-        // A stranger: its own question is the only sign that there is somebody.
+        // An unknown sender is discovered only through its own ping.
         guard !local.table.knows(origin) || payload.stateHash != local.table.stateHash else { return }
         antiEntropy.repair(origin, payload, at: now, as: &local)
     }

@@ -1,10 +1,12 @@
 internal import ClusterModel
 
-/// What others say of this node: it refutes, or meets another process that has its identity.
+/// Handles records about this node: refutes claims and detects clones.
 extension Membership {
-    // MARK: Records of anybody
+    // MARK: Records about any member
 
-    /// Takes a member's own word; of this node itself it may be old, or another process's.
+    /// Applies an alive record.
+    ///
+    /// One about this node is either stale or from a clone.
     mutating func receive(_ alive: AliveRecord, rebroadcast rebroadcasts: Bool = true, at now: MonotonicInstant) {
         guard alive.id == local.id else {
             return detector.receive(alive, rebroadcast: rebroadcasts, at: now, as: &local)
@@ -13,14 +15,14 @@ extension Membership {
             handleClone(bootID: alive.bootID, at: alive.metadata.address, now)
         } else if alive.bootID < local.bootID {
             if !own.metadata.isReached(at: alive.metadata.address) { identityConflict.recordPreviousAddress(alive.metadata.address) }
-            // Somebody still believes in the boot before this one.
+            // A peer still has this node's previous boot ID.
             local.announce(at: now)
         } else if alive.incarnation > local.ownIncarnation {
             local.raiseIncarnation(above: alive.incarnation, at: now)
         }
     }
 
-    /// A short word of a higher incarnation.
+    /// Applies a higher incarnation from a record without metadata.
     mutating func handleRefutation(of id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant) {
         guard id != local.id else {
             guard bootID == local.bootID, incarnation > local.ownIncarnation else { return }
@@ -36,7 +38,7 @@ extension Membership {
         if claim.subject == local.id { accused(claim, at: now) } else { detector.receive(claim, at: now, as: &local) }
     }
 
-    /// Another table says that a member which is up here is dead: the accused is asked.
+    /// Verifies another table's claim that a live member is dead.
     mutating func challenge(_ claim: MemberClaim, at now: MonotonicInstant) {
         if claim.subject == local.id {
             accused(claim, at: now)
@@ -47,7 +49,7 @@ extension Membership {
 
     // MARK: This node
 
-    /// Somebody says that this node is suspect, dead or gone.
+    /// Refutes a claim that this node is suspect, dead or has left.
     private mutating func accused(_ claim: MemberClaim, at now: MonotonicInstant) {
         guard claim.bootID <= local.bootID else { return }
         guard claim.bootID == local.bootID else { return local.announce(at: now) }
@@ -55,15 +57,15 @@ extension Membership {
         detector.prober.health.wasAccused()
         local.outbox.counters.ownRefutations += 1
         local.raiseIncarnation(above: claim.incarnation, at: now)
-        // The accuser gives the verdict: it hears first.
+        // The accuser gives the verdict, so it is notified first.
         guard claim.accuser != local.id, let address = local.table[claim.accuser]?.address else { return }
         local.outbox.send([AliveRecord(own).refutation], to: address, as: .membership)
     }
 
-    /// What another table says of this node.
+    /// Handles this node's status in another table.
     mutating func handleOwnStatus(_ status: MemberStatus, from origin: Origin, at now: MonotonicInstant) {
         guard status.bootID == local.bootID else {
-            // Only the whole record says where the other process is.
+            // Only the full record has the address of the other process.
             if status.bootID < local.bootID {
                 local.announce(at: now)
             } else {
@@ -78,7 +80,7 @@ extension Membership {
         }
     }
 
-    // MARK: Two processes with this node's identity
+    // MARK: Clones
 
     mutating func handleOwnIdentity(_ origin: Origin) {
         local.outbox.counters.dropped.ownIdentity += 1
@@ -109,11 +111,11 @@ extension Membership {
         }
     }
 
-    /// This node goes on under a higher boot id, as if it had restarted.
+    /// Switches to a higher boot ID, as after a restart.
     mutating func bootIDAdvanced(_ boot: UInt64, at now: MonotonicInstant) {
         guard local.advanceBootID(boot, at: now) else { return }
         identityConflict.bootIDAdvanced()
-        // Its datagrams may be blocked by what others took for its end; a stream is not.
+        // Peers may drop this node's datagrams because they consider it gone, so it uses a stream.
         if let peer = local.randomLiveMembers(1).first { antiEntropy.exchange(with: peer, at: now, as: &local) }
     }
 }

@@ -1,20 +1,21 @@
 package import ClusterModel
 
-/// One node's part in the membership protocol: SWIM with Lifeguard's refinements, as a state machine.
+/// The membership protocol of one node: SWIM with Lifeguard's refinements, as a state machine.
 ///
-/// Give each event with the present time and carry out the effects in order. Start with `.join`, also without seeds.
-/// One wake is outstanding at most; an event that arrives more than T/4 behind the wake means that this process was
-/// stopped or overloaded: probes under way are void and suspicions get the time back. Equal events, times and random
-/// seeds give equal effects. `Protocol.md` has the messages, states and invariants.
+/// Pass each event with the current time and perform the effects in order. Start with `.join`, even without seeds.
+///
+/// At most one wake is outstanding. An event that arrives more than T/4 after the wake means that this process was
+/// paused or overloaded: running probes are discarded and suspicions are extended. Equal events, times and random seeds
+/// give equal effects. `Protocol.md` describes the messages, states and invariants.
 package struct Membership: Sendable {
-    /// Longest user record, in bytes, that any member accepts.
+    /// The maximum size of a user record that any member accepts, in bytes.
     package static let userRecordBytesMax = 1_000
-    /// Origin, boot id and number in front of a user record.
+    /// The size of the origin, boot ID and sequence number before a user record.
     static let userRecordHeaderBytes = 20
-    /// Longest direct record, in bytes, that any member accepts: it fills a datagram of 1,400.
+    /// The maximum size of a direct record that any member accepts, in bytes.
     static let directRecordBytesMax = 1_400
 
-    /// This node's own record, the table of all members, and what leaves this node.
+    /// This node's own record, the member table and the outbox.
     var local: LocalNode
     var detector = FailureDetector()
     var antiEntropy = AntiEntropy()
@@ -26,17 +27,17 @@ package struct Membership: Sendable {
     /// The end of `GossipConfiguration.seedTimeout`.
     let seedDeadline: MonotonicInstant
     private var leaveAt: MonotonicInstant?
-    /// Until when this node says that its loop was late.
+    /// The time until which this node's load has the `stalled` flag.
     private var stalledUntil: MonotonicInstant?
-    /// So long it says so, in periods: its probes have been answered again by then.
+    /// The duration of that flag, in periods; by then the node's probes have been answered again.
     private static let stalledPeriods = 5
-    /// When the outstanding wake is due.
+    /// The time of the outstanding wake.
     private var armedAt: MonotonicInstant?
 
-    /// Makes a node that knows itself alone.
+    /// Creates a node that has not joined yet.
     ///
-    /// `id` is stable over restarts. `bootID` is higher at every start of the same node. `metadata` takes at most 320
-    /// bytes encoded. The `remembered` members of the last run are asked while this node is alone; those of a `census` are
+    /// `id` is stable across restarts, and `bootID` increases with each. `metadata` must encode to at most 320 bytes.
+    /// The `remembered` members of the last run are contacted while this node is alone; those of a `sharedTable` are
     /// known at once.
     package init(
         configuration: GossipConfiguration, id: PeerID, bootID: UInt64, metadata: MemberMetadata,
@@ -55,10 +56,12 @@ package struct Membership: Sendable {
 
     // MARK: View
 
-    /// This node as others should see it.
+    /// This node's own member record.
     package var own: Member { local.own }
 
-    /// All known members, this node included, sorted by id; the dead and departed for `tombstoneLifetime`.
+    /// All known members, including this node, sorted by ID.
+    ///
+    /// Dead and departed ones stay for `tombstoneTTL`.
     package var members: [Member] { local.table.members }
 
     /// `members` without those that left the cluster more than `age` ago; dead members are kept.
@@ -73,24 +76,26 @@ package struct Membership: Sendable {
     /// Members that are alive or suspect, this node included.
     package var upCount: Int { local.table.up.count }
 
-    /// Whether any member is suspect here.
+    /// Whether any member is suspect.
     package var hasSuspects: Bool { local.table.accused.contains { local.table.suspicions[$0]?.isPublic == true } }
 
-    /// Equal at two nodes when they know the same members as up, with boots and incarnations.
+    /// A hash that is equal at two nodes if the same members are up with the same boot IDs and incarnations.
     package var stateHash: UInt64 { local.table.stateHash }
 
-    /// 0 well … 7: how much this node stretches its waits because it may itself be slow or cut off.
+    /// The local health score from 0 (healthy) to 7.
+    ///
+    /// It lengthens the timeouts of a node that may be slow or cut off.
     package var localHealthScore: Int { detector.prober.health.score }
 
-    /// Longest record that `.publish` takes with this `packetLimit`, in bytes.
+    /// The maximum size of a record for `.publish` with this `packetLimit`, in bytes.
     package var publishBytesMax: Int { local.publishBytesMax }
 
-    /// Longest record that `.sendDirect` takes, in bytes.
+    /// The maximum size of a record for `.sendDirect`, in bytes.
     package var directBytesMax: Int { local.directBytesMax }
 
     package var counters: GossipCounters { local.outbox.counters }
 
-    /// All counters, those of the news that ride and are pushed included.
+    /// All counters, including the bytes of piggybacked and pushed broadcasts.
     package var report: GossipCounters { local.outbox.report }
 
     // MARK: Events
@@ -100,7 +105,7 @@ package struct Membership: Sendable {
         guard local.stage != .left else {
             switch event {
             case .exchangeRequested(let token, _): return [.answerExchange(token: token, nil)]
-            // Who gave up its identity has nobody to tell.
+            // A node that has relinquished its identity has nothing to announce.
             case .leave: return [.leaveFinished]
             default: return []
             }
@@ -174,7 +179,7 @@ package struct Membership: Sendable {
 
     mutating func startRound(at now: MonotonicInstant) {
         let round = schedule.round(at: now)
-        // Local health stretches the period too, so that a slow node asks less of itself.
+        // Local health also stretches the period, so that a slow node does less work.
         nextRoundAt = schedule.start(ofRound: round + Int64(detector.prober.health.multiplier))
         guard local.stage == .running else { return }
         for purpose in antiEntropy.expired(at: now) { exchangeFailed(purpose, at: now) }
@@ -183,7 +188,7 @@ package struct Membership: Sendable {
             before: MonotonicInstant(nanoseconds: now.nanoseconds &- tombstoneTTL), at: now)
         detector.prober.startRound(round, at: now, as: &local)
         if local.ownLoad.flags.contains(.udpBlocked), round % 2 == 0, let peer = local.randomLiveMembers(1).first {
-            // Streams are what it has: they bring the news that datagrams would.
+            // Without UDP, updates arrive only through state exchanges.
             antiEntropy.exchange(with: peer, at: now, as: &local)
         }
     }
@@ -196,13 +201,13 @@ package struct Membership: Sendable {
         case .running:
             local.announceLeave(at: now)
             detector.prober.endOwn()
-            // Long enough for the pushes and for a probe to be answered with the news.
+            // One period is enough for the pushes and for one ack that carries the leave.
             leaveAt = local.table.up.isEmpty ? now : now + local.configuration.period
         case .leaving, .left: return
         }
     }
 
-    /// Asks for a wake at the earliest instant at which something is due.
+    /// Requests a wake at the earliest time at which something is due.
     private mutating func arm(at now: MonotonicInstant) {
         guard local.stage == .running || local.stage == .leaving else { return }
         var soonest = nextRoundAt
@@ -214,13 +219,13 @@ package struct Membership: Sendable {
         consider(local.snapshots.dueAt)
         consider(leaveAt)
         consider(detector.prober.nextAt(period: local.configuration.period))
-        // A node that leaves judges nobody: what `runDue` passes over must not wake it, or it wakes for ever.
+        // A leaving node skips these deadlines in `runDue`, so waking for them would loop forever.
         if local.stage == .running {
             consider(detector.nextSuspicionDeadline)
             consider(joining.nextAt)
         }
         guard let soonest, soonest != armedAt else { return }
-        // What is overdue already is due now: only time lost from here on counts as late.
+        // An overdue deadline is moved to now, so that only further delay counts as a pause.
         let due = max(soonest, now)
         armedAt = due
         local.outbox.effects.append(.wake(at: due))

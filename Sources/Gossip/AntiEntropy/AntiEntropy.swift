@@ -1,8 +1,10 @@
 internal import ClusterModel
 
-/// Finds and mends differences of two tables: small ones by datagrams, large ones by exchanging whole states.
+/// Detects and repairs differences between two member tables.
+///
+/// Small differences are repaired by datagrams, large ones by a full state exchange (push/pull).
 struct AntiEntropy: Sendable {
-    /// What an outgoing exchange is for.
+    /// The reason for an outgoing exchange.
     enum Purpose: Hashable, Sendable {
         case seed(PeerAddress)
         case remembered(PeerAddress)
@@ -19,30 +21,30 @@ struct AntiEntropy: Sendable {
     private var lastID: UInt64 = 0
     private var nextRepairAt = MonotonicInstant(nanoseconds: .min)
 
-    /// An exchange without an answer has failed after this long, in periods.
+    /// The timeout of an exchange, in periods.
     static let timeoutPeriods = 10.0
-    /// Repairs by stream at once that datagrams give cause for.
+    /// The maximum number of concurrent stream repairs that datagrams trigger.
     static let repairsMax = 8
-    /// Least time between two repairs of this node, in periods.
+    /// The minimum time between two repairs, in periods.
     static let repairPeriods = 1.0
-    /// A table that changed less than this many periods ago may differ because news is under way.
+    /// A table that changed within this many periods may differ only because an update is still spreading.
     static let quietPeriods = 0.25
-    /// Counts that differ by more are no news under way.
+    /// A larger difference in member counts cannot be explained by updates in flight.
     static let farCount = 8
-    /// Least time between two repairs while the tables are far apart, in periods.
+    /// The minimum time between two repairs while the tables differ widely, in periods.
     static let farPeriods = 0.25
-    /// Buckets that may differ before a stream is the cheaper way.
+    /// With more differing buckets, a stream is cheaper than datagrams.
     private static let bucketsByDatagramMax = 8
-    /// Alive records that one `want` may ask for, and gets in as many datagrams as they need.
+    /// The maximum number of alive records that one `want` record may request.
     static let wantedMax = 16
 
     var count: Int { outgoing.count }
-    /// Whether a repair by stream is under way.
+    /// Whether a stream repair is in progress.
     var isRepairing: Bool { outgoing.contains { if case .repair = $0.purpose { true } else { false } } }
 
-    /// Whether one more may begin that a datagram of this peer gives cause for.
+    /// Whether a datagram from this peer may trigger another repair.
     ///
-    /// One that hangs must not hold up those with other peers: after a heal each of them has other news.
+    /// A hanging repair must not block repairs with other peers, each of which has different updates after a partition.
     func mayRepair(with peer: PeerID) -> Bool {
         let repairs = outgoing.filter { if case .repair = $0.purpose { true } else { false } }
         return repairs.count < Self.repairsMax && !repairs.contains { $0.purpose == .repair(peer) }
@@ -55,22 +57,22 @@ struct AntiEntropy: Sendable {
         return id
     }
 
-    /// The purpose of an exchange that ended; nil when it is not under way.
+    /// Removes an exchange and returns its purpose; nil if it is not in progress.
     mutating func end(_ id: Membership.ExchangeID) -> Purpose? {
         guard let index = outgoing.firstIndex(where: { $0.id == id }) else { return nil }
         return outgoing.remove(at: index).purpose
     }
 
-    /// Takes out the exchanges that nobody answered.
+    /// Removes and returns the exchanges that timed out.
     mutating func expired(at now: MonotonicInstant) -> [Purpose] {
         let late = outgoing.filter { $0.deadline <= now }.map(\.purpose)
         outgoing.removeAll { $0.deadline <= now }
         return late
     }
 
-    /// Whether a difference that shows now is worth a repair; a yes counts as one.
+    /// Decides whether to repair a difference now, and if so records the repair.
     ///
-    /// A table that has just changed may differ because news is under way, unless the counts are `far` apart.
+    /// A table that just changed may differ because of updates in flight, unless `isFar` is set.
     mutating func wantsRepair(
         at now: MonotonicInstant, tableChangedAt: MonotonicInstant, isFar: Bool, period: Duration
     ) -> Bool {
@@ -83,7 +85,7 @@ struct AntiEntropy: Sendable {
 
     // MARK: By stream
 
-    /// Sends this node's whole state to `address`, for the other's in return.
+    /// Sends this node's full state to `address` and requests the peer's.
     mutating func exchange(
         for purpose: Purpose, to address: PeerAddress, expecting peer: PeerID?, at now: MonotonicInstant,
         as local: inout LocalNode
@@ -99,21 +101,21 @@ struct AntiEntropy: Sendable {
         exchange(for: .repair(peer), to: address, expecting: peer, at: now, as: &local)
     }
 
-    /// What a datagram gives cause for: one at a time with each peer, as it can give cause for many.
+    /// Starts an exchange that a datagram triggered, at most one per peer at a time.
     mutating func exchangeOnce(with peer: PeerID, at now: MonotonicInstant, as local: inout LocalNode) {
         guard mayRepair(with: peer) else { return }
         local.outbox.counters.antiEntropy.byStream += 1
         exchange(with: peer, at: now, as: &local)
     }
 
-    /// Exchanges states with the sender of a datagram, which may be a stranger.
+    /// Exchanges states with the sender of a datagram, which need not be a member.
     mutating func fullRepair(with origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
         local.outbox.counters.antiEntropy.byStream += 1
         let address = local.table[origin.id]?.address ?? origin.source
         exchange(for: .repair(origin.id), to: address, expecting: origin.id, at: now, as: &local)
     }
 
-    /// The other knows what no datagram tells.
+    /// Exchanges states with a member whose information does not fit into datagrams.
     mutating func repairByStream(with origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
         guard local.stage == .running, local.table.knows(origin),
             wantsRepair(
@@ -124,7 +126,7 @@ struct AntiEntropy: Sendable {
 
     // MARK: By datagrams
 
-    /// The other's state hash differs from this node's.
+    /// Starts a repair because the peer's state hash differs from this node's.
     mutating func repair(_ origin: Origin, _ payload: ProbePayload, at now: MonotonicInstant, as local: inout LocalNode) {
         let difference = abs(Int(payload.upCount) - min(local.table.up.count, Int(UInt16.max)))
         let isStranger = !local.table.knows(origin)
@@ -141,7 +143,7 @@ struct AntiEntropy: Sendable {
             [.buckets(local.table.bucketHashes(count: count))], to: local.table.replyAddress(origin), at: now)
     }
 
-    /// Answers with the buckets that differ; never to strangers, and never more than the requester will have use for.
+    /// Replies to a known member with the buckets that differ, or starts an exchange if they are too many.
     mutating func bucketsReceived(
         _ hashes: [UInt32], from origin: Origin, at now: MonotonicInstant, as local: inout LocalNode
     ) {
@@ -173,14 +175,16 @@ struct AntiEntropy: Sendable {
     }
 }
 
-/// A table in shares, by a hash of the id: two nodes compare hashes of the shares and send only those that differ.
+/// Partitions a member table by a hash of the ID.
+///
+/// Two nodes compare the hashes of their buckets and send only those that differ.
 enum Buckets {
     static let countMax = 256
     static let countMin = 16
-    /// Members per bucket that are aimed at: one bucket is a third of a small packet.
+    /// The target number of members per bucket; such a bucket fills a third of a small packet.
     private static let membersAimed = 8
 
-    /// A power of two that fits both the table and the packet.
+    /// Returns a bucket count, a power of two, that suits both the table and the packet size.
     static func count(members: Int, datagramBytesMax: Int) -> Int {
         var count = countMin
         while count < countMax, count * membersAimed < members, count * 2 * 4 + GossipCodec.frameBytesMax <= datagramBytesMax
@@ -201,7 +205,7 @@ extension MemberTable {
         return hashes.map { UInt32(truncatingIfNeeded: $0 ^ $0 >> 32) }
     }
 
-    /// All that is known of the members in one bucket, the down included, by id.
+    /// The statuses of all members in one bucket, including tombstones, sorted by ID.
     func statuses(inBucket index: Int, of count: Int) -> [MemberStatus] {
         ids.filter { Buckets.index(of: $0, count: count) == index }.sorted().compactMap { id in
             self[id].map {

@@ -1,10 +1,12 @@
 internal import ClusterModel
 
-/// Addresses to join through: seeds for ever, remembered members while this node is alone.
+/// Schedules join attempts.
+///
+/// Seeds are retried forever, members of the last run only while this node is alone.
 struct JoinSchedule: Sendable {
     struct Contact: Sendable {
         let address: PeerAddress
-        /// Who answered there last.
+        /// The node that last answered at this address.
         var peer: PeerID?
         var failures = 0
         var nextAt: MonotonicInstant
@@ -12,21 +14,21 @@ struct JoinSchedule: Sendable {
         /// Answers so far from nodes that do not advertise this address, which suggests a load balancer.
         var indirectAnswers = 0
 
-        /// Whether it is asked again although a member has answered: another group of nodes may be behind it.
+        /// Whether to redial although a member has answered, because another group of nodes may be behind the address.
         var needsRedial: Bool { (1...JoinSchedule.redialsMax).contains(indirectAnswers) }
     }
 
     static let backoffMin: Duration = .seconds(1)
     static let backoffMax: Duration = .seconds(60)
-    /// A seed that is a member is looked at again after this long.
+    /// The interval for rechecking a seed that is already a member.
     static let checkInterval: Duration = .seconds(5)
-    /// Between two attempts of a node that has just started and is alone; also the first delay of a redial.
+    /// The retry delay of a node that has just started and is alone; also the first delay of a redial.
     static let startupRetryDelay: Duration = .milliseconds(250)
     /// Redials of a load balancer, with doubling delays: about a minute in all.
     static let redialsMax = 8
     static let seedsMax = 64
     static let rememberedMax = 256
-    /// Remembered members that are asked at once.
+    /// The number of remembered members that are contacted at once.
     static let rememberedBatchSize = 3
 
     private(set) var seeds: [Contact] = []
@@ -34,9 +36,9 @@ struct JoinSchedule: Sendable {
     private var cursor = 0
     private var rounds = 0
     private(set) var rememberedNextAt: MonotonicInstant?
-    /// When the seeds' names are looked up without any other cause.
+    /// The time of the next periodic DNS lookup of the seeds.
     private var nextLookUpAt: MonotonicInstant?
-    /// Looking up since; no answer by `lookUpLimit` is taken for the old answer.
+    /// The deadline of the running lookup; after it, the previous addresses are used.
     private var lookUpDeadline: MonotonicInstant?
     private var emptyLookUps = 0
     /// Whether the node is alone and within its seed timeout; it retries without backoff then.
@@ -48,7 +50,7 @@ struct JoinSchedule: Sendable {
         self.remembered = remembered.filter { $0.id != own }.prefix(Self.rememberedMax).map(\.address)
     }
 
-    /// Takes new seed addresses; those that stay keep their state.
+    /// Replaces the seed addresses; unchanged ones keep their state.
     mutating func replaceSeeds(_ addresses: [PeerAddress], at now: MonotonicInstant) {
         var kept: [Contact] = []
         for address in addresses.prefix(Self.seedsMax) where !kept.contains(where: { $0.address == address }) {
@@ -59,7 +61,7 @@ struct JoinSchedule: Sendable {
         if nextLookUpAt == nil { nextLookUpAt = now + (seeds.isEmpty ? Self.backoffMin : Self.backoffMax) }
     }
 
-    /// Whether the names are to be looked up now; a yes counts as begun.
+    /// Decides whether to resolve the seeds now, and if so records the lookup as started.
     mutating func wantsLookUp(at now: MonotonicInstant, hasDue: Bool, random: inout SplitMix64) -> Bool {
         guard lookUpDeadline == nil, hasDue || nextLookUpAt.map({ $0 <= now }) == true else { return false }
         lookUpDeadline = now + Self.lookUpTimeout
@@ -74,7 +76,7 @@ struct JoinSchedule: Sendable {
         if !seeds.isEmpty { emptyLookUps = 0 }
     }
 
-    /// Whether the resolver was silent for too long: the addresses known are tried.
+    /// Ends a lookup that has passed its deadline, and returns whether there was one.
     mutating func lookUpTimedOut(at now: MonotonicInstant) -> Bool {
         guard let deadline = lookUpDeadline, deadline <= now else { return false }
         lookUpDeadline = nil
@@ -86,7 +88,7 @@ struct JoinSchedule: Sendable {
         return [tries, lookUpDeadline == nil ? nextLookUpAt : nil, rememberedNextAt].compactMap(\.self).min()
     }
 
-    /// The seeds whose time has come; the caller says per seed whether it is asked.
+    /// The seeds that are due for a join attempt.
     func dueSeeds(at now: MonotonicInstant) -> [Contact] { seeds.filter { !$0.isJoining && $0.nextAt <= now } }
 
     mutating func postpone(_ address: PeerAddress, at now: MonotonicInstant) {
@@ -100,9 +102,9 @@ struct JoinSchedule: Sendable {
         }
     }
 
-    /// Returns whether this is news: the first answer, or one after failures.
+    /// Records an answer, and returns whether it is the first one or follows failures.
     ///
-    /// `isIndirect` says that the peer does not advertise the address.
+    /// `isIndirect` means that the peer does not advertise the address.
     mutating func answered(
         _ address: PeerAddress, by peer: PeerID, isIndirect: Bool = false, at now: MonotonicInstant
     ) -> Bool {
@@ -130,7 +132,7 @@ struct JoinSchedule: Sendable {
         return before.failures == 0
     }
 
-    /// The remembered addresses to ask now; none once this node has company.
+    /// Returns the remembered addresses to contact now; none once this node knows another member.
     mutating func dueRemembered(at now: MonotonicInstant, isAlone: Bool, random: inout SplitMix64) -> [PeerAddress] {
         guard let due = rememberedNextAt, due <= now, !remembered.isEmpty else { return [] }
         guard isAlone else {
@@ -142,14 +144,14 @@ struct JoinSchedule: Sendable {
             remembered[(cursor + $0) % remembered.count]
         }
         cursor = (cursor + batch.count) % remembered.count
-        // A whole lap without an answer lengthens the wait.
+        // Each full pass without an answer lengthens the backoff.
         let laps = rounds * Self.rememberedBatchSize / remembered.count
         rounds += 1
         rememberedNextAt = now + Self.backoff(failures: laps, random: &random)
         return batch
     }
 
-    /// 1 s, 2 s, 4 s … 60 s, each ± 10 %, so that seeds that come back are not met by all at once.
+    /// Returns 1 s, 2 s, 4 s … 60 s with ± 10 % jitter, so that not all nodes hit a restarted seed at once.
     private static func backoff(failures: Int, random: inout SplitMix64) -> Duration {
         let base = min(backoffMax, backoffMin * (1 << min(failures, 6)))
         let jitter = Double(random.next() >> 11) / Double(1 << 53)

@@ -1,9 +1,9 @@
 internal import ClusterModel
 
-/// Compares the root over this node's view of the cache maps with the others'.
+/// Compares this node's root hash over the cache maps with those of its peers.
 ///
-/// News under way makes roots differ for a moment. A difference counts when it lasts: this node's root has not changed
-/// for 2 periods, or nobody has shown an equal one for as long.
+/// Updates in flight make roots differ briefly. A difference is reported only if this node's root has not changed for 2
+/// periods, or no peer has shown an equal root for that long.
 struct MapRootComparison: Hashable, Sendable {
     private(set) var own: UInt32 = 0
     private var changedAt: MonotonicInstant
@@ -11,7 +11,7 @@ struct MapRootComparison: Hashable, Sendable {
     private var reportAllowedAt: MonotonicInstant
 
     static let timeoutPeriods = 2.0
-    /// Least time between two reports, in periods: one fetch may mend many differences.
+    /// The minimum time between two reports, in periods; one fetch can repair many differences.
     static let reportPeriods = 1.0
 
     init(at now: MonotonicInstant) {
@@ -26,7 +26,7 @@ struct MapRootComparison: Hashable, Sendable {
         changedAt = now
     }
 
-    /// Whether the other's root is a difference to report now; a yes counts as reported.
+    /// Decides whether to report a differing root now, and if so records the report.
     mutating func differs(_ other: UInt32, at now: MonotonicInstant, period: Duration) -> Bool {
         guard other != own else {
             agreedAt = now

@@ -1,8 +1,8 @@
 internal import ClusterModel
 
-/// Joining, and whole states or parts of them that other members send.
+/// Joins the cluster and merges the full or partial states of other members.
 extension Membership {
-    /// Challenges that one state message may cause; the rest follows with the next exchange.
+    /// The maximum number of challenges per state message; the next exchange handles the rest.
     private static let challengesMax = 1_024
 
     // MARK: Joining
@@ -19,13 +19,15 @@ extension Membership {
 
     mutating func seedsResolved(_ addresses: [PeerAddress], at now: MonotonicInstant) {
         guard local.stage == .running else { return }
-        // No answer is no news: the former addresses may still be right.
+        // After a failed lookup, the previous addresses may still be right.
         if !addresses.isEmpty { joining.replaceSeeds(addresses.filter { !own.metadata.isReached(at: $0) }, at: now) }
         joining.lookedUp(at: now)
         contactSeeds(at: now, isResolved: true)
     }
 
-    /// Tries what is due; names are looked up before each try, as they may mean other addresses by now.
+    /// Starts the join attempts that are due.
+    ///
+    /// Names are resolved before each attempt, because their addresses may have changed.
     mutating func contactSeeds(at now: MonotonicInstant, isResolved: Bool = false) {
         let isAlone = local.table.up.count <= 1
         joining.isStarting = isAlone && now < seedDeadline
@@ -47,7 +49,7 @@ extension Membership {
         }
     }
 
-    /// Whether a seed needs no joining: it is this node, or a member that is up.
+    /// Whether a seed is this node or a live member, and so needs no join.
     private func isMember(_ seed: JoinSchedule.Contact) -> Bool {
         if seed.needsRedial { return false }
         if let peer = seed.peer { return peer == local.id || local.table[peer]?.member.isUp == true }
@@ -104,16 +106,16 @@ extension Membership {
         local.outbox.effects.append(.notice(.malformed(from: nil, error)))
     }
 
-    // MARK: Whole states
+    // MARK: Full states
 
     private mutating func merge(_ state: StateMessage, at now: MonotonicInstant) {
         guard local.stage == .running else { return }
         if state.sender == local.id {
-            // A seed's name that means this node itself, or a copy of it.
+            // The seed resolves to this node or to a clone of it.
             if let own = state.entries.first(where: { $0.alive.id == local.id })?.alive { receive(own, at: now) }
             return
         }
-        // A newcomer has nothing to tell the others about themselves.
+        // A joining node does not rebroadcast what the cluster already knows.
         let rebroadcasts = local.table.up.count > 1
         var challenges = 0
         for entry in state.entries {
@@ -137,14 +139,14 @@ extension Membership {
     ) {
         let alive = entry.alive
         if alive.id == local.id, entry.state == .suspect, alive.bootID == local.bootID, !local.isFromClone(alive) {
-            // Streams bring it to a node whose datagrams are blocked.
+            // A node whose datagrams are blocked learns of the suspicion this way.
             return receive(entry.claim(.suspect, by: sender), at: now)
         }
         receive(alive, rebroadcast: rebroadcasts, at: now)
         if let known = local.table[alive.id]?.member, known.state == .dead, known.bootID == alive.bootID,
             alive.incarnation <= known.incarnation, challenges < Self.challengesMax
         {
-            // Dead here, alive there.
+            // The member is dead in this table and alive in the peer's.
             challenges += 1
             local.pingDeadMember(known, at: alive.metadata.address)
         }
@@ -168,7 +170,7 @@ extension Membership {
         challenge(claim, at: now)
     }
 
-    /// A tombstone of somebody unknown here: kept, so that old news cannot raise it and a partition can heal.
+    /// Stores the tombstone of an unknown member, so that stale updates cannot revive it and a partition can heal.
     private mutating func remember(_ entry: StateMessage.Entry, at now: MonotonicInstant) {
         let age = Duration.seconds(Int64(entry.downAge))
         let known = local.table[entry.alive.id]
@@ -184,7 +186,7 @@ extension Membership {
 
     // MARK: One bucket
 
-    /// Compares one bucket with this node's own: asks for what is newer there, tells what is newer here.
+    /// Compares one bucket with this node's: requests the peer's newer records and sends the newer local ones.
     mutating func bucketReceived(
         _ index: UInt16, of count: UInt16, _ statuses: [MemberStatus], from origin: Origin, at now: MonotonicInstant
     ) {

@@ -1,29 +1,32 @@
 package import ClusterModel
 
-/// Datagrams: records of type (1 byte), length (varint) and body.
+/// Encodes datagrams as records of type (1 byte), length (varint) and body.
 ///
-/// Who sent them and under which boot says the seal around them, which also has the version of all this. Unknown types
-/// are skipped, so that records can be added.
+/// The encrypted envelope carries the sender, its boot ID and the format version. Unknown record types are skipped, so
+/// a later release can add some.
 package enum GossipCodec {
-    /// Of state messages.
+    /// The format version of state messages.
     static let version: UInt8 = 1
-    /// Type and two bytes of length.
+    /// The type and up to two bytes of length.
     static let frameBytesMax = 3
-    /// A ping with its frame.
+    /// The size of a framed ping.
     static let pingBytes = 32
-    /// A vouch with its frame.
+    /// The size of a framed vouch.
     static let vouchBytes = 18
-    /// Records of one datagram that are looked at; more are dropped with the datagram.
+    /// A datagram with more records is dropped.
     static let recordsMax = 128
-    /// Records that make this node send something each; the rest of the kind is ignored (SWIM has no such bound, a
-    /// reflected or hostile datagram would be amplified).
+    /// The maximum number of records per datagram that get a reply; the rest are ignored.
+    ///
+    /// SWIM has no such bound, so it would amplify a reflected or hostile datagram.
     static let requestsMax = 8
-    /// The same from an address that its sender does not advertise: each answer is a datagram with a header and a seal.
+    /// The same limit for a source address that the sender does not advertise.
+    ///
+    /// Each reply costs a header and an envelope.
     static let unverifiedRequestsMax = 1
-    /// Ages are sent in hundredths of a second; 655 s and more look alike.
+    /// Ages are sent in hundredths of a second and saturate at 655 s.
     private static let ageUnitNanoseconds: Int64 = 10_000_000
 
-    /// The record with its frame.
+    /// Encodes a record with its frame.
     static func encode(_ record: GossipRecord) -> [UInt8] {
         var body = ByteWriter(capacity: 128)
         let type = encodeBody(record, into: &body)

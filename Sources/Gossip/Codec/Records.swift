@@ -1,6 +1,6 @@
 package import ClusterModel
 
-/// A member's own word: what it is, under which boot and incarnation.
+/// A member's announcement of itself: its metadata, boot ID and incarnation.
 package struct AliveRecord: Hashable, Sendable {
     var id: PeerID
     var bootID: UInt64
@@ -25,7 +25,7 @@ package struct AliveRecord: Hashable, Sendable {
         self.init(id: member.id, bootID: member.bootID, incarnation: member.incarnation, metadata: member.metadata)
     }
 
-    /// The same without metadata, for those who know it.
+    /// The short form without metadata, for members that already have it.
     var refutation: GossipRecord { .refute(id, bootID: bootID, incarnation: incarnation) }
 
     init(from reader: inout ByteReader) throws(CodecError) {
@@ -36,7 +36,9 @@ package struct AliveRecord: Hashable, Sendable {
     }
 }
 
-/// Somebody's word about a member, for all to hear; for `left` the accuser is the member itself.
+/// A broadcast statement that a member is suspect, dead or has left.
+///
+/// For `left`, the accuser is the member itself.
 package struct MemberClaim: Hashable, Sendable {
     enum Kind: Hashable, Sendable { case suspect, dead, left }
 
@@ -46,7 +48,7 @@ package struct MemberClaim: Hashable, Sendable {
     var incarnation: UInt32
     var accuser: PeerID
     var evidence = Suspicion.Evidence.silence
-    /// How many had failed to reach the subject when this was written.
+    /// The number of nodes that had failed to reach the subject.
     var accusers: UInt8 = 1
 
     static let byteCount = 30
@@ -59,7 +61,7 @@ extension MemberClaim {
     }
 }
 
-/// A failed probe, told to a few only.
+/// A report of a failed probe that is sent only to a few confirmers.
 package struct Accusation: Hashable, Sendable {
     var subject: PeerID
     var bootID: UInt64
@@ -74,25 +76,25 @@ extension Accusation {
     }
 }
 
-/// An opaque record of the layer above, named by its origin, boot and number.
+/// An opaque broadcast of the layer above, identified by origin, boot ID and sequence number.
 package struct UserRecord: Hashable, Sendable {
     var origin: PeerID
     var bootID: UInt64
     var sequence: UInt32
     var bytes: [UInt8]
-    /// Worth a datagram of its own; else it waits for its like at every hop.
+    /// Whether it is pushed at once; otherwise it is batched at every hop.
     var isUrgent = true
 }
 
-/// What a probe and its answer share: a look at the sender's table and its load.
+/// The body of a ping or an ack: a summary of the sender's table, and its load.
 package struct ProbePayload: Hashable, Sendable {
-    /// Random; the ack repeats it, so that an old or forged ack matches nothing.
+    /// A random number that the ack repeats, so that a stale or forged ack matches no probe.
     var number: UInt32
     /// XOR over the members that are up; see `MemberTable.stateHash`.
     var stateHash: UInt64
-    /// Members that the sender knows as up, itself included.
+    /// The number of members that are up in the sender's table, including the sender.
     var upCount: UInt16
-    /// Root over the cache maps that the sender knows.
+    /// The root hash over the cache maps that the sender knows.
     var mapRoot: UInt32
     var load: LoadRecord
 
@@ -123,7 +125,7 @@ package struct ProbePayload: Hashable, Sendable {
     }
 }
 
-/// What one node knows of a member, in short.
+/// A member's entry in a table, without metadata.
 package struct MemberStatus: Hashable, Sendable {
     var id: PeerID
     var bootID: UInt64
@@ -134,12 +136,12 @@ package struct MemberStatus: Hashable, Sendable {
 }
 
 extension MemberStatus {
-    /// How another table's standing of a member differs from this table's.
+    /// The relation of a peer's status of a member to the local one.
     enum Difference: Hashable, Sendable {
         case same, newer, older
-        /// The end of a boot means nothing to a table that does not know that boot; a whole record has it.
+        /// The boot IDs differ and one side has a tombstone; only the full record can resolve that.
         case otherBoot
-        /// Dead here, and up there or dead under an older incarnation.
+        /// The member is dead locally, and at the peer either up or dead with an older incarnation.
         case deadHere
         case deadThere, leftThere
     }
@@ -162,7 +164,7 @@ extension MemberStatus {
 
 /// One record of a datagram.
 package enum GossipRecord: Hashable, Sendable {
-    /// Whether it makes the receiver send something of its own.
+    /// Whether the record makes the receiver send a datagram.
     var needsReply: Bool {
         switch self {
         case .ping, .indirectProbe, .accuse, .buckets, .want: true
@@ -170,12 +172,12 @@ package enum GossipRecord: Hashable, Sendable {
         }
     }
 
-    /// Told as often as news of members is.
+    /// Whether the record is retransmitted as often as a membership update.
     var isHurried: Bool {
         if case .user(let user) = self { user.isUrgent } else { true }
     }
 
-    /// Never held back: a refutation too late is a death.
+    /// Whether the record bypasses the rate limit, because a late refutation gets a member declared dead.
     var isUrgent: Bool {
         switch self {
         case .refute, .claim: true
@@ -183,46 +185,49 @@ package enum GossipRecord: Hashable, Sendable {
         }
     }
 
-    /// Answer with an ack to the source address.
+    /// Requests an ack to the source address.
     case ping(ProbePayload)
-    /// `seenAt`: where the ping came from, when that is none of the addresses that its sender advertises.
+    /// `seenAt` is the ping's source address if its sender does not advertise that address.
     case ack(incarnation: UInt32, ProbePayload, seenAt: PeerAddress?)
-    /// An ack without a pulse, for an address that its sender does not advertise and that may be a victim's: no longer
-    /// than any ping.
+    /// A short ack without payload, for an unadvertised and possibly spoofed address.
+    ///
+    /// It is never longer than a ping.
     case echo(number: UInt32, incarnation: UInt32, seenAt: PeerAddress?)
-    /// Probe `subject` for me; answer with vouch or nack under `number`.
+    /// Asks the receiver to probe `subject` and to reply with a vouch or nack for `number`.
     case indirectProbe(number: UInt32, subject: PeerID)
-    /// The subject answered the relay under this boot and incarnation.
+    /// The subject answered the relay with this boot ID and incarnation.
     case vouch(number: UInt32, bootID: UInt64, incarnation: UInt32)
-    /// The subject did not answer the relay; but the relay lives.
+    /// The subject did not answer the relay.
+    ///
+    /// The nack shows that the relay is reachable.
     case nack(number: UInt32)
-    /// Probe the subject and say `confirm` or `clear`.
+    /// Asks the receiver to probe the subject and to reply with `confirm` or `clear`.
     case accuse(Accusation)
-    /// I do not reach the subject either.
+    /// The sender cannot reach the subject either.
     case confirm(Accusation)
-    /// The subject answered me, under this boot and incarnation.
+    /// The subject answered the sender with this boot ID and incarnation.
     case clear(subject: PeerID, bootID: UInt64, incarnation: UInt32)
     case alive(AliveRecord)
-    /// The subject is alive under a higher incarnation; its metadata is what it was.
+    /// The subject is alive with a higher incarnation and unchanged metadata.
     case refute(PeerID, bootID: UInt64, incarnation: UInt32)
     case claim(MemberClaim)
-    /// Another's load, and how old it was when it left here.
+    /// A member's load, and its age when the record was sent.
     case load(PeerID, bootID: UInt64, LoadRecord, age: Duration)
     case user(UserRecord)
-    /// The sender's own.
+    /// The sender's cache summary.
     case cacheSummary(CacheSummary)
-    /// Hashes over shares of the sender's table: a look for the difference of two tables.
+    /// The bucket hashes of the sender's table, for finding differences.
     case buckets([UInt32])
-    /// All that the sender knows in one of `of` buckets.
+    /// The sender's statuses in one of `of` buckets.
     case bucket(index: UInt16, of: UInt16, [MemberStatus])
-    /// Send the alive records of these.
+    /// Requests the alive records of these members.
     case want([PeerID])
-    /// For the receiver alone.
+    /// An opaque record of the layer above, for the receiver only.
     case direct([UInt8])
 }
 
 extension GossipRecord {
-    /// What brings another table to what this one says of a member.
+    /// Creates the record that updates another table to this state of the member.
     init(describing member: Member, by sender: PeerID) {
         switch member.state {
         case .alive, .suspect: self = .alive(AliveRecord(member))

@@ -1,11 +1,13 @@
 package import ClusterModel
 
-/// The whole member table as one message of a stream: push and pull have the same form.
+/// The full member table as one stream message; push and pull have the same format.
 ///
-/// Encoding: version, sender's id and boot id, count, then per member its state, alive record, load record and its age
-/// in hundredths of a second, holdings, and for the down for how many seconds they have been (u32).
+/// The encoding is version, sender ID, boot ID and count. Then follow per member: state, alive record, load record,
+/// load age in hundredths of a second, cache summary, and for a tombstone its age in seconds (u32).
 package struct StateMessage: Hashable, Sendable {
-    /// Below a stream message's 1 MiB; members beyond it are left out, the next exchange starts elsewhere.
+    /// The size limit, below the 1 MiB of a stream message.
+    ///
+    /// Further members are omitted; the next exchange starts at another position.
     static let bytesMax = 1_000_000
     static let membersMax = MemberTable.membersMax
 
@@ -13,12 +15,13 @@ package struct StateMessage: Hashable, Sendable {
         var state: Member.State
         var alive: AliveRecord
         var load: LoadRecord
-        /// Hundredths of a second, 65,535 for unknown.
+        /// In hundredths of a second; 65,535 means unknown.
         var loadAge: UInt16
         var cacheSummary: CacheSummary
-        /// Seconds since the sender heard that it died or left; 0 for who is up.
+        /// The age of the tombstone in seconds; 0 for a member that is up.
         ///
-        /// All forget a tombstone at about the same time: one that began anew with each hearer would never end.
+        /// All nodes expire a tombstone at about the same time. If each receiver restarted its age, it would never
+        /// expire.
         var downAge: UInt32 = 0
 
         static let ageUnknown = UInt16.max
@@ -83,7 +86,7 @@ package struct StateMessage: Hashable, Sendable {
 }
 
 extension StateMessage.Entry {
-    /// `downSince` is when it died or left, nil while it is up.
+    /// `downSince` is the time at which the member died or left; nil while it is up.
     init(_ member: Member, downSince: MonotonicInstant? = nil, at now: MonotonicInstant) {
         let hundredths = member.loadAge(at: now).map { min($0.nanoseconds / 10_000_000, Int64(Self.ageUnknown) - 1) }
         self.init(
@@ -92,7 +95,7 @@ extension StateMessage.Entry {
         downAge = downSince.map { UInt32(clamping: (now - $0).nanoseconds / 1_000_000_000) } ?? 0
     }
 
-    /// The entry as somebody's word about the member.
+    /// Converts the entry to a claim about the member.
     func claim(_ kind: MemberClaim.Kind, by accuser: PeerID) -> MemberClaim {
         MemberClaim(
             kind: kind, subject: alive.id, bootID: alive.bootID, incarnation: alive.incarnation, accuser: accuser)

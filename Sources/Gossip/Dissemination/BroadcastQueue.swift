@@ -1,15 +1,15 @@
-/// The news of one class, those told least first and among them the oldest.
+/// The pending broadcasts of one class, ordered by fewest transmissions and then by age.
 struct BroadcastQueue: Sendable {
     private struct Item: Sendable {
         let bytes: [UInt8]
         let isExempt: Bool
-        /// It is sent no more often than this, whatever the class allows.
+        /// The item's own retransmit limit, which applies in addition to that of its class.
         let limit: Int
         var version: UInt64
         var transmissions = 0
-        /// Copies that go out at once, without waiting for a probe to ride on.
+        /// The remaining eager transmissions, which do not wait for a probe to piggyback on.
         var pushesLeft: Int
-        /// The round in which it was sent last: once per round.
+        /// The last round in which it was sent; an item is sent once per round.
         var round: UInt64 = 0
     }
 
@@ -19,21 +19,23 @@ struct BroadcastQueue: Sendable {
     }
 
     private var items: [Dissemination.Key: Item] = [:]
-    /// By number of transmissions; places of items that were replaced or moved stay until they are met.
+    /// The items by number of transmissions.
+    ///
+    /// Slots of replaced or moved items are removed lazily.
     private var levels: [[Place]] = []
     private var versions: UInt64 = 0
     private var round: UInt64 = 0
     private var cursor = (level: 0, offset: 0)
-    /// Places in `levels`, the outdated included.
+    /// The number of slots in `levels`, including stale ones.
     private(set) var placed = 0
-    /// Items still to be met that want to be pushed.
+    /// The number of items after the cursor that have pushes left.
     private var pushesAhead = 0
-    /// Items that still want to be pushed.
+    /// The number of items that have pushes left.
     private(set) var pushes = 0
-    /// Items that the token bucket does not hold back, and those of them still to be met.
+    /// The number of items that bypass the rate limit, in total and after the cursor.
     private var exempts = 0
     private var exemptsAhead = 0
-    /// The token bucket refused something since the last `rewind`.
+    /// Whether the token bucket refused an item since the last `rewind`.
     private(set) var wasThrottled = false
 
     var isEmpty: Bool { items.isEmpty }
@@ -56,7 +58,7 @@ struct BroadcastQueue: Sendable {
         if gone.isExempt { exempts -= 1 }
     }
 
-    /// Drops the oldest above `limit`; returns how many.
+    /// Drops the oldest items above `limit` and returns their number.
     mutating func trim(to limit: Int) -> Int {
         var dropped = 0
         while items.count > limit, let oldest = items.min(by: { $0.value.version < $1.value.version }) {
@@ -80,7 +82,7 @@ struct BroadcastQueue: Sendable {
         }
     }
 
-    /// Looks at all records again; those sent in this round are passed over.
+    /// Resets the cursor; items that were sent in this round are still skipped.
     mutating func rewind() {
         cursor = (0, 0)
         pushesAhead = pushes
@@ -88,10 +90,10 @@ struct BroadcastQueue: Sendable {
         wasThrottled = false
     }
 
-    /// The next record that fits `room` and was not yet sent in this round; none beyond `credit`.
+    /// Returns the next record that fits `room` and `credit` and was not sent in this round.
     ///
-    /// What the token bucket refuses is passed over until the next `rewind`, and with it all that is not exempt behind it:
-    /// a refutation does not wait for it, nothing else overtakes it.
+    /// Once the token bucket refuses an item, only exempt items are returned until the next `rewind`. So a refutation
+    /// never waits, and nothing else overtakes the refused item.
     mutating func next(
         room: Int, credit: Int, pushesOnly: Bool, limit: Int, tokens: inout GossipBudget
     )
@@ -116,7 +118,7 @@ struct BroadcastQueue: Sendable {
                 pass(item)
                 continue
             }
-            // A longer record waits for its class to save up; what follows it waits with it, in order.
+            // A long record waits until its class has enough credit, and blocks the records after it.
             guard item.bytes.count <= credit else { return nil }
             guard item.isExempt || tokens.take(item.bytes.count) else {
                 wasThrottled = true
@@ -126,7 +128,7 @@ struct BroadcastQueue: Sendable {
             cursor.offset += 1
             item.round = round
             item.transmissions += 1
-            // What stays is met once more in this pass, at its next level, and counts as ahead until then.
+            // A remaining item is visited again at its next level, so it still counts as ahead of the cursor.
             if pushesOnly {
                 item.pushesLeft -= 1
                 if item.pushesLeft == 0 { (pushes, pushesAhead) = (pushes - 1, pushesAhead - 1) }

@@ -1,35 +1,35 @@
 internal import ClusterModel
 
-/// News on its way: what to put into the datagrams that leave, a bounded number of times each.
+/// Selects the broadcasts for outgoing datagrams and limits their retransmissions.
 ///
-/// Classes share the bytes by deficit round robin, membership 4 : load 2 : user 2, so that none starves another; within
-/// a class what was told least goes first. All but refutations and accusations pay from one token bucket per node, and
-/// so does what mends tables by datagrams.
+/// The classes share the bytes by deficit round robin (membership 4 : load 2 : user 2), so none starves. Within a
+/// class, the least transmitted item goes first. One token bucket per node limits all broadcasts and datagram repairs,
+/// except refutations and accusations.
 struct Dissemination: Sendable {
-    /// Newer news under the same key takes the place of the older.
+    /// Identifies a broadcast; a newer one with the same key replaces the older.
     enum Key: Hashable, Sendable {
-        /// Alive, dead or left: the last word on a member.
+        /// The latest alive, dead or left record of a member.
         case status(PeerID)
         case suspect(PeerID)
         case load(PeerID)
         case user(PeerID, UInt32)
     }
 
-    /// Eager copies: 2 members in each of 4 rounds leave out one member in 3,000, e^−8, within 0.25 s.
+    /// Pushing to 2 members in each of 4 rounds misses one member in 3,000 (e^−8) and takes 0.25 s.
     static let pushFanOut = 2
     static let pushRounds = 4
-    /// The layer above finds the one member in 50 that 4 copies leave out, and fetches what it lacks.
+    /// Four copies miss one member in 50; the layer above detects that and fetches the record.
     static let batchedPushRounds = 2
     static let batchedPiggybacks = 0
     static let pushDelay: Duration = .milliseconds(15)
     static let pushInterval: Duration = .milliseconds(40)
-    /// Records that are not urgent wait this long for company.
+    /// The time for which records that are not urgent are batched.
     static let batchDelay: Duration = .milliseconds(250)
-    /// Datagrams to one member in one round: a burst of 8 fits the receive buffer of any socket.
+    /// The maximum number of datagrams to one member per round; a burst of 8 fits any socket's receive buffer.
     static let pushDatagramsMax = 8
-    /// User records that wait; the oldest leave first.
+    /// The maximum number of queued user records.
     ///
-    /// The layer above repairs what is lost.
+    /// The oldest are dropped, and the layer above repairs the loss.
     static let userItemsMax = 512
 
     private var queues = [BroadcastQueue(), BroadcastQueue(), BroadcastQueue()]
@@ -46,7 +46,7 @@ struct Dissemination: Sendable {
         tokens = GossipBudget(perSecond: bytesPerSecond, at: now)
     }
 
-    /// Whether a datagram of so many bytes may leave now; pays for it.
+    /// Takes tokens for a datagram of this size, and returns whether it may be sent now.
     mutating func admits(_ bytes: Int, at now: MonotonicInstant) -> Bool {
         tokens.refill(at: now)
         if tokens.take(bytes) { return true }
@@ -59,7 +59,7 @@ struct Dissemination: Sendable {
 
     var wantsPush: Bool { queues.contains { $0.pushes > 0 } }
 
-    /// Adds a framed record; returns how many user records had to go for it.
+    /// Queues a framed record and returns the number of user records that were dropped for it.
     mutating func enqueue(
         _ bytes: [UInt8], as key: Key, pushing: Bool = true, isExempt: Bool = false, isHurried: Bool = true
     ) -> Int {
@@ -79,12 +79,12 @@ struct Dissemination: Sendable {
         return 0
     }
 
-    /// Times that one item is sent in a cluster with `members` up: the pushes, then 3 + ½ log2 n rides.
+    /// The number of transmissions per item with `members` up: the pushes, then 3 + ½ log2 n piggybacks.
     static func retransmitLimit(members: Int) -> Int {
         pushFanOut * pushRounds + 3 + (Int.bitWidth - members.leadingZeroBitCount) / 2
     }
 
-    /// Framed records for one or more datagrams of `budget` bytes each; no item twice.
+    /// Returns framed records for one or more datagrams of `budget` bytes each, without duplicates.
     mutating func take(
         datagrams: Int, budget: Int, members: Int, pushesOnly: Bool, at now: MonotonicInstant?
     ) -> [[[UInt8]]] {
@@ -101,14 +101,14 @@ struct Dissemination: Sendable {
         return result
     }
 
-    /// One datagram: first each class what it has saved up, then whatever fits, so that nothing is left unused.
+    /// Fills one datagram: first each class up to its credit, then whatever else fits.
     private mutating func fill(_ budget: Int, pushesOnly: Bool, limit: Int) -> [[UInt8]] {
         var room = budget
         var records: [[UInt8]] = []
         turn = (turn + 1) % queues.count
         let order = queues.indices.map { (turn + $0) % queues.count }
         for index in order {
-            // A class with nothing to say saves nothing; one with a long record saves up for it.
+            // An empty class accumulates no credit; a class with a long record accumulates credit for it.
             let share = budget * Self.weights[index] / Self.weightsSum
             deficits[index] = queues[index].isEmpty ? 0 : min(2 * budget, deficits[index] + share)
             queues[index].rewind()
@@ -132,9 +132,9 @@ struct Dissemination: Sendable {
     }
 }
 
-/// Bytes that news and repairs may still use: a record that they do not cover is held back.
+/// The token bucket that rate-limits broadcasts and repairs.
 ///
-/// A token bucket of two seconds' worth that is never overdrawn.
+/// It holds two seconds' worth of bytes and is never overdrawn.
 struct GossipBudget: Hashable, Sendable {
     private let perSecond: Int
     private var available: Int
@@ -154,7 +154,7 @@ struct GossipBudget: Hashable, Sendable {
         refilledAt = now
     }
 
-    /// Pays for so many bytes, or says that they must wait.
+    /// Takes tokens for `bytes`; returns false if there are too few.
     mutating func take(_ bytes: Int) -> Bool {
         guard available >= bytes else { return false }
         available -= bytes
@@ -162,7 +162,7 @@ struct GossipBudget: Hashable, Sendable {
     }
 }
 
-/// Which of an origin's last user records have been seen: each is delivered and passed on once.
+/// Tracks the recent user records of one origin, so that each is delivered and forwarded once.
 struct DeduplicationWindow: Hashable, Sendable {
     private var highest: UInt32 = 0
     /// Bit i of word w: `highest` − (64 w + i) has been seen.
@@ -170,9 +170,9 @@ struct DeduplicationWindow: Hashable, Sendable {
 
     static let width = 256
 
-    /// Whether `sequence` is new; marks it.
+    /// Marks `sequence` as seen and returns whether it was new.
     ///
-    /// What is older than the window counts as seen.
+    /// Numbers older than the window count as seen.
     mutating func admit(_ sequence: UInt32) -> Bool {
         guard sequence > 0 else { return false }
         if seen.isEmpty { seen = [UInt64](repeating: 0, count: Self.width / 64) }

@@ -1,18 +1,16 @@
 internal import ClusterModel
 
-/// What a node puts out: effects in the order in which they must happen, and news that waits for its turn.
-///
-/// It counts what leaves.
+/// Collects a node's output: ordered effects, queued broadcasts and the counters for both.
 struct Outbox: Sendable {
-    /// What a datagram is for, in the counters.
+    /// The traffic class of a datagram in the counters.
     enum Use { case probing, membership, repair, direct }
 
-    /// Plaintext bytes of the longest datagram.
+    /// The maximum plaintext size of a datagram.
     let datagramBytesMax: Int
     var effects: [Membership.Effect] = []
     var counters = GossipCounters()
     var dissemination: Dissemination
-    /// When news is pushed next; nil when none waits for it.
+    /// The time of the next push; nil if no broadcast needs one.
     var nextPushAt: MonotonicInstant?
 
     init(datagramBytesMax: Int, bytesPerSecond: Int, at now: MonotonicInstant) {
@@ -20,7 +18,7 @@ struct Outbox: Sendable {
         dissemination = Dissemination(bytesPerSecond: bytesPerSecond, at: now)
     }
 
-    /// All counters, those of the news that ride and are pushed included.
+    /// All counters, including the bytes of piggybacked and pushed broadcasts.
     var report: GossipCounters {
         var report = counters
         let updates = dissemination.sentBytes
@@ -40,9 +38,9 @@ struct Outbox: Sendable {
         sendFramed(framed, to: address)
     }
 
-    /// Sends the records of a probe or its answer, with as much news as fits behind them.
+    /// Sends a probe or its reply, and piggybacks as many broadcasts as fit.
     ///
-    /// The token bucket is filled up first if `now` is given.
+    /// If `now` is given, the token bucket is refilled first.
     mutating func send(
         _ records: [GossipRecord], to address: PeerAddress, piggybackingFor membersUp: Int, at now: MonotonicInstant? = nil
     ) {
@@ -55,9 +53,9 @@ struct Outbox: Sendable {
         sendFramed(framed, to: address)
     }
 
-    /// Sends records that mend a table, in as few datagrams as hold them.
+    /// Sends repair records in as few datagrams as possible.
     ///
-    /// What the token bucket holds back comes with the next comparison.
+    /// Records that the token bucket refuses are left to the next comparison.
     mutating func sendPacked(_ records: [GossipRecord], to address: PeerAddress, at now: MonotonicInstant) {
         var batch: [GossipRecord] = []
         var size = 0
@@ -97,17 +95,17 @@ struct Outbox: Sendable {
         effects.append(.send(writer.bytes, to: address))
     }
 
-    // MARK: News
+    // MARK: Broadcasts
 
-    /// Lets a record ride on what is sent anyway, and with `pushing` has it pushed after `delay`.
+    /// Queues a record for piggybacking and, with `pushing`, schedules a push after `delay`.
     ///
-    /// It takes the place of older news under the same key.
+    /// The record replaces an older one with the same key.
     mutating func gossip(
         _ record: GossipRecord, as key: Dissemination.Key, pushing: Bool = true, delay: Duration = Dissemination.pushDelay,
         at now: MonotonicInstant
     ) {
         let bytes = GossipCodec.encode(record)
-        // A record of a member with larger packets does not fit ours; whoever has larger ones spreads it.
+        // The record is from a member with a larger packet limit; members with such a limit spread it.
         guard bytes.count <= datagramBytesMax else {
             counters.dropped.tooLong += 1
             return
@@ -123,14 +121,14 @@ struct Outbox: Sendable {
         nextPushAt = nextPushAt.map { min($0, due) } ?? due
     }
 
-    /// Spreads a user record; one that is not urgent waits for its like at every hop.
+    /// Broadcasts a user record; one that is not urgent is batched at every hop.
     mutating func gossip(_ user: UserRecord, at now: MonotonicInstant) {
         gossip(
             .user(user), as: .user(user.origin, user.sequence),
             delay: user.isUrgent ? Dissemination.pushDelay : Dissemination.batchDelay, at: now)
     }
 
-    /// Sends the news that wants to be pushed to these members; what is left follows after `pushInterval`.
+    /// Pushes pending broadcasts to these addresses; the remainder follows after `pushInterval`.
     mutating func push(to addresses: [PeerAddress], membersUp: Int, at now: MonotonicInstant) {
         for address in addresses {
             let datagrams = dissemination.take(
@@ -138,7 +136,7 @@ struct Outbox: Sendable {
                 pushesOnly: true, at: now)
             for records in datagrams { sendFramed(records, to: address) }
         }
-        // A node without company waits for the first news that a newcomer gives cause for.
+        // A node without peers stops pushing until a join creates the next broadcast.
         nextPushAt = dissemination.wantsPush && !addresses.isEmpty ? now + Dissemination.pushInterval : nil
     }
 }

@@ -1,15 +1,15 @@
 internal import ClusterModel
 
-/// What others say of third members: accusations, signs of life, suspicions and verdicts.
+/// Handles other nodes' reports about third members: accusations, signs of life, suspicions and verdicts.
 extension FailureDetector {
     // MARK: Accusations
 
-    /// Says what this node knows of somebody else's suspect, or has a look.
+    /// Answers an accusation from local knowledge, or probes its subject.
     mutating func accusationReceived(
         _ accusation: Accusation, from origin: Origin, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         guard accusation.subject != local.id else {
-            // No news for all: a word to who asked is enough while it is private.
+            // The accusation is private, so a reply to the accuser is enough.
             let clear = GossipRecord.clear(subject: local.id, bootID: local.bootID, incarnation: local.own.incarnation)
             return local.outbox.send([clear], to: origin.source)
         }
@@ -18,7 +18,7 @@ extension FailureDetector {
         else { return }
         let member = entry.member
         if !member.isUp {
-            // Decided here already.
+            // This node already considers the member down.
             guard member.incarnation <= accusation.incarnation else { return }
             local.outbox.send([.confirm(accusation)], to: origin.source)
         } else if member.incarnation > accusation.incarnation
@@ -49,7 +49,7 @@ extension FailureDetector {
 
     // MARK: Signs of life
 
-    /// The accused showed itself to this node, or to somebody who says so.
+    /// Handles a direct or relayed sign of life from an accused member.
     mutating func handleAlive(
         _ id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant, as local: inout LocalNode
     ) {
@@ -62,7 +62,7 @@ extension FailureDetector {
             local.outbox.counters.accusationsCleared += 1
             return setSuspicion(nil, of: id, as: &local)
         }
-        // It lives, but its refutation is still to come: at least another period, also for one that was stopped.
+        // The member is alive but has not refuted yet. It gets at least one more period, even if it was paused.
         var longer = suspicion
         longer.finalProbeEndsAt = nil
         let due = suspicion.deadline(local.configuration, membersUp: local.table.up.count)
@@ -71,18 +71,18 @@ extension FailureDetector {
         setSuspicion(longer, of: id, as: &local)
     }
 
-    /// The member itself showed a higher incarnation in an ack; its alive record will say the same.
+    /// Applies a higher incarnation from the member's ack without waiting for its alive record.
     mutating func refuted(
         _ before: Member, incarnation: UInt32, at now: MonotonicInstant, as local: inout LocalNode
     ) {
-        // New metadata takes a step in the upper half: only a whole record can bring it.
+        // A change in the upper 16 bits means new metadata, which only a full alive record carries.
         guard incarnation >> 16 == before.incarnation >> 16 else { return }
         var alive = AliveRecord(before)
         alive.incarnation = incarnation
         receive(alive, at: now, as: &local)
     }
 
-    /// Takes another member's own word.
+    /// Applies another member's alive record.
     mutating func receive(
         _ alive: AliveRecord, rebroadcast rebroadcasts: Bool = true, at now: MonotonicInstant, as local: inout LocalNode
     ) {
@@ -117,7 +117,7 @@ extension FailureDetector {
 
     // MARK: Claims
 
-    /// Takes somebody's word that another member is suspect, dead or gone.
+    /// Applies a claim that another member is suspect, dead or has left.
     mutating func receive(_ claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode) {
         precondition(claim.subject != local.id, "\(claim.subject) hears of itself as of another")
         guard let entry = local.table[claim.subject], entry.member.bootID == claim.bootID else { return }
@@ -129,7 +129,7 @@ extension FailureDetector {
             guard entry.member.isUp, claim.incarnation >= entry.member.incarnation else { return }
             let isDue = local.table.suspicions[claim.subject]?.expects(
                 claim, lastContact: entry.lastContact, local.configuration, at: now)
-            // The word of the accused's own kernel that the process is gone needs no suspicion before it.
+            // A refused connection proves that the process is gone, so it needs no earlier suspicion.
             guard claim.evidence == .refused || isDue == true else {
                 return challenge(claim, isVerdict: true, at: now, as: &local)
             }
@@ -140,11 +140,10 @@ extension FailureDetector {
         }
     }
 
-    /// Learnt by comparing tables: the other side of a healed partition calls ours dead.
+    /// Probes a live member that a peer considers dead, for example after a partition.
     ///
-    /// Such a word is an accusation to be refuted, no verdict; otherwise both halves would first kill each other's
-    /// members. The accused is asked at once. With `isVerdict` somebody has just decided, and a look of this node that
-    /// fails suffices.
+    /// The claim is treated as an accusation, not as a verdict; otherwise both sides would first declare each other's
+    /// members dead. With `isVerdict`, a peer has just decided, and one failed probe is enough to accept that.
     mutating func challenge(
         _ claim: MemberClaim, isVerdict: Bool = false, at now: MonotonicInstant, as local: inout LocalNode
     ) {
@@ -156,7 +155,9 @@ extension FailureDetector {
         if isVerdict { prober.expect(claim, on: claim.subject) }
     }
 
-    /// All hear of a suspect; the accuser gives the verdict, the others wait for it.
+    /// Applies a public suspicion.
+    ///
+    /// The accuser gives the verdict; the other nodes wait for it.
     private mutating func suspect(
         _ entry: MemberTable.Entry, by claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode
     ) {

@@ -1,14 +1,14 @@
 internal import ClusterModel
 
-/// Decides which members are suspect and dead, from failed probes and from what others say.
+/// Decides which members are suspect or dead, from failed probes and the reports of peers.
 ///
-/// Accusations are private until a second accuser confirms them; one accuser gives the verdict, after a last look.
+/// An accusation is private until a second accuser confirms it. One accuser gives the verdict, after a final probe.
 struct FailureDetector: Sendable {
     var prober = Prober()
-    /// The earliest instant at which an accusation may need attention.
+    /// The earliest time at which an accusation may need processing.
     private(set) var nextSuspicionDeadline: MonotonicInstant?
 
-    /// Members that are asked at once to confirm an accusation.
+    /// The number of members that are asked at once to confirm an accusation.
     private static let confirmers = 5
 
     /// Begins, changes or ends the accusation of a member.
@@ -20,9 +20,9 @@ struct FailureDetector: Sendable {
         nextSuspicionDeadline = nextSuspicionDeadline.map { min($0, due) } ?? due
     }
 
-    /// This process stood still for so long: only what all know of a member counts, and it gets the time back.
+    /// Handles a pause of this process: drops private accusations and extends public suspicions by `late`.
     mutating func compensatePause(for late: Duration, at now: MonotonicInstant, as local: inout LocalNode) {
-        // Answers may lie unread in the socket: nobody is accused for what happened meanwhile.
+        // Acks may be unread in the socket, so the running probes prove nothing.
         prober.endAll()
         for id in local.table.accused {
             guard local.table.suspicions[id]?.isPublic == true else {
@@ -36,7 +36,7 @@ struct FailureDetector: Sendable {
 
     // MARK: Probes
 
-    /// Takes probes on to their next stages, and does what follows from those that failed.
+    /// Advances the probes to their next stages and handles those that failed.
     mutating func advanceProbes(at now: MonotonicInstant, as local: inout LocalNode) {
         var index = 0
         while let failure = prober.nextFailure(from: &index, at: now, as: &local) {
@@ -48,7 +48,7 @@ struct FailureDetector: Sendable {
         _ probe: Probe, _ entry: MemberTable.Entry, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         local.outbox.counters.probesFailed += 1
-        // Its kernel answered: the fault is not on this side.
+        // A nack or a TCP response shows that this node's own network works.
         if probe.nacks == 0, probe.evidence == .silence, !probe.relays.isEmpty { prober.health.probeFailedWithoutNack() }
         if probe.purpose == .final, local.table.suspicions[probe.subject]?.isOwn == true {
             return finalProbeFailed(probe, entry, at: now, as: &local)
@@ -63,11 +63,11 @@ struct FailureDetector: Sendable {
         {
             return markDown(entry, by: verdict, to: .dead, at: now, as: &local)
         }
-        // A confirmer leaves the accusing to who asked it.
+        // A confirmer leaves the accusation to its requester.
         if probe.purpose != .confirmation { accuse(entry, evidence: probe.evidence, at: now, as: &local) }
     }
 
-    /// Any datagram of a member is a sign of life, and says where the member can be reached.
+    /// Records a datagram from a member as a sign of life, and its source as a working address.
     mutating func recordContact(_ origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
         guard let entry = local.table[origin.id], entry.member.bootID == origin.bootID else { return }
         local.table.update(origin.id) {
@@ -85,7 +85,7 @@ struct FailureDetector: Sendable {
         }
     }
 
-    /// A ping has its answer, one of this node or one for another.
+    /// Handles the ack of a ping, which belongs to an own or a relayed probe.
     mutating func answered(
         _ number: UInt32, incarnation: UInt32, by origin: Origin, at now: MonotonicInstant, as local: inout LocalNode
     ) {
@@ -95,7 +95,7 @@ struct FailureDetector: Sendable {
         prober.datagramAnswered(at: now, as: &local)
     }
 
-    /// A relay reached the subject of a probe.
+    /// Handles a relay's report that it reached the subject of a probe.
     mutating func vouched(
         _ number: UInt32, bootID: UInt64, incarnation: UInt32, by relay: PeerID, at now: MonotonicInstant,
         as local: inout LocalNode
@@ -105,7 +105,7 @@ struct FailureDetector: Sendable {
         probeAnswered(number, by: subject, bootID: bootID, incarnation: incarnation, at: now, as: &local)
     }
 
-    /// An answer of `id` to a probe of this node, direct or by a relay.
+    /// Handles a direct or relayed answer to one of this node's probes.
     mutating func probeAnswered(
         _ number: UInt32, by id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant,
         as local: inout LocalNode
@@ -114,7 +114,9 @@ struct FailureDetector: Sendable {
         handleAlive(id, bootID: bootID, incarnation: incarnation, at: now, as: &local)
     }
 
-    /// Takes the evidence of a connection; returns the member whose table entry is wrong, to exchange states with.
+    /// Handles the result of a TCP probe.
+    ///
+    /// Returns a member whose table entry is outdated, so that the caller exchanges states with it.
     mutating func connectFinished(
         _ token: UInt64, _ outcome: Membership.ConnectOutcome, at now: MonotonicInstant, as local: inout LocalNode
     ) -> PeerID? {
@@ -131,7 +133,7 @@ struct FailureDetector: Sendable {
 
     // MARK: The accuser
 
-    /// Accuses a member that a probe did not reach, or adds to an accusation that is known.
+    /// Accuses a member that a probe did not reach, or confirms an existing accusation.
     mutating func accuse(
         _ entry: MemberTable.Entry, evidence: Suspicion.Evidence, at now: MonotonicInstant, as local: inout LocalNode
     ) {
@@ -142,7 +144,7 @@ struct FailureDetector: Sendable {
             suspicion = known
             suspicion.confirm(by: local.id, evidence: evidence)
             if !known.isOwn {
-                // Whoever was to give the verdict did not, or was not heard: take it over.
+                // The accuser's verdict is overdue or was lost, so this node takes over.
                 let due = known.startedAt + configuration.period * (configuration.suspicionPeriodsMin * known.damping)
                 suspicion.isOwn = known.evidence != .accepted && now >= due
                 suspicion.finalProbeEndsAt = nil
@@ -160,7 +162,9 @@ struct FailureDetector: Sendable {
         confirmed(id, at: now, as: &local)
     }
 
-    /// Asks the next members after a place that all derive alike; each round asks others.
+    /// Requests confirmations from the members after a position that all nodes derive alike.
+    ///
+    /// Each round asks different members.
     private func ask(
         _ suspicion: inout Suspicion, about member: Member, at now: MonotonicInstant, as local: inout LocalNode
     ) {
@@ -178,7 +182,7 @@ struct FailureDetector: Sendable {
         suspicion.asked += Self.confirmers
     }
 
-    /// Tells all, or gives the verdict, when what was added to an accusation suffices.
+    /// Publishes the suspicion or gives the verdict if the accusation has enough confirmations.
     mutating func confirmed(_ id: PeerID, at now: MonotonicInstant, as local: inout LocalNode) {
         guard let suspicion = local.table.suspicions[id], suspicion.isOwn, let entry = local.table[id] else { return }
         if suspicion.isReadyToPublish { publish(suspicion, of: entry, at: now, as: &local) }
@@ -203,11 +207,11 @@ struct FailureDetector: Sendable {
         local.outbox.gossip(.claim(claim), as: .suspect(entry.member.id), at: now)
         guard isNew else { return }
         becameSuspect(entry, evidence: suspicion.evidence, at: now, as: &local)
-        // Buddy system: the accused hears it first and can refute.
+        // Lifeguard's buddy system: the accused is notified first, so that it can refute.
         local.outbox.send([.claim(claim)], to: entry.address)
     }
 
-    /// Takes a member that all hear of for a suspect.
+    /// Marks a member as suspect once its suspicion is public.
     func becameSuspect(
         _ entry: MemberTable.Entry, evidence: Suspicion.Evidence, at now: MonotonicInstant, as local: inout LocalNode
     ) {
@@ -218,7 +222,7 @@ struct FailureDetector: Sendable {
 
     // MARK: The verdict
 
-    /// Looks after the accusations whose time has come: asks again, looks again, or gives the verdict.
+    /// Processes the accusations that are due: requests more confirmations, probes again or gives the verdict.
     mutating func processSuspicions(at now: MonotonicInstant, as local: inout LocalNode) {
         guard local.stage == .running, let due = nextSuspicionDeadline, due <= now else { return }
         let configuration = local.configuration
@@ -227,19 +231,19 @@ struct FailureDetector: Sendable {
                 suspicion.dueAt(configuration, membersUp: local.table.up.count) <= now, let entry = local.table[id]
             else { continue }
             guard suspicion.isOwn else {
-                // The verdict was not heard here: have a look with one's own eyes.
+                // No verdict has arrived, so this node probes the member itself.
                 suspicion.nextConfirmationAt = now + configuration.period * ProbeTiming.bystander
                 setSuspicion(suspicion, of: id, as: &local)
                 prober.start(of: id, for: .challenge, at: now, as: &local)
                 continue
             }
             let deadline = suspicion.deadline(configuration, membersUp: local.table.up.count)
-            // A look that began late, because a confirmation did, is waited for all the same.
+            // The verdict waits for the final probe, even if a late confirmation delayed that probe.
             if let end = suspicion.finalProbeEnd(forVerdictAt: deadline), end <= now {
                 declareDead(id, at: now, as: &local)
             } else {
                 suspicion.finalProbeEndsAt = now + configuration.period * ProbeTiming.finalProbe
-                // The confirmers look once more too.
+                // The confirmers probe once more, too.
                 ask(&suspicion, about: entry.member, at: now, as: &local)
                 setSuspicion(suspicion, of: id, as: &local)
                 prober.start(of: id, for: .final, at: now, as: &local)
@@ -258,7 +262,8 @@ struct FailureDetector: Sendable {
         if probe.evidence == .accepted {
             suspicion.nextConfirmationAt = now + local.configuration.period * ProbeTiming.stalledProbe
         } else if before == .accepted, probe.evidence == .silence {
-            // The kernel too has gone silent, or its answer was lost: the wait begins now, and others are asked at once.
+            // The kernel has stopped answering too, or its answer was lost. Restart the timeout and request
+            // confirmations.
             suspicion.restart(by: local.id, at: now)
             ask(&suspicion, about: entry.member, at: now, as: &local)
         }
@@ -277,7 +282,7 @@ struct FailureDetector: Sendable {
         markDown(entry, by: claim, to: .dead, at: now, as: &local)
     }
 
-    /// Takes a member for dead or gone, and tells all.
+    /// Marks a member as dead or left, and broadcasts that.
     mutating func markDown(
         _ before: MemberTable.Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant,
         as local: inout LocalNode

@@ -1,15 +1,15 @@
 internal import ClusterModel
 
-/// One probe under way.
+/// A probe in progress.
 struct Probe: Hashable, Sendable {
     enum Purpose: Hashable, Sendable {
-        /// The period's turn.
+        /// The regular probe of a period.
         case scheduled
-        /// Asked to confirm somebody's accusation.
+        /// A peer asked this node to confirm an accusation.
         case confirmation
-        /// Somebody says that it is dead.
+        /// A peer claims that the subject is dead.
         case challenge
-        /// The last look before a verdict, or another look at a stalled suspect.
+        /// The last probe before a verdict, or a repeated probe of a stalled suspect.
         case final
     }
 
@@ -20,23 +20,23 @@ struct Probe: Hashable, Sendable {
     let bootID: UInt64
     let purpose: Purpose
     let startedAt: MonotonicInstant
-    /// Local health when it began.
+    /// The local health multiplier at its start.
     let multiplier: Int
     var stage = Stage.direct
     var relays: [PeerID] = []
     var nacks = 0
-    /// What the connection showed so far.
+    /// The result of the TCP probe so far.
     var evidence = Suspicion.Evidence.silence
-    /// Who is waiting for the outcome.
+    /// The peers that wait for the result.
     var requesters: [PeerID] = []
-    /// Somebody's verdict, which this node would not take without a look of its own.
+    /// A peer's verdict, which this node accepts only if the probe fails.
     var verdict: MemberClaim?
-    /// A datagram to the subject could not be sent: the next stage begins without waiting.
+    /// Whether a send to the subject failed, so that the next stage begins at once.
     var isHurried = false
 
     static let requestersMax = 8
 
-    /// When the next stage begins, or the probe has failed.
+    /// The time at which the next stage begins or the probe fails.
     func nextAt(period: Duration) -> MonotonicInstant {
         if isHurried { return startedAt }
         let share =
@@ -49,48 +49,51 @@ struct Probe: Hashable, Sendable {
     }
 }
 
-/// The waits of one probe, as shares of a period, all times local health.
+/// The timing of probes and suspicions, in periods.
+///
+/// The stages of a probe are also multiplied by local health.
 enum ProbeTiming {
-    /// Second ping and the first relay.
+    /// The start of the second ping and the first indirect probe.
     static let relays = 0.10
-    /// Third ping, more relays and the connection.
+    /// The start of the third ping, more indirect probes and the TCP probe.
     static let moreRelays = 0.25
     static let failed = 0.45
     static let relaysFirst = 1
     static let relaysSecond = 3
-    /// A relay says nack after this long.
+    /// A relay sends a nack after this time.
     static let relayTimeout = 0.15
-    /// A member that was heard this many periods ago needs no probe to clear it.
+    /// A member that sent a datagram this recently is cleared without a probe.
     static let recentContact = 0.4
-    /// While too few have spoken, more confirmers are asked this often, in periods.
+    /// The interval for asking more confirmers while too few have answered.
     static let confirmationRetry = 0.7
-    /// The last look begins this long before a verdict, in periods.
+    /// The final probe begins this long before a verdict.
     static let finalProbe = 0.5
-    /// All have known a suspect for about 1.3 periods when the verdict comes; one that comes sooner after its suspicion
-    /// than this is looked into.
+    /// A verdict normally arrives about 1.3 periods after the public suspicion.
+    ///
+    /// One that arrives sooner than this is verified by a probe.
     static let verdictAfter = 1.0
-    /// A stalled suspect is looked at again this often, in periods.
+    /// The interval for probing a stalled suspect.
     static let stalledProbe = 3.0
-    /// A bystander looks for itself when a verdict is this late, in periods.
+    /// A node that is not the accuser probes the suspect itself when the verdict is this late.
     static let bystander = 1.5
 }
 
-/// A probe that this node runs for another.
+/// An indirect probe that this node runs for a peer.
 struct RelayedProbe: Hashable, Sendable {
-    /// Of this node's own ping.
+    /// The number of this node's own ping.
     let number: UInt32
     let subject: PeerID
-    /// Of the requester's probe.
+    /// The number of the requester's probe.
     let requestNumber: UInt32
     let requester: PeerAddress
     let deadline: MonotonicInstant
 }
 
-/// The probes that a node runs for others, in the order in which they were asked for.
+/// The indirect probes that this node runs for peers, oldest first.
 struct RelayedProbes: Hashable, Sendable {
     private(set) var active: [RelayedProbe] = []
 
-    /// Probes under way at once: bounds what others can make this node send.
+    /// The maximum number of concurrent probes, which bounds the traffic that peers can trigger.
     static let countMax = 128
 
     var isFull: Bool { active.count >= Self.countMax }
@@ -100,7 +103,7 @@ struct RelayedProbes: Hashable, Sendable {
         active.append(probe)
     }
 
-    /// Takes out the probe that an answer of `subject` belongs to; nil if there is none.
+    /// Removes and returns the probe that an ack from `subject` belongs to, if any.
     mutating func answered(_ number: UInt32, by subject: PeerID) -> RelayedProbe? {
         guard let index = active.firstIndex(where: { $0.number == number && $0.subject == subject }) else {
             return nil
@@ -108,7 +111,7 @@ struct RelayedProbes: Hashable, Sendable {
         return active.remove(at: index)
     }
 
-    /// Takes out the probes that nobody answered in time.
+    /// Removes and returns the probes that timed out.
     mutating func expired(at now: MonotonicInstant) -> [RelayedProbe] {
         let late = active.filter { $0.deadline <= now }
         if !late.isEmpty { active.removeAll { $0.deadline <= now } }

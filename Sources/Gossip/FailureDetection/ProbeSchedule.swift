@@ -1,16 +1,17 @@
 internal import ClusterModel
 
-/// Who probes whom when, so that with equal views each member is probed exactly once per period.
+/// Assigns probe targets so that, with equal tables, each member is probed exactly once per period.
 ///
-/// In period k the member at place i of the sorted list of n probes the one at i + 1 + (k mod (n − 1)). k is counted from
-/// the wall clock; a skew of a few periods only makes the choice look random, as SWIM's is.
+/// In period k, the member at index i of the sorted list of n probes index i + 1 + (k mod (n − 1)). k derives from the
+/// wall clock. A skew of a few periods only makes the choice look random, as in SWIM.
 struct ProbeSchedule: Sendable {
     let period: Duration
     /// Wall clock minus monotonic clock minus the node's own phase.
     private var offsetNanoseconds: Int64
 
-    /// Phases are spread over this share of a period: bursts are softened, the gap between two probes of a member stays
-    /// below 1.25 periods.
+    /// The nodes' phases are spread over 1/4 of a period.
+    ///
+    /// That softens bursts and keeps the gap between two probes of a member below 1.25 periods.
     private static let phaseShareReciprocal: Int64 = 4
 
     init(period: Duration, wallClockOffset: Duration, id: PeerID) {
@@ -24,7 +25,7 @@ struct ProbeSchedule: Sendable {
         offsetNanoseconds = offset.nanoseconds &- phase
     }
 
-    /// Number of the period that `now` lies in.
+    /// The number of the period that contains `now`.
     func round(at now: MonotonicInstant) -> Int64 {
         let wall = now.nanoseconds &+ offsetNanoseconds
         let length = period.nanoseconds
@@ -35,9 +36,9 @@ struct ProbeSchedule: Sendable {
         MonotonicInstant(nanoseconds: round &* period.nanoseconds &- offsetNanoseconds)
     }
 
-    /// The member to probe in `round`; nil when there is no other.
+    /// Returns the member to probe in `round`; nil if there is no other member.
     ///
-    /// `members` is sorted and has `own` in it.
+    /// `members` is sorted and contains `own`.
     static func target(inRound round: Int64, among members: [PeerID], own: PeerID) -> PeerID? {
         guard members.count > 1, let place = members.firstIndex(of: own) else { return nil }
         let others = Int64(members.count - 1)

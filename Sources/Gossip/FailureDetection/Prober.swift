@@ -1,31 +1,31 @@
 internal import ClusterModel
 
-/// Probes under way, this node's own and those for others, from the first ping to the last answer.
+/// Runs this node's own and relayed probes, from the first ping to the last answer.
 ///
-/// It says which probes failed; what that means for their subjects decides `FailureDetector`.
+/// It reports failed probes; `FailureDetector` decides what they mean.
 struct Prober: Sendable {
-    /// In order of their start.
+    /// The probes in progress, oldest first.
     private(set) var probes: [Probe] = []
     private(set) var relayed = RelayedProbes()
     var health = LocalHealth()
-    /// Answered by stream only: probed again in the next round.
+    /// Members that answered only over TCP; they are probed again in the next round.
     var followUps: [PeerID] = []
-    /// Own probes in a row that only a stream answered.
+    /// The number of consecutive own probes that were answered only over TCP.
     private(set) var ownStreamOnly = 0
 
-    /// Tries of dead members in the whole cluster, per period.
+    /// The number of pings to dead members per period, in the whole cluster.
     private static let deadPingsPerPeriod = 2
-    /// Members that answered by stream only and are looked at again in the next period.
+    /// The maximum number of follow-up probes per period.
     private static let followUpsMax = 4
-    /// Own probes in a row that only streams answered, after which this node takes its datagrams for blocked.
+    /// After this many consecutive TCP-only answers, this node assumes that its UDP is blocked.
     private static let streamOnlyMax = 3
     private static let streamOnlyMaxCount: UInt8 = 100
 
-    // MARK: Begin
+    // MARK: Starting probes
 
-    /// Probes the members whose turn it is in this round, those that need another look, and now and then a dead one.
+    /// Probes this round's targets, the follow-ups, and occasionally a dead member.
     mutating func startRound(_ round: Int64, at now: MonotonicInstant, as local: inout LocalNode) {
-        // Many at once: the dead probe nobody, so the living probe more until the list is right again.
+        // Dead members probe nobody, so after a mass failure the others probe more until the table is correct.
         let suspects = local.table.accused.count
         let turns = suspects >= 2 && suspects * 16 >= local.table.up.count ? 3 : 1
         for turn in 0..<turns {
@@ -41,7 +41,7 @@ struct Prober: Sendable {
         pingRandomDeadMember(as: &local)
     }
 
-    /// The dead are never given up: a healed partition is noticed by one answered ping.
+    /// Pings a dead member now and then, so that one ack reveals a healed partition.
     private func pingRandomDeadMember(as local: inout LocalNode) {
         let dead = local.table.dead
         guard !dead.isEmpty, Int(local.random.next() >> 33) % local.table.up.count < Self.deadPingsPerPeriod else {
@@ -52,7 +52,9 @@ struct Prober: Sendable {
         local.sendPing(to: entry, number: local.nextNumber())
     }
 
-    /// Probes a member that is up; `requester` joins a probe that is under way already, unless it is a scheduled one.
+    /// Probes a member that is up.
+    ///
+    /// A probe that is not scheduled is merged with a running one that is not scheduled either.
     mutating func start(
         of id: PeerID, for purpose: Probe.Purpose, requester: PeerID? = nil, at now: MonotonicInstant,
         as local: inout LocalNode
@@ -74,7 +76,7 @@ struct Prober: Sendable {
         if purpose == .confirmation || purpose == .final { connect(probe, entry, as: &local) }
     }
 
-    /// Somebody's verdict on `subject`, which holds if a look that is under way fails.
+    /// Attaches a peer's verdict to the running probe of `subject`; it is accepted if the probe fails.
     mutating func expect(_ verdict: MemberClaim, on subject: PeerID) {
         guard let index = probes.firstIndex(where: { $0.subject == subject && $0.purpose != .scheduled }) else {
             return
@@ -90,9 +92,9 @@ struct Prober: Sendable {
                 within: local.configuration.period * (share * Double(probe.multiplier))))
     }
 
-    // MARK: Go on
+    // MARK: Advancing probes
 
-    /// Takes the probes from `index` on to their next stages until one has failed, and takes that one out.
+    /// Advances the probes from `index` on until one fails, and removes and returns that one.
     mutating func nextFailure(
         from index: inout Int, at now: MonotonicInstant, as local: inout LocalNode
     ) -> (probe: Probe, subject: MemberTable.Entry)? {
@@ -112,7 +114,7 @@ struct Prober: Sendable {
             case .relayed where probes[index].evidence == .refused: return (probes.remove(at: index), entry)
             case .relayed:
                 escalate(index, to: .moreRelayed, relays: ProbeTiming.relaysSecond, entry: entry, as: &local)
-                // A second time where the first segment may have been lost: a kernel repeats it only after a second.
+                // Connect again in case the SYN was lost: the kernel retransmits it only after a second.
                 if probes[index].evidence == .silence { connect(probes[index], entry, as: &local) }
             case .moreRelayed: return (probes.remove(at: index), entry)
             }
@@ -140,14 +142,14 @@ struct Prober: Sendable {
         }
     }
 
-    /// The kernel refused a datagram to this address: probes that went there need not wait for an answer.
+    /// Skips the wait of probes to an address for which the kernel refused a datagram.
     mutating func hurry(to address: PeerAddress, in table: MemberTable) {
         for index in probes.indices where table[probes[index].subject]?.member.metadata.isReached(at: address) == true {
             if probes[index].stage != .moreRelayed { probes[index].isHurried = true }
         }
     }
 
-    /// When a probe goes on next, or one for another has had its time.
+    /// The time at which the next own probe advances or a relayed one expires.
     func nextAt(period: Duration) -> MonotonicInstant? {
         var soonest: MonotonicInstant?
         for probe in probes {
@@ -158,13 +160,13 @@ struct Prober: Sendable {
         return soonest
     }
 
-    /// The subject showed a new sign of life, or is down: no probe that began before may accuse it.
+    /// Drops the probes of a member that has shown a new sign of life or is down, so that they cannot accuse it.
     mutating func forget(_ subject: PeerID) { probes.removeAll { $0.subject == subject } }
 
-    /// Ends this node's own probes: nobody is accused for what they would have shown.
+    /// Drops this node's own probes without accusing anyone.
     mutating func endOwn() { probes.removeAll() }
 
-    /// Ends all probes, those for others too: this process stood still, and answers may lie unread in its socket.
+    /// Drops own and relayed probes after a pause of this process, when acks may be unread in the socket.
     mutating func endAll() {
         probes.removeAll()
         relayed.endAll()
@@ -172,7 +174,9 @@ struct Prober: Sendable {
 
     // MARK: Answers
 
-    /// Whether this answers a probe that is under way and was sent to this boot; its requesters hear of it.
+    /// Ends the probe that an ack belongs to and notifies its requesters.
+    ///
+    /// Returns false if no probe of this boot ID matches.
     mutating func answered(
         _ number: UInt32, by id: PeerID, bootID: UInt64, incarnation: UInt32, as local: inout LocalNode
     ) -> Bool {
@@ -187,25 +191,25 @@ struct Prober: Sendable {
         return true
     }
 
-    /// The subject of the probe that this member was asked to relay; nil if it was asked for none.
+    /// Returns the subject of the probe with this number if `relay` was asked to relay it.
     func subject(of number: UInt32, relayedBy relay: PeerID) -> PeerID? {
         probes.first { $0.number == number && $0.relays.contains(relay) }?.subject
     }
 
-    /// A relay lives and did not reach the subject.
+    /// Counts a nack: the relay is reachable but did not reach the subject.
     mutating func nackReceived(_ number: UInt32) {
         guard let index = probes.firstIndex(where: { $0.number == number }) else { return }
         probes[index].nacks += 1
     }
 
-    /// What a connection meant for its probe.
+    /// The effect of a TCP probe's result on its probe.
     enum Connection {
-        /// The probe goes on, or there is none.
+        /// The probe continues, or no longer exists.
         case undecided
         case failed(Probe, MemberTable.Entry)
-        /// The process answered: only datagrams do not get through.
+        /// The process answered, so only UDP is blocked.
         case answered(Probe, incarnation: UInt32)
-        /// A process of another boot answered: the table is what is wrong.
+        /// A process with another boot ID answered, so the table is outdated.
         case otherBoot(PeerID)
     }
 
@@ -248,16 +252,16 @@ struct Prober: Sendable {
         local.outbox.effects.append(.notice(.datagramsBlocked))
     }
 
-    /// A datagram answered one of this node: they get through.
+    /// Clears the UDP-blocked state, because a datagram was answered.
     mutating func datagramAnswered(at now: MonotonicInstant, as local: inout LocalNode) {
         guard ownStreamOnly > 0 else { return }
         ownStreamOnly = 0
         if local.ownLoad.flags.contains(.udpBlocked) { local.setFlag(.udpBlocked, false, at: now) }
     }
 
-    // MARK: For others
+    // MARK: Relaying
 
-    /// Pings `subject` for the member at `requester`, or says at once that it does not.
+    /// Pings `subject` for the member at `requester`, or sends a nack at once.
     mutating func relay(
         _ number: UInt32, subject: PeerID, for requester: PeerAddress, at now: MonotonicInstant, as local: inout LocalNode
     ) {
@@ -274,7 +278,7 @@ struct Prober: Sendable {
         local.outbox.send([.ping(local.payload(own))], to: entry.address)
     }
 
-    /// Tells the requester if this answers a probe for another.
+    /// Sends a vouch to the requester if this ack belongs to a relayed probe.
     mutating func relayAnswered(
         _ number: UInt32, by id: PeerID, bootID: UInt64, incarnation: UInt32, as local: inout LocalNode
     ) {
@@ -283,7 +287,7 @@ struct Prober: Sendable {
             [.vouch(number: done.requestNumber, bootID: bootID, incarnation: incarnation)], to: done.requester)
     }
 
-    /// Tells the requesters of the probes that nobody answered in time.
+    /// Sends nacks for the relayed probes that timed out.
     mutating func expireRelayed(at now: MonotonicInstant, as local: inout LocalNode) {
         for probe in relayed.expired(at: now) {
             local.outbox.send([.nack(number: probe.requestNumber)], to: probe.requester)
@@ -291,16 +295,18 @@ struct Prober: Sendable {
     }
 }
 
-/// How far this node trusts itself: 0 is well, each point stretches its waits by one (Lifeguard §IV-A).
+/// The local health score (Lifeguard §IV-A).
+///
+/// 0 is healthy; each point adds one to the multiplier of this node's timeouts.
 struct LocalHealth: Hashable, Sendable {
     static let scoreMax = 7
     private(set) var score = 0
 
-    /// Its waits are to be multiplied by this.
+    /// The factor for this node's timeouts.
     var multiplier: Int { score + 1 }
 
     mutating func probeSucceeded() { score = max(0, score - 1) }
-    /// A probe failed and no relay said so much as "no": perhaps it is this node that is cut off or slow.
+    /// Worsens the score after a probe without any nack, because this node may be the one that is cut off or slow.
     mutating func probeFailedWithoutNack() { score = min(Self.scoreMax, score + 1) }
     mutating func wasAccused() { score = min(Self.scoreMax, score + 1) }
     mutating func wasLate() { score = min(Self.scoreMax, score + 1) }

@@ -1,17 +1,17 @@
 internal import ClusterModel
 
-/// An accusation under way, private or known to all, and the time that the accused has to show itself.
+/// A private or public accusation in progress, with the time that the accused has to refute it.
 ///
-/// SWIM tells everybody of a suspect at once; here the accuser first asks designated confirmers, and one answer of the
-/// accused to any of them ends it. Under loss that keeps single failed probes from becoming news.
+/// SWIM broadcasts a suspicion at once. Here the accuser first asks designated confirmers, and one ack to any of them
+/// ends the accusation. Under packet loss, that keeps single failed probes from being broadcast.
 struct Suspicion: Hashable, Sendable {
-    /// What the accusers' connections showed, weakest first.
+    /// The result of the accusers' TCP probes, weakest first.
     enum Evidence: UInt8, Hashable, Sendable, Comparable {
-        /// Nothing at all came back.
+        /// There was no response.
         case silence
-        /// The kernel accepts connections: stopped or overloaded.
+        /// The kernel accepts connections, so the process is stopped or overloaded.
         case accepted
-        /// The host says that the process is gone.
+        /// The connection was refused, so the process is gone.
         case refused
 
         static func < (left: Evidence, right: Evidence) -> Bool { left.rawValue < right.rawValue }
@@ -19,31 +19,33 @@ struct Suspicion: Hashable, Sendable {
 
     let incarnation: UInt32
     let bootID: UInt64
-    /// Of the first accusation, as far as this node knows.
+    /// The time of the first accusation, as far as this node knows.
     var startedAt: MonotonicInstant
-    /// Distinct, in order of arrival.
+    /// The distinct accusers, in order of arrival.
     private(set) var accusers: [PeerID]
     var evidence: Evidence
-    /// When this node heard that all know of it; the member is a suspect from then on, else it still counts as alive.
+    /// The time at which this node learned that the suspicion is public.
+    ///
+    /// Until then the member counts as alive.
     private(set) var publicSince: MonotonicInstant?
-    /// This node began it: it asks confirmers, tells all, and gives the verdict.
+    /// Whether this node is the accuser that requests confirmations, publishes the suspicion and gives the verdict.
     var isOwn: Bool
-    /// When more confirmers are asked, while too few have spoken.
+    /// The time to ask more confirmers, while too few have answered.
     var nextConfirmationAt: MonotonicInstant?
     var asked = 0
-    /// When the accuser's last look of its own is over; it serves a verdict whose time has come by then.
+    /// The end of the accuser's final probe, which counts for a verdict that is due by then.
     var finalProbeEndsAt: MonotonicInstant?
-    /// Multiplies the shortest wait: local health and flapping.
+    /// The factor for the minimum suspicion timeout of a flapping member.
     let damping: Double
-    /// Accusers that make a verdict at the shortest wait.
+    /// The number of accusers needed for a verdict after the minimum timeout.
     let accusersNeeded: Int
 
     static let accusersMax = 3
-    /// A kernel that accepts connections for a process that says nothing keeps it alive for so many periods.
+    /// The suspicion timeout, in periods, for a silent process whose kernel accepts connections.
     static let stalledPeriods = 30.0
-    /// Accusers whose connections were refused make a verdict at once.
+    /// The number of accusers with refused connections that allows an immediate verdict.
     static let refusedNeeded = 2
-    /// Accusers that make an accusation public.
+    /// The number of accusers that makes an accusation public.
     static let publicNeeded = 2
 
     init(
@@ -57,18 +59,18 @@ struct Suspicion: Hashable, Sendable {
         self.evidence = evidence
         self.isOwn = isOwn
         self.damping = damping
-        // Subject and accuser confirm nothing.
+        // The subject and the accuser cannot be confirmers.
         accusersNeeded = min(Self.accusersMax, 1 + max(0, membersUp - 2))
     }
 
-    /// Adds an accuser and what it saw.
+    /// Adds an accuser and its evidence.
     mutating func confirm(by accuser: PeerID, evidence seen: Evidence) {
         evidence = max(evidence, seen)
         guard !accusers.contains(accuser), accusers.count < 2 * Self.accusersMax else { return }
         accusers.append(accuser)
     }
 
-    /// What was seen before holds no longer: it begins anew with one accuser.
+    /// Discards the earlier confirmations and restarts the timeout with one accuser.
     mutating func restart(by accuser: PeerID, at now: MonotonicInstant) {
         startedAt = now
         accusers = [accuser]
@@ -77,21 +79,21 @@ struct Suspicion: Hashable, Sendable {
 
     var isPublic: Bool { publicSince != nil }
 
-    /// All know of it.
+    /// Marks the suspicion as broadcast.
     mutating func becomePublic(at now: MonotonicInstant) { publicSince = publicSince ?? now }
 
     var isReadyToPublish: Bool { accusers.count >= min(Self.publicNeeded, accusersNeeded) }
 
     mutating func extend(by duration: Duration) { startedAt = startedAt + duration }
 
-    /// This process stood still: verdicts that wait in its socket may be as old as that.
+    /// Extends the suspicion after a pause of this process; verdicts in its socket may be as old as the pause.
     mutating func compensatePause(for duration: Duration, at now: MonotonicInstant) {
         extend(by: duration)
         finalProbeEndsAt = nil
         if isPublic { publicSince = now }
     }
 
-    /// When the accused is dead unless it has shown itself.
+    /// The time at which the accused is declared dead unless it refutes.
     func deadline(_ configuration: GossipConfiguration, membersUp: Int) -> MonotonicInstant {
         let periods: Double
         switch evidence {
@@ -105,13 +107,14 @@ struct Suspicion: Hashable, Sendable {
         return startedAt + configuration.period * periods
     }
 
-    /// When it needs attention next: confirmers are asked again, the last look begins or ends, or a bystander looks.
+    /// The time of the next action: a confirmation request, the start or end of the final probe, or a bystander's
+    /// probe.
     func dueAt(_ configuration: GossipConfiguration, membersUp: Int) -> MonotonicInstant {
         let deadline = deadline(configuration, membersUp: membersUp)
         guard isOwn else {
             let periods = configuration.suspicionPeriodsMin * damping
             let due = evidence == .accepted ? deadline : startedAt + configuration.period * periods
-            // Once asked, it is asked again a while later.
+            // A bystander that has probed waits before it probes again.
             return max(due + configuration.period * ProbeTiming.bystander, nextConfirmationAt ?? due)
         }
         var due = finalProbeEnd(forVerdictAt: deadline) ?? finalProbeStart(before: deadline, period: configuration.period)
@@ -119,22 +122,22 @@ struct Suspicion: Hashable, Sendable {
         return due
     }
 
-    /// When the accuser has to look again.
+    /// The time of the accuser's next probe.
     private func finalProbeStart(before deadline: MonotonicInstant, period: Duration) -> MonotonicInstant {
         let last = deadline + period * -ProbeTiming.finalProbe
         if evidence == .accepted, let nextConfirmationAt { return min(nextConfirmationAt, last) }
         return last
     }
 
-    /// When the look is over that serves the verdict; nil if none has begun, or the verdict was put off since.
+    /// The end of the final probe for this verdict; nil if none has started or the verdict was postponed since.
     func finalProbeEnd(forVerdictAt deadline: MonotonicInstant) -> MonotonicInstant? {
         finalProbeEndsAt.flatMap { $0 >= deadline ? $0 : nil }
     }
 
-    /// Whether a verdict is one that this node could expect, not old news from beyond a partition that has just healed.
+    /// Whether a verdict is plausible, as opposed to a stale one from across a healed partition.
     ///
-    /// A verdict follows a suspicion that all have known for a while, on the same evidence, and the accused was not heard
-    /// since.
+    /// A plausible verdict follows a suspicion that has been public for a while, has the same evidence, and concerns a
+    /// member that has been silent.
     func expects(
         _ verdict: MemberClaim, lastContact: MonotonicInstant?, _ configuration: GossipConfiguration, at now: MonotonicInstant
     ) -> Bool {
@@ -145,12 +148,12 @@ struct Suspicion: Hashable, Sendable {
     }
 }
 
-/// How often a member was dead here and came back lately: a flapper gets longer to refute.
+/// Counts how often a member recently returned from the dead; a flapping member gets longer to refute.
 struct FlapCounter: Hashable, Sendable {
     private var count: UInt8 = 0
     private var lastAt = MonotonicInstant(nanoseconds: .min)
 
-    /// A member that stayed up for this long is as good as new.
+    /// The count is reset after a member has stayed up for this long.
     static let memory: Duration = .seconds(600)
     static let factorMax = 8.0
 
@@ -159,7 +162,7 @@ struct FlapCounter: Hashable, Sendable {
         lastAt = now
     }
 
-    /// What the shortest wait for a refutation is multiplied by: 1, 2, 4, 8.
+    /// The factor for the minimum suspicion timeout: 1, 2, 4 or 8.
     func factor(at now: MonotonicInstant) -> Double {
         isFresh(at: now) ? min(Self.factorMax, Double(1 << count)) : 1
     }

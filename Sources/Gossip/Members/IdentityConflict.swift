@@ -1,44 +1,45 @@
 internal import ClusterModel
 
-/// Another process with this node's identity: a copied root directory or machine.
+/// Resolves a conflict with a clone: another process with this node's identity, from a copied root directory or
+/// machine.
 ///
-/// One identity can be one member only. A process that found its identity in use when it joined is the copy: it gives
-/// way. Any other takes a higher boot id and so its place back. Two that have both run for long, say in two halves of a
-/// cluster, both take a higher boot id once; when that does not settle it, the lower address stays.
+/// A process that finds its identity in use when it joins is the clone and yields. Any other process reclaims the
+/// identity with a higher boot ID. If both have run for long, for example on two sides of a partition, each advances
+/// its boot ID once; if the conflict persists, the lower address wins.
 struct IdentityConflict: Hashable, Sendable {
     let startedAt: MonotonicInstant
     private(set) var isReported = false
     private var defendedAt: MonotonicInstant?
-    /// Where others thought that this identity was when this process came.
+    /// The address that peers had for this identity when this process joined.
     private var before: PeerAddress?
-    /// The boot id above which the shell was asked for another, until that one comes.
+    /// The boot ID to exceed, while a request for a new one is pending at the shell.
     private(set) var bootIDNeededAbove: UInt64?
 
-    /// A process older than this is no copy that has just been started, in periods.
+    /// A process older than this many periods is not a freshly started clone.
     static let newcomerPeriods = 60.0
-    /// A second defence within this many periods is a fight.
+    /// A second defence within this many periods means that both processes keep defending.
     static let conflictPeriods = 600.0
 
     enum Answer: Hashable, Sendable { case defend, giveUp }
 
     init(startedAt: MonotonicInstant) { self.startedAt = startedAt }
 
-    /// Whether this is the first word of it; a yes counts as reported.
+    /// Marks the conflict as reported and returns whether this is the first report.
     mutating func report() -> Bool {
         defer { isReported = true }
         return !isReported
     }
 
-    /// Somebody held this identity for a member at another address, under a lower boot id.
+    /// Records that a peer knew this identity at another address, with a lower boot ID.
     mutating func recordPreviousAddress(_ address: PeerAddress) {
-        // After a defence the lower boot id is the copy's.
+        // After a defence, the lower boot ID belongs to the clone.
         guard defendedAt == nil else { return }
         before = before ?? address
     }
 
-    /// What to do about a process with this identity that took the place in the table; a defence counts.
+    /// Decides how to react to a clone that replaced this node in the table, and records a defence.
     ///
-    /// Of two with one boot id, which only a copied machine has, the younger must not seal another datagram.
+    /// Only a copied machine shares the boot ID; the younger process must then stop sending, or it would reuse nonces.
     mutating func answer(
         to address: PeerAddress, sharesBoot: Bool, ownsLowerAddress: Bool, at now: MonotonicInstant, period: Duration
     ) -> Answer {
@@ -49,7 +50,7 @@ struct IdentityConflict: Hashable, Sendable {
         return .defend
     }
 
-    /// Whether a boot id that is on its way already beats this one.
+    /// Whether the pending boot ID is already higher than `theirs`.
     func awaitsBoot(above theirs: UInt64) -> Bool { bootIDNeededAbove.map { $0 >= theirs } ?? false }
 
     mutating func bootIDNeeded(above theirs: UInt64) {

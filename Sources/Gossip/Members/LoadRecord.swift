@@ -1,30 +1,30 @@
 package import ClusterModel
 
-/// How busy a member is; rides in each of its pings and acks.
+/// A member's load, which each of its pings and acks carries.
 ///
-/// Twelve bytes on the wire, and eight more while it has unplaced steps. Counts and sizes are rounded down to the steps of
-/// `LogScale`, at this node too, so that all nodes see the same record.
+/// It takes 12 bytes, and 8 more while it has unplaced steps. Counts and sizes are rounded down to `LogScale`, locally
+/// too, so that all nodes see the same record.
 package struct LoadRecord: Hashable, Sendable {
-    /// Steps that may run at once.
+    /// The number of steps that may run at once.
     package var slots: UInt16 = 0
     package var running: UInt16 = 0
     package var queued: UInt16 = 0
-    /// Share of the processors' time that is used, in 255ths.
+    /// CPU utilisation, in 255ths.
     package var cpuBusy: UInt8 = 0
-    /// Bytes of memory that processes could still get.
+    /// Available memory, in bytes.
     package var memoryFree: UInt64 = 0
-    /// Bytes that the node's file system still takes.
+    /// Free space on the node's file system, in bytes.
     package var diskFree: UInt64 = 0
     /// Steps of the member's builds that wait for a node.
     package var unplaced = UnplacedSteps()
     package var flags: Flags = []
-    /// Which of the platforms in the member's metadata runs natively; below 64.
+    /// The index of the native platform in the member's metadata; below 64.
     package var platform: UInt8 = 0
     /// Whether the member has recently found corrupt data in its store; the top bit of the platform's byte.
     package var hasFoundCorruption = false
-    /// Short hash of the keys that the member's keyring holds: shows when a new key has reached all.
+    /// A short hash of the member's key ring, which shows when a new key has reached all members.
     package var keySet: UInt16 = 0
-    /// Grows with each change within a boot, modulo 65,536; set by `Membership`.
+    /// Increases with each change within a boot, modulo 65,536; set by `Membership`.
     package internal(set) var sequence: UInt16 = 0
 
     package init() {}
@@ -32,17 +32,17 @@ package struct LoadRecord: Hashable, Sendable {
     package struct Flags: OptionSet, Hashable, Sendable {
         package let rawValue: UInt8
         package init(rawValue: UInt8) { self.rawValue = rawValue }
-        /// Takes no new work; its cache stays readable.
+        /// The member accepts no new work; its cache stays readable.
         package static let draining = Flags(rawValue: 1)
-        /// Its own loop was stopped or overloaded lately.
+        /// The member's event loop was recently paused or overloaded.
         package static let stalled = Flags(rawValue: 2)
-        /// It believes that its datagrams do not get through; streams do.
+        /// The member believes that its UDP is blocked while TCP works.
         package static let udpBlocked = Flags(rawValue: 4)
-        /// It believes that the address which it advertises does not lead to it.
+        /// The member believes that its advertised address does not lead to it.
         package static let addressMismatch = Flags(rawValue: 8)
         /// Its transfers to and from other nodes stall, although gossip works.
         package static let transfersStall = Flags(rawValue: 128)
-        /// These the membership sets itself; what a caller puts there is ignored.
+        /// The flags that the membership protocol sets itself; a caller's values are ignored.
         static let own: Flags = [.draining, .stalled, .udpBlocked, .addressMismatch]
         /// Three bits that hold a `NodeFault`.
         static let fault = Flags(rawValue: 0b111 << faultShift)
@@ -51,7 +51,7 @@ package struct LoadRecord: Hashable, Sendable {
 
     package var isDraining: Bool { flags.contains(.draining) }
 
-    /// What keeps the node from running steps; nil when nothing does.
+    /// The fault that keeps the node from running steps, if any.
     package var fault: NodeFault? {
         get { NodeFault.of(code: flags.intersection(.fault).rawValue >> Flags.faultShift) }
         set {
@@ -60,10 +60,12 @@ package struct LoadRecord: Hashable, Sendable {
         }
     }
 
-    /// What placement cares about at once: a change of class is pushed, other changes of `isNews` ride along.
+    /// The coarse load that scheduling needs at once.
+    ///
+    /// A change of class is pushed; other significant changes are piggybacked.
     enum Class { case idle, busy, full, diskLow, unable, draining }
 
-    /// Below this a node runs no more steps; the others should hear of it at once.
+    /// A node with less free disk space runs no steps.
     static let diskLowBytes: UInt64 = 1 << 30
 
     var loadClass: Class {
@@ -74,10 +76,10 @@ package struct LoadRecord: Hashable, Sendable {
         return running < slots ? .busy : .full
     }
 
-    /// Whether others should hear of the difference before the member's next ping or ack to them.
+    /// Whether the change is broadcast, as opposed to waiting for the member's next ping or ack.
     ///
-    /// Not of processors, memory and disk within a class: they change all the time, and with each change passed on by
-    /// all, bytes would grow with the cluster.
+    /// Changes of CPU, memory and disk within a class are not broadcast: they are constant, and the traffic would grow
+    /// with the cluster.
     func differsSignificantly(after other: LoadRecord) -> Bool {
         loadClass != other.loadClass || slots != other.slots || running != other.running || queued != other.queued
             || flags != other.flags || platform != other.platform || keySet != other.keySet
@@ -91,16 +93,16 @@ package struct LoadRecord: Hashable, Sendable {
 
     /// Encoded size in bytes, without unplaced steps.
     static let byteCount = 12
-    /// Sizes are counted in these.
+    /// The unit of encoded sizes.
     private static let sizeUnit: UInt64 = 1 << 20
 
-    /// A count that is a step of the scale also where the scale goes beyond 16 bits.
+    /// Decodes a count, clamped to the largest value of the scale that fits 16 bits.
     private static func count(_ code: UInt8) -> UInt16 {
         let value = min(LogScale.decode(code), UInt64(UInt16.max))
         return UInt16(LogScale.decode(LogScale.encode(value)))
     }
 
-    /// The record as others will read it.
+    /// The record as peers decode it.
     var rounded: LoadRecord {
         var record = self
         record.slots = Self.count(LogScale.encode(UInt64(slots)))
@@ -145,7 +147,7 @@ package struct LoadRecord: Hashable, Sendable {
 
 /// The steps that wait at a coordinator because no node can run them, by CPU architecture; part of its `LoadRecord`.
 ///
-/// Counts are rounded down to the steps of `LogScale`.
+/// Counts are rounded down to `LogScale`.
 package struct UnplacedSteps: Hashable, Sendable {
     /// The architectures that are counted, in the order of their bytes.
     package static let architectures = [
@@ -155,7 +157,7 @@ package struct UnplacedSteps: Hashable, Sendable {
     /// One byte of `LogScale` for each architecture.
     var bytes: UInt64 = 0
 
-    /// Takes counts by architecture; other names than `architectures` are ignored.
+    /// Creates the counts by architecture, and ignores names that are not in `architectures`.
     package init(_ counts: [String: Int] = [:]) {
         guard !counts.isEmpty else { return }
         for (index, name) in Self.architectures.enumerated() {
@@ -176,9 +178,9 @@ package struct UnplacedSteps: Hashable, Sendable {
     }
 }
 
-/// A count in one byte: exact up to 16, then within an eighth, never above the true value.
+/// Encodes a count in one byte: exact up to 16, then rounded down by at most an eighth.
 ///
-/// Three bits of fraction under five bits of exponent, as a small floating-point number.
+/// The byte is a small floating-point number with five bits of exponent and three of fraction.
 enum LogScale {
     static let greatest = decode(.max)
 

@@ -1,16 +1,16 @@
 internal import ClusterModel
 
-/// What this node says to the others, and what it hears of their load, holdings and records.
+/// Sends pings, acks and user records, and applies the load, cache summaries and user records of peers.
 extension LocalNode {
-    // MARK: Choice
+    // MARK: Random selection
 
     mutating func nextNumber() -> UInt32 { UInt32(truncatingIfNeeded: random.next() >> 32) }
 
-    /// Up to `count` members that are up, without repetition, this node never among them.
+    /// Returns up to `count` distinct peers that are up.
     mutating func randomLiveMembers(_ count: Int, excluding excluded: [PeerID] = []) -> [PeerID] {
         let up = table.up
         var picked: [PeerID] = []
-        // Rejection sampling: cheap as long as few are picked of many; for few members all are tried in order.
+        // Rejection sampling is cheap only when few of many are picked, so small tables use a pool.
         if up.count <= 4 * (count + excluded.count + 1) {
             var pool = up.filter { $0 != id && !excluded.contains($0) }
             while picked.count < count, !pool.isEmpty {
@@ -25,7 +25,7 @@ extension LocalNode {
         return picked
     }
 
-    // MARK: Pings and answers
+    // MARK: Pings and acks
 
     func payload(_ number: UInt32) -> ProbePayload {
         ProbePayload(
@@ -37,7 +37,7 @@ extension LocalNode {
         MemberClaim(kind: .left, subject: id, bootID: bootID, incarnation: own.incarnation, accuser: id)
     }
 
-    /// What a member that is not simply alive should hear of itself.
+    /// The claim to send to a suspect or dead member, so that it can refute.
     private func status(of member: Member) -> MemberClaim? {
         switch member.state {
         case .alive, .left: nil
@@ -46,9 +46,9 @@ extension LocalNode {
         }
     }
 
-    /// Pings a member at the address that answered last, or with `attempt` at one behind it.
+    /// Pings a member at the address that answered last, or `attempt` addresses after that one.
     mutating func sendPing(to entry: MemberTable.Entry, number: UInt32, attempt: Int = 0) {
-        // The claim first: the answer then shows the refutation.
+        // The claim comes first, so that the ack shows the refutation.
         var records: [GossipRecord] = []
         if let claim = status(of: entry.member) { records.append(.claim(claim)) }
         records.append(.ping(payload(number)))
@@ -58,18 +58,18 @@ extension LocalNode {
         outbox.send(records, to: address, piggybackingFor: table.up.count)
     }
 
-    /// Tells a dead member so and pings it: only the member itself can decide, by refuting.
+    /// Notifies a dead member of its status and pings it; only its own refutation can revive it.
     mutating func pingDeadMember(_ member: Member, at address: PeerAddress) {
         outbox.send([.claim(MemberClaim(.dead, member, by: id)), .ping(payload(nextNumber()))], to: address, as: .repair)
     }
 
-    /// What a node sends beside its questions when its address is not the one that it advertises: nobody answers more
-    /// bytes there than came.
+    /// Extra records for requests from an unadvertised address, because peers reply there with at most the bytes that
+    /// they received.
     var padding: [GossipRecord] {
         ownLoad.flags.contains(.addressMismatch) ? [AliveRecord(own).refutation] : []
     }
 
-    /// Answers a ping that came in a datagram of so many bytes.
+    /// Answers a ping that arrived in a datagram of `bytes` bytes.
     mutating func answer(_ payload: ProbePayload, to origin: Origin, bytes: Int, at now: MonotonicInstant) {
         guard let entry = table[origin.id], table.isExpected(origin) else {
             return outbox.send([shortAck(payload.number, to: origin, bytes: bytes)], to: origin.source)
@@ -83,9 +83,9 @@ extension LocalNode {
         outbox.send(records, to: origin.source, piggybackingFor: table.up.count, at: now)
     }
 
-    /// The ack for an address that its sender does not advertise: alone, and no longer than the question.
+    /// Returns the ack for an address that its sender does not advertise; it is no longer than the request.
     private func shortAck(_ number: UInt32, to origin: Origin, bytes: Int) -> GossipRecord {
-        // Who doubts its address already need not be told again, and leaves room for an ack.
+        // A sender that already knows of the mismatch needs no `seenAt`, which leaves room for a full ack.
         let isDoubtful = table[origin.id]?.member.load.flags.contains(.addressMismatch) ?? false
         let seenAt = table.knows(origin) && !isDoubtful ? origin.source : nil
         let ack = GossipRecord.ack(incarnation: ownIncarnation, payload(number), seenAt: seenAt)
@@ -95,23 +95,23 @@ extension LocalNode {
         return .echo(number: number, incarnation: ownIncarnation, seenAt: nil)
     }
 
-    /// This node's holdings, if the peer has not been sent them as they are now; counts them as sent.
+    /// Returns this node's cache summary if the peer lacks the current version, and marks it as sent.
     private mutating func unsentCacheSummary(to peer: PeerID) -> GossipRecord? {
         guard cacheSummaryVersion > 0, let told = table[peer]?.cacheSummarySent, told != cacheSummaryVersion else { return nil }
         table.cacheSummarySent(cacheSummaryVersion, to: peer)
         return .cacheSummary(own.cacheSummary)
     }
 
-    // MARK: Records of the layer above
+    // MARK: User records
 
-    /// Longest record that `publish` takes with this `packetLimit`, in bytes.
+    /// The maximum size of a record for `publish` with this `packetLimit`, in bytes.
     var publishBytesMax: Int {
         min(
             Membership.userRecordBytesMax,
             configuration.datagramBytesMax - GossipCodec.frameBytesMax - Membership.userRecordHeaderBytes)
     }
 
-    /// Longest record that `sendDirect` takes, in bytes.
+    /// The maximum size of a record for `sendDirect`, in bytes.
     var directBytesMax: Int {
         min(Membership.directRecordBytesMax, configuration.datagramBytesMax - GossipCodec.frameBytesMax)
     }
@@ -138,7 +138,7 @@ extension LocalNode {
         outbox.send([.direct(bytes)], to: entry.address, as: .direct)
     }
 
-    /// Delivers and passes on a record that a member published, once.
+    /// Delivers and forwards a member's user record, once.
     mutating func learn(_ user: UserRecord, at now: MonotonicInstant) {
         guard user.origin != id, let entry = table[user.origin], entry.member.isUp,
             entry.member.bootID == user.bootID, table.admitUserRecord(user.sequence, from: user.origin)
@@ -155,9 +155,9 @@ extension LocalNode {
         outbox.effects.append(.deliverDirect(bytes, from: origin.id))
     }
 
-    // MARK: Load and holdings of others
+    // MARK: Load and cache summaries of peers
 
-    /// Takes what a ping or an ack says of its sender beside the membership.
+    /// Applies the load and the map root from a ping or an ack.
     mutating func learn(_ payload: ProbePayload, of origin: Origin, at now: MonotonicInstant) {
         learn(payload.load, of: origin.id, bootID: origin.bootID, age: .zero, rebroadcast: false, at: now)
         guard table.knows(origin) else { return }
@@ -176,7 +176,7 @@ extension LocalNode {
         let isFirst = entry.member.loadAt == nil
         let written = MonotonicInstant(nanoseconds: now.nanoseconds &- age.nanoseconds)
         guard isFirst || load.isNewer(than: before) else {
-            // Word that nothing has changed makes the record young again.
+            // An unchanged record refreshes the age.
             if load.sequence == before.sequence, let known = entry.member.loadAt, written > known {
                 table.updateLoad(before, of: peer, at: written)
             }
@@ -199,16 +199,17 @@ extension LocalNode {
         outbox.effects.append(.report(MemberChange(kind: .cacheSummary, member: member)))
     }
 
-    // MARK: To all
+    // MARK: Pushes and full state
 
     mutating func push(at now: MonotonicInstant) {
         let addresses = randomLiveMembers(Dissemination.pushFanOut).compactMap { table[$0]?.address }
         outbox.push(to: addresses, membersUp: table.up.count, at: now)
     }
 
-    /// The table from a random place on, this node first, so that a table too large for one message is covered in turns.
+    /// Encodes the table: this node first, then the rest from a random position, so that successive messages cover an
+    /// oversized table.
     ///
-    /// `requester` is what this node knew of who asks until it did: a copy learns so that its identity is in use.
+    /// `requester` is the peer's entry from before its request; from it a clone learns that its identity is in use.
     mutating func fullState(to requester: Member? = nil, at now: MonotonicInstant) -> [UInt8] {
         let members = table.members.filter { $0.id != id }
         let start = members.isEmpty ? 0 : Int(random.next() >> 33) % members.count

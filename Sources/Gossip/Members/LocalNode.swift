@@ -1,8 +1,8 @@
 internal import ClusterModel
 
-/// This node as a member among others: its own record, the table that it keeps, and what it says of itself.
+/// This node as a member: its own record, its member table and its announcements.
 ///
-/// The rules of probing, accusing and joining change the table and speak through it.
+/// Probing, failure detection and joining change the table and send through this value.
 struct LocalNode: Sendable {
     let configuration: GossipConfiguration
     let id: PeerID
@@ -16,12 +16,12 @@ struct LocalNode: Sendable {
     var publishedSequence: UInt32 = 0
     private var observations = AddressObservations()
     private var loadPushAllowedAt: MonotonicInstant
-    /// The metadata changed after the others met this boot.
+    /// Whether the metadata changed after peers first saw this boot ID.
     private var hasNewMetadata = false
-    /// Grows with each change of this node's holdings.
+    /// Increases with each change of this node's cache summary.
     var cacheSummaryVersion: UInt32 = 0
 
-    /// `table` may know other members already; this node is added to it.
+    /// Adds this node to `table`, which may already contain other members.
     init(
         configuration: GossipConfiguration, id: PeerID, bootID: UInt64, metadata: MemberMetadata, table: MemberTable,
         random: SplitMix64, at now: MonotonicInstant
@@ -45,7 +45,7 @@ struct LocalNode: Sendable {
             at: now)
     }
 
-    /// This node as others should see it.
+    /// This node's own member record.
     var own: Member {
         table[id]?.member
             ?? Member(
@@ -56,14 +56,14 @@ struct LocalNode: Sendable {
     var ownLoad: LoadRecord { table.load(of: id) ?? LoadRecord() }
     var ownIncarnation: UInt32 { table.incarnation(of: id) ?? 0 }
 
-    // MARK: Life
+    // MARK: Lifecycle
 
     mutating func enter(_ next: LifecycleState) {
         precondition(next > stage, "\(id) goes from \(stage) to \(next); a stage never comes back")
         stage = next
     }
 
-    /// Goes on under a higher boot id, as if it had restarted; says whether it did.
+    /// Switches to a higher boot ID, as after a restart, and returns whether it did.
     mutating func advanceBootID(_ boot: UInt64, at now: MonotonicInstant) -> Bool {
         guard stage == .running, boot > bootID, var entry = table[id] else { return false }
         bootID = boot
@@ -77,7 +77,7 @@ struct LocalNode: Sendable {
         return true
     }
 
-    /// Says good-bye to all, and has the members written down for the next start.
+    /// Broadcasts that this node leaves, and persists the members for the next start.
     mutating func announceLeave(at now: MonotonicInstant) {
         guard var entry = table[id] else { return }
         enter(.leaving)
@@ -87,25 +87,25 @@ struct LocalNode: Sendable {
         outbox.gossip(.claim(leaveClaim), as: .status(id), at: now)
     }
 
-    /// Tells all a higher incarnation than the one that somebody speaks of.
+    /// Refutes a claim by broadcasting a higher incarnation.
     mutating func raiseIncarnation(above incarnation: UInt32, at now: MonotonicInstant) {
-        // At the end of the numbers only a new boot helps; 4 billion refutations are no honest history.
+        // At the maximum only a new boot ID helps; no honest run has 4 billion refutations.
         guard stage == .running, incarnation < .max, var entry = table[id] else { return }
         entry.member.incarnation = incarnation + 1
         table.set(entry, at: now)
         announce(isRefuting: incarnation >> 16 == (incarnation + 1) >> 16, at: now)
     }
 
-    /// Tells all that this node is alive, in short if they know the rest.
+    /// Broadcasts that this node is alive, without the metadata if peers already have it.
     mutating func announce(isRefuting: Bool = false, at now: MonotonicInstant) {
         guard stage == .running else { return }
-        // The others know the metadata unless it changed after they met this boot.
+        // Peers have the metadata unless it changed after they first saw this boot ID.
         let alive = AliveRecord(own)
         outbox.gossip(
             hasNewMetadata || isRefuting == false ? .alive(alive) : alive.refutation, as: .status(id), at: now)
     }
 
-    /// Whether another process wrote this under this node's very boot id: what only a copied machine does.
+    /// Whether another process wrote this record with this node's boot ID, which only a copied machine does.
     ///
     /// An older record of this process has a lower incarnation.
     func isFromClone(_ alive: AliveRecord) -> Bool {
@@ -115,7 +115,7 @@ struct LocalNode: Sendable {
 
     // MARK: Reports
 
-    /// Tells the shell what became of a member.
+    /// Reports a change of a member to the shell.
     mutating func report(_ kind: MemberChange.Kind, _ member: Member, at now: MonotonicInstant) {
         outbox.effects.append(.report(MemberChange(kind: kind, member: member)))
         snapshots.changed(kind, at: now)
@@ -128,10 +128,10 @@ struct LocalNode: Sendable {
         outbox.effects.append(.report(MemberChange(kind: .condition, member: member)))
     }
 
-    /// Has the members written down for a rejoin.
+    /// Asks the shell to persist the members for a rejoin.
     mutating func persist(at now: MonotonicInstant) {
         snapshots.taken(at: now, interval: configuration.persistInterval)
-        // The up first; then the dead, which may come back. The departed said good-bye.
+        // Live members come first, then dead ones, which may return. Members that left are omitted.
         let others = table.members.filter { $0.id != id }
         let kept = others.filter(\.isUp) + others.filter { $0.state == .dead }
         outbox.effects.append(
@@ -141,9 +141,9 @@ struct LocalNode: Sendable {
                 }))
     }
 
-    // MARK: Load, holdings and metadata
+    // MARK: Load, cache summary and metadata
 
-    /// Takes the shell's record, with the flags that the membership sets itself.
+    /// Applies the shell's load record and keeps the flags that the protocol sets itself.
     mutating func changeLoad(_ load: LoadRecord, at now: MonotonicInstant) {
         var next = load.rounded
         next.flags.subtract(.own)
@@ -165,7 +165,7 @@ struct LocalNode: Sendable {
         next.sequence = before.sequence &+ 1
         table.updateLoad(next, of: id, at: now)
         guard next.differsSignificantly(after: before) else { return }
-        // A change of class is pushed at once, at most once per period; draining always.
+        // A change of class is pushed at most once per period; a change of draining is always pushed.
         let isPushed =
             next.loadClass != before.loadClass && (now >= loadPushAllowedAt || next.isDraining != before.isDraining)
         if isPushed { loadPushAllowedAt = now + configuration.period }
@@ -179,21 +179,21 @@ struct LocalNode: Sendable {
     }
 
     mutating func changeMetadata(_ metadata: MemberMetadata, at now: MonotonicInstant) {
-        // Others would refuse it; the caller validated its first metadata by the initialiser.
+        // Peers would refuse invalid metadata. The initialiser has already validated the first version.
         do throws(GossipConfigurationError) { try metadata.validate() } catch { return }
         guard var entry = table[id], entry.member.metadata != metadata, stage != .leaving,
-            // Behind the last step there is none that others would take for newer.
+            // At the maximum there is no incarnation that peers would accept as newer.
             entry.member.incarnation >> 16 < UInt32(UInt16.max)
         else { return }
         entry.member.metadata = metadata
-        // A step in the upper half: a short refutation cannot stand for this record.
+        // Increment the upper 16 bits, so that a refutation without metadata cannot replace this record.
         entry.member.incarnation = (entry.member.incarnation >> 16 + 1) << 16
         hasNewMetadata = true
         table.set(entry, at: now)
         announce(at: now)
     }
 
-    /// A member saw this node's datagrams come from an address that this node may not advertise.
+    /// Handles a member's report of this node's source address, which may differ from the advertised ones.
     mutating func wasSeen(at address: PeerAddress, by witness: PeerID, _ now: MonotonicInstant) {
         guard !own.metadata.isReached(at: address), observations.record(address, by: witness, at: now) else { return }
         outbox.effects.append(.notice(.advertisedAddressDiffers(seenAt: address)))
@@ -201,31 +201,31 @@ struct LocalNode: Sendable {
     }
 }
 
-/// How far this process has come as a member; it never goes back.
+/// The lifecycle state of this process as a member; it never goes back.
 enum LifecycleState: Int, Hashable, Sendable, Comparable {
     /// Before `.join`.
     case waiting
     case running
-    /// It has said good-bye and still answers.
+    /// The node has announced its leave and still answers.
     case leaving
-    /// It says nothing more.
+    /// The node sends nothing more.
     case left
 
     static func < (left: LifecycleState, right: LifecycleState) -> Bool { left.rawValue < right.rawValue }
 }
 
-/// Where members say they see this node, when that is no address that it advertises.
+/// Tracks reports that peers see this node at an address that it does not advertise.
 ///
-/// One witness may sit behind a translator of its own; two make a notice.
+/// One witness may be behind its own NAT, so a notice takes two.
 struct AddressObservations: Hashable, Sendable {
     private var address: PeerAddress?
     private var witness: PeerID?
     private var quietUntil: MonotonicInstant?
 
-    /// Least time between two notices.
+    /// The minimum time between two notices.
     static let quiet: Duration = .seconds(600)
 
-    /// Whether a second member saw this node at the same address, and nothing was said of it lately.
+    /// Records a report, and returns whether a second member has now seen the same address and a notice is due.
     mutating func record(_ seen: PeerAddress, by member: PeerID, at now: MonotonicInstant) -> Bool {
         if let quietUntil, now < quietUntil { return false }
         guard address == seen, let witness, witness != member else {
@@ -238,21 +238,21 @@ struct AddressObservations: Hashable, Sendable {
     }
 }
 
-/// When the members are written down for a rejoin: after each change that matters there, but not too often.
+/// Schedules the membership snapshots for a rejoin: after each relevant change, with a rate limit.
 struct PersistSchedule: Hashable, Sendable {
     private(set) var dueAt: MonotonicInstant?
-    /// Not before this instant.
+    /// The earliest time of the next snapshot.
     private(set) var allowedAt: MonotonicInstant
 
     init(at now: MonotonicInstant) { allowedAt = now }
 
-    /// A member changed: a snapshot is due if it would look different.
+    /// Schedules a snapshot if the change affects its content.
     mutating func changed(_ kind: MemberChange.Kind, at now: MonotonicInstant) {
         guard kind == .joined || kind == .restarted || kind == .updated || kind == .left, dueAt == nil else { return }
         dueAt = max(now, allowedAt)
     }
 
-    /// A snapshot was taken: the next one comes after `interval` at the earliest.
+    /// Records a snapshot; the next one comes after `interval` at the earliest.
     mutating func taken(at now: MonotonicInstant, interval: Duration) {
         dueAt = nil
         allowedAt = now + interval

@@ -1,6 +1,6 @@
 package import ClusterModel
 
-/// A node as this node sees it.
+/// A node's entry in the member table.
 package struct Member: Hashable, Sendable {
     package let id: PeerID
     package internal(set) var bootID: UInt64
@@ -8,19 +8,19 @@ package struct Member: Hashable, Sendable {
     package internal(set) var incarnation: UInt32
     package internal(set) var state: State
     package internal(set) var metadata: MemberMetadata
-    /// The newest load record that arrived; its `slots` may differ from the advertised ones.
+    /// The newest load record received; its `slots` may differ from the advertised ones.
     package internal(set) var load: LoadRecord
-    /// When the member wrote that load record, as far as this node can tell; nil before the first.
+    /// The estimated time at which the member wrote that load record; nil before the first.
     package internal(set) var loadAt: MonotonicInstant?
     package internal(set) var cacheSummary = CacheSummary()
-    /// What is known of the way to it beside its state.
+    /// The member's reachability, in addition to its state.
     package internal(set) var condition = Condition.well
 
     package enum Condition: UInt8, Sendable, Hashable {
         case well
-        /// Its kernel accepts connections and its process says nothing: no new work until it does.
+        /// Its kernel accepts connections but its process is silent; it gets no new work.
         case stalled
-        /// Reached by streams only.
+        /// It is reachable only over TCP.
         case udpBlocked
     }
 
@@ -34,9 +34,9 @@ package struct Member: Hashable, Sendable {
     package var labels: [String: String] { metadata.labels }
     package var version: String { metadata.version }
     package var slots: Int { Int(metadata.slots) }
-    /// Alive or suspect: still probed, still given work's questions.
+    /// Whether the member is alive or suspect; such a member is still probed and called.
     package var isUp: Bool { state == .alive || state == .suspect }
-    /// Up, and neither draining nor stalled.
+    /// Whether the member is up, and neither draining nor stalled.
     package var takesWork: Bool { isUp && !load.isDraining && condition != .stalled }
 
     /// Age of the load record at `now`; nil before the first.
@@ -50,7 +50,7 @@ extension Member {
     }
 }
 
-/// What is kept across restarts of a member, to rejoin when no seed answers.
+/// A member as it is persisted across restarts, for a rejoin when no seed answers.
 package struct MemberSnapshot: Hashable, Sendable, Codable {
     package var id: PeerID
     package var name: String
@@ -63,14 +63,14 @@ package struct MemberSnapshot: Hashable, Sendable, Codable {
     }
 }
 
-/// What a member's cache holds in sum, and where its cache map stands.
+/// The size of a member's cache and the position of its cache map.
 ///
-/// Too large for every ping and of no haste: a member sends its own to a peer that has not had the present one, behind a
-/// ping or an ack that goes there anyway, and in each exchange.
+/// It is too large for every ping and not urgent. A member piggybacks it on a ping or ack to a peer that lacks the
+/// current version, and includes it in each exchange.
 package struct CacheSummary: Hashable, Sendable {
     package var cacheKeys: UInt32 = 0
     package var cacheBytes: UInt64 = 0
-    /// State of the member's cache-map digest, so that a lost last delta is noticed.
+    /// The position of the member's cache-map digest, from which peers detect a lost final delta.
     package var mapEpoch: UInt32 = 0
     package var mapSequence: UInt32 = 0
 

@@ -1,6 +1,6 @@
 package import ClusterModel
 
-/// What became of a member, with the member as it is now.
+/// A change of a member, with the member's new state.
 package struct MemberChange: Hashable, Sendable {
     package var kind: Kind
     package var member: Member
@@ -12,7 +12,7 @@ package struct MemberChange: Hashable, Sendable {
 
     package enum Kind: String, Sendable, Hashable {
         case joined
-        /// The same node came back with a higher boot id.
+        /// The same node came back with a higher boot ID.
         case restarted
         /// Metadata changed.
         case updated
@@ -20,20 +20,20 @@ package struct MemberChange: Hashable, Sendable {
         /// A suspect refuted.
         case refuted
         case died
-        /// Was dead here, and is alive: a partition healed.
+        /// A dead member is alive again, because a partition healed.
         case returned
         case left
         /// Load record changed.
         case load
-        /// Holdings changed.
+        /// The cache summary changed.
         case cacheSummary = "holdings"
-        /// Its condition changed: stalled, reached by streams only, or well again.
+        /// The condition changed: stalled, reachable only over TCP, or healthy again.
         case condition
     }
 }
 
 extension MemberChange {
-    /// That a member is gone for this process, which gave up its identity and hears of nobody any more.
+    /// Creates the change that removes a member from the view of a process that has relinquished its identity.
     package init(leaving member: Member) {
         kind = .left
         self.member = member
@@ -41,26 +41,26 @@ extension MemberChange {
     }
 }
 
-/// What an operator should know of the protocol itself.
+/// An event of the protocol that an operator should know about.
 package enum GossipNotice: Hashable, Sendable {
-    /// A seed did not answer for the first time; it is tried again for ever.
+    /// A seed has stopped answering or never answered; it is retried forever.
     case seedUnreachable(PeerAddress)
     /// A seed answered, after failures or for the first time.
     case seedReached(PeerAddress, PeerID)
-    /// Another process speaks with this node's id and a higher boot id: a cloned root directory.
+    /// Another process uses this node's ID with a higher boot ID, because the root directory was cloned.
     case identityConflict(PeerAddress)
-    /// The process at this address keeps the identity; this one says nothing more to anybody.
+    /// The process at this address keeps the identity; this one stops sending.
     case identityRelinquished(PeerAddress)
-    /// This node's own loop was stopped or overloaded for about this long; its probes were void.
+    /// This node's event loop was paused or overloaded for about this long; its probes were discarded.
     case eventLoopStalled(Duration)
-    /// User records left the queue unsent because it was full.
+    /// User records were dropped unsent because the queue was full.
     case userRecordsDropped(Int)
-    /// Members see this node's datagrams come from this address, which is none of those that it advertises.
+    /// Members see this node's datagrams come from an address that it does not advertise.
     case advertisedAddressDiffers(seenAt: PeerAddress)
-    /// This node's datagrams do not get through; streams do.
+    /// This node's UDP is blocked while TCP works.
     case datagramsBlocked
-    /// The table has as many members as it may, all of them up; newcomers are not seen.
+    /// The table is full of live members, so new members are ignored.
     case tableFull(members: Int)
-    /// A datagram or state message that no member writes; dropped.
+    /// A malformed datagram or state message was dropped.
     case malformed(from: PeerAddress?, CodecError)
 }

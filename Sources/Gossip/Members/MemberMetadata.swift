@@ -1,19 +1,19 @@
 package import ClusterModel
 
-/// What a member says of itself; gossiped whole in its alive record.
+/// A member's description of itself, which its alive record carries.
 package struct MemberMetadata: Hashable, Sendable {
     package var name: String
-    /// Where others reach it, for datagrams and streams alike.
+    /// The advertised address, for both UDP and TCP.
     package var address: PeerAddress
-    /// More ways to it, such as by the other IP version, in the order in which they are tried; at most 2.
+    /// At most 2 further addresses, such as one of the other IP version, in the order in which they are tried.
     package var alternatives: [PeerAddress]
     /// `os/arch[/variant]`, best first.
     package var platforms: [String]
     package var labels: [String: String]
     package var version: String
-    /// Steps that may run at once.
+    /// The number of steps that may run at once.
     package var slots: UInt16
-    /// Decides which steps it can run.
+    /// The capabilities that decide which steps it can run.
     package var capabilities: NodeCapabilities = []
 
     package init(
@@ -29,6 +29,8 @@ package struct MemberMetadata: Hashable, Sendable {
         self.slots = slots
     }
 
+    /// The maximum encoded size.
+    ///
     /// An alive record must fit a 512-byte packet beside a ping: 448 plaintext bytes less header, ping and frame.
     static let encodedBytesMax = 320
     static let alternativesMax = 2
@@ -78,7 +80,7 @@ package struct MemberMetadata: Hashable, Sendable {
         }
     }
 
-    /// Its addresses in order, over and over.
+    /// Returns its addresses in order, cyclically.
     func address(at index: Int) -> PeerAddress {
         let place = index % (1 + alternatives.count)
         return place == 0 ? address : alternatives[place - 1]
@@ -87,10 +89,10 @@ package struct MemberMetadata: Hashable, Sendable {
     /// Whether the member advertises this address.
     func isReached(at address: PeerAddress) -> Bool { self.address == address || alternatives.contains(address) }
 
-    /// Whether other members would take the record.
+    /// Whether other members would accept the record.
     package var isAcceptable: Bool { (try? validate()) != nil }
 
-    /// Fails when other members would refuse the record.
+    /// Throws if other members would refuse the record.
     func validate() throws(GossipConfigurationError) {
         var writer = ByteWriter()
         encode(into: &writer)

@@ -1,45 +1,47 @@
 package import ClusterModel
 
-/// What this node knows of all members, itself included; keeps the sorted lists and the state hash in step.
+/// The table of all members, including this node.
+///
+/// It keeps the sorted lists and the state hash consistent.
 struct MemberTable: Sendable {
     struct Entry: Sendable {
         var member: Member
-        /// When a datagram of it came last.
+        /// The time of the member's last datagram.
         var lastContact: MonotonicInstant?
-        /// Which of its addresses answered last.
+        /// The index of the address that answered last.
         var addressIndex: UInt8 = 0
-        /// Probes in a row that only a stream answered.
+        /// The number of consecutive probes that were answered only over TCP.
         var streamOnly: UInt8 = 0
-        /// When it came back from the dead lately, to damp a flapper.
+        /// Its recent returns from the dead, for flap damping.
         var returns = FlapCounter()
-        /// When it died or left, nil while it is up.
+        /// The time at which it died or left; nil while it is up.
         var downSince: MonotonicInstant?
-        /// Where it was reached last, else where it says.
+        /// The address that answered last, or else the advertised one.
         var address: PeerAddress { member.metadata.address(at: Int(addressIndex)) }
         var userWindow = DeduplicationWindow()
-        /// Version of this node's holdings that the member was sent last.
+        /// The version of this node's cache summary that was last sent to the member.
         var cacheSummarySent: UInt32 = 0
     }
 
-    /// Most members that are kept; for one more the oldest tombstone goes, and with none it is ignored.
+    /// The maximum number of members, which bounds memory to about 16 MB.
     ///
-    /// Bounds memory to about 16 MB.
+    /// A further member evicts the oldest tombstone, or is ignored if there is none.
     static let membersMax = 16_384
 
-    /// Entries in chunks: nodes of a simulation that start from one table share all but the chunks that they change.
+    /// The entries in chunks, so that simulated nodes that start from one table share the unchanged chunks.
     private var chunks: [[Entry?]] = []
     private var places: [PeerID: Int32] = [:]
     private var free: [Int32] = []
-    /// Alive and suspect, sorted, this node included.
+    /// The alive and suspect members, sorted, including this node.
     private(set) var up: [PeerID] = []
-    /// With an accusation that is neither refuted nor decided, sorted.
+    /// The members with an open accusation, sorted.
     private(set) var accused: [PeerID] = []
     private(set) var suspicions: [PeerID: Suspicion] = [:]
     private(set) var dead: [PeerID] = []
     private(set) var left: [PeerID] = []
-    /// XOR over the members that are up of mix(id, boot, incarnation): equal tables, equal hashes.
+    /// The XOR of mix(id, boot, incarnation) over the members that are up; equal tables have equal hashes.
     private(set) var stateHash: UInt64 = 0
-    /// When `stateHash` changed last.
+    /// The time of the last change of `stateHash`.
     private(set) var changedAt: MonotonicInstant
 
     init(at now: MonotonicInstant) { changedAt = now }
@@ -49,7 +51,8 @@ struct MemberTable: Sendable {
         return chunks[Int(place) / Self.chunkSize][Int(place) % Self.chunkSize]
     }
 
-    // Parts of an entry that each datagram needs: a copy of the whole counts a dozen references up and down.
+    // Accessors for the fields that every datagram needs. Copying a whole entry retains and releases a dozen
+    // references.
 
     func load(of id: PeerID) -> LoadRecord? {
         guard let place = places[id] else { return nil }
@@ -71,7 +74,7 @@ struct MemberTable: Sendable {
     var count: Int { places.count }
     var isFull: Bool { places.count >= Self.membersMax }
 
-    /// Changes an entry in place; neither state, boot nor incarnation.
+    /// Changes an entry in place; `change` must not modify its state, boot ID or incarnation.
     mutating func update(_ id: PeerID, _ change: (inout Entry) -> Void) {
         guard let place = places[id] else { return }
         let (chunk, offset) = (Int(place) / Self.chunkSize, Int(place) % Self.chunkSize)
@@ -82,7 +85,7 @@ struct MemberTable: Sendable {
         }
     }
 
-    /// Puts `entry` in the place of the member's former one, which it must not be older than.
+    /// Replaces a member's entry with one that is at least as new.
     mutating func set(_ entry: Entry, at now: MonotonicInstant) {
         let id = entry.member.id
         let before = self[id]
@@ -131,7 +134,7 @@ struct MemberTable: Sendable {
         }
     }
 
-    // MARK: What neither lists nor hash depend on
+    // MARK: Fields outside the lists and the hash
 
     mutating func updateLoad(_ load: LoadRecord, of id: PeerID, at written: MonotonicInstant) {
         update(id) {
@@ -142,7 +145,7 @@ struct MemberTable: Sendable {
 
     mutating func updateCacheSummary(_ cacheSummary: CacheSummary, of id: PeerID) { update(id) { $0.member.cacheSummary = cacheSummary } }
 
-    /// Notes that the peer has been sent this node's holdings in their present version.
+    /// Records that this version of the cache summary was sent to the peer.
     mutating func cacheSummarySent(_ version: UInt32, to id: PeerID) { update(id) { $0.cacheSummarySent = version } }
 
     mutating func setSuspicion(_ suspicion: Suspicion?, of id: PeerID) {
@@ -159,7 +162,7 @@ struct MemberTable: Sendable {
         suspicions[id] = suspicion
     }
 
-    /// Whether a user record is new; marks it as seen.
+    /// Marks a user record as seen and returns whether it was new.
     mutating func admitUserRecord(_ sequence: UInt32, from id: PeerID) -> Bool {
         var isNew = false
         update(id) { isNew = $0.userWindow.admit(sequence) }
@@ -169,13 +172,13 @@ struct MemberTable: Sendable {
     /// All members sorted by id.
     var members: [Member] { chunks.joined().compactMap { $0?.member }.sorted { $0.id < $1.id } }
 
-    /// All ids, in no order that depends on anything but the order in which they were added.
+    /// All IDs, in an order that depends only on the order of insertion.
     var ids: [PeerID] { chunks.joined().compactMap { $0?.member.id } }
 
-    /// Place of a member in `up`.
+    /// The index of a member in `up`.
     func place(of id: PeerID) -> Int? { up.place(of: id) }
 
-    /// Whether one more has room; the oldest tombstone goes for it when the table is full.
+    /// Evicts the oldest tombstone if the table is full, and returns whether another member fits.
     mutating func evictTombstoneIfFull(at now: MonotonicInstant) -> Bool {
         guard isFull else { return true }
         let oldest = (dead + left).min { (self[$0]?.downSince ?? now) < (self[$1]?.downSince ?? now) }
@@ -184,7 +187,7 @@ struct MemberTable: Sendable {
         return true
     }
 
-    /// Takes out the down that have been remembered long enough.
+    /// Removes the tombstones from before `instant`.
     mutating func expireTombstones(before instant: MonotonicInstant, at now: MonotonicInstant) {
         for id in dead + left where (self[id]?.downSince ?? now) < instant { forget(id, at: now) }
     }
@@ -217,14 +220,14 @@ struct MemberTable: Sendable {
     }
 }
 
-/// What records do to the table.
+/// Applies records to the table.
 ///
-/// Order within one boot: a higher incarnation of alive beats everything but left; suspect beats alive and dead beats
-/// both at the same incarnation; left is final. A higher boot beats any of them.
+/// Within one boot, alive with a higher incarnation overrides everything but left. At the same incarnation, suspect
+/// overrides alive and dead overrides both. Left is final. A higher boot ID overrides any state.
 extension MemberTable {
-    /// What an alive record changed.
+    /// The effect of an alive record.
     enum Arrival: Hashable, Sendable {
-        /// It is as old as what is known, or older.
+        /// The record is not newer than the entry.
         case notNew
         /// The table has no room for another member.
         case refused
@@ -232,7 +235,7 @@ extension MemberTable {
         case renewed(from: Member, to: Member)
     }
 
-    /// Takes a member's own word; an accusation of the member ends with it.
+    /// Applies a member's alive record, which ends any accusation of it.
     mutating func admit(_ alive: AliveRecord, at now: MonotonicInstant) -> Arrival {
         guard var entry = self[alive.id] else {
             guard evictTombstoneIfFull(at: now) else { return .refused }
@@ -276,7 +279,7 @@ extension MemberTable {
         return entry.member
     }
 
-    /// Marks a member as dead or gone; an accusation of it ends.
+    /// Marks a member as dead or left, which ends any accusation of it.
     mutating func markDown(
         _ before: Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant
     ) -> Member {
@@ -320,7 +323,7 @@ extension [PeerID] {
     }
 }
 
-/// A table of members that many nodes of one process start from, and share as long as they do not change it.
+/// An initial member table that many simulated nodes share, copy-on-write.
 package struct SharedMemberTable: Sendable {
     var table: MemberTable
 

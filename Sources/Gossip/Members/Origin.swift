@@ -1,6 +1,6 @@
 internal import ClusterModel
 
-/// The sender of a datagram, by its seal, and the address that the datagram came from.
+/// The authenticated sender of a datagram, and its source address.
 struct Origin: Hashable, Sendable {
     var id: PeerID
     var bootID: UInt64
@@ -8,16 +8,16 @@ struct Origin: Hashable, Sendable {
 }
 
 extension MemberTable {
-    /// Whether the sender is a member under the boot that is known here.
+    /// Whether the sender is a known member with the known boot ID.
     func knows(_ origin: Origin) -> Bool { bootID(of: origin.id) == origin.bootID }
 
-    /// Whether a datagram came from where its sender says that it is; any other address may be a victim's.
+    /// Whether a datagram came from an address that its sender advertises; any other source may be spoofed.
     func isExpected(_ origin: Origin) -> Bool {
         guard let member = self[origin.id]?.member, member.bootID == origin.bootID else { return false }
         return member.metadata.isReached(at: origin.source)
     }
 
-    /// Where a long answer may go: to the source only if the sender advertises it, as anybody may have written it.
+    /// The destination of a long reply: the source only if the sender advertises it, because it may be spoofed.
     func replyAddress(_ origin: Origin) -> PeerAddress {
         guard let entry = self[origin.id], !entry.member.metadata.isReached(at: origin.source) else {
             return origin.source
