@@ -169,7 +169,7 @@ struct SolverHarness {
         if tracksLineage {
             result.lineage = assignment.lineage
             runCount += 1
-            result.lineage[assignment.key] = solver.vertex(assignment.vertex)?.run(
+            result.lineage[assignment.key] = solver.vertex(assignment.vertex)?.operation.run(
                 of: assignment.key, endedAt: runCount)
         }
         records[assignment.key] = FoundRecord(canonicalKey: assignment.key, result: result)

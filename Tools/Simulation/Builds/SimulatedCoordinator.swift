@@ -159,7 +159,7 @@ final class SimulatedCoordinator {
         var search = search
         switch search.handle(event) {
         case .ask(let peers):
-            world.network.ask(peers, for: node, within: HaveExchange.answerLimit) {
+            world.network.ask(peers, for: node, within: HaveExchange.responseTimeout) {
                 peer -> (PeerID, RecordSearch.Answer)? in
                 let load = peer.load
                 return (peer.id, peer.store.promise(key) == nil ? .denied : .held(load: load.running + load.queued))

@@ -21,7 +21,7 @@ package actor StepTimes {
     }
 
     /// A step of this home has run: its keeper hears of that later, or never.
-    package nonisolated func tell(_ name: String, seconds: Double) {
+    nonisolated func tell(_ name: String, seconds: Double) {
         jobs.start { [dialer] in
             let (name, members) = (RunTimeEstimates.normalize(name), dialer.livePeers.map(\.id) + [dialer.selfID])
             guard let owner = EstimateOwners.owner(of: name, among: members), owner != dialer.selfID else { return }

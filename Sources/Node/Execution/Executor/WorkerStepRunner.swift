@@ -78,7 +78,7 @@ package struct WorkerStepRunner: StepRunner {
         if await disk.isOutOfSpace(error) {
             failure.message += "; without what it wrote, \(await disk.diskUsageSummary)"
         }
-        guard failure.cause != .work, !failure.cause.isOfSpecialNeed else { return failure }
+        guard failure.cause != .work, !failure.cause.isMissingCapability else { return failure }
         let lack = await fitness.check()
         guard failure.cause == .unknown, case .exec(let step) = execution.operation.op else { return failure }
         if let lack {
