@@ -45,9 +45,9 @@ struct ClaimRenewalTests {
         func name(of peer: PeerID) -> String { "\(peer)" }
 
         func join(_ peer: PeerID) -> ClaimServer {
-            let board = ClaimServer()
-            state.withLock { $0.boards[peer] = board }
-            return board
+            let claimServer = ClaimServer()
+            state.withLock { $0.boards[peer] = claimServer }
+            return claimServer
         }
 
         func kill(_ peer: PeerID) {
@@ -60,18 +60,18 @@ struct ClaimRenewalTests {
 
         func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream {
             let (mine, theirs) = MemoryStream.pair()
-            let board = try state.withLock { state in
-                guard let board = state.boards[peer] else { throw Gone() }
+            let claimServer = try state.withLock { state in
+                guard let claimServer = state.boards[peer] else { throw Gone() }
                 state.streams[peer, default: []].append(mine)
-                return board
+                return claimServer
             }
-            jobs.start { [selfID] in try? await board.serve(theirs, from: selfID) }
+            jobs.start { [selfID] in try? await claimServer.serve(theirs, from: selfID) }
             return mine
         }
     }
 
     private let arbiters = Arbiters()
-    private let claims: Claims
+    private let claims: ClaimClient
     private let run = SharedRun(abandon: {}, orphaned: { _, _ in })
     private let first = PeerID(rawValue: 2)
     private let second = PeerID(rawValue: 3)
@@ -79,7 +79,7 @@ struct ClaimRenewalTests {
     private let key: CacheKey
 
     init() throws {
-        claims = Claims(board: ClaimServer(), dialer: arbiters, logger: Logger(label: "test") { _ in LogLines() })
+        claims = ClaimClient(claimServer: ClaimServer(), dialer: arbiters, logger: Logger(label: "test") { _ in LogLines() })
         let found = Self.key(arbitratedBy: first, then: second)
         key = try #require(found)
     }
@@ -104,10 +104,10 @@ struct ClaimRenewalTests {
             return
         }
         let keeping = ClaimRenewal(
-            claims: claims, key: key, run: run, runs: SharedRuns(), lookPeriod: .milliseconds(1)
+            claims: claims, key: key, run: run, runs: SharedRuns(), pollInterval: .milliseconds(1)
         ) { $0 }
         let isOver = Promise<Void>()
-        async let ended = keeping.carryOut(under: claim) { [record = record(on: arbiters.selfID)] in
+        async let ended = keeping.perform(under: claim) { [record = record(on: arbiters.selfID)] in
             try await isOver.value
             return .finished(record, merged: false, moved: TransferredBytes(), seconds: 1)
         }
@@ -124,15 +124,15 @@ struct ClaimRenewalTests {
     }
 
     /// Another node's claim, once the arbiter knows that this node runs the key.
-    private func waiter(at board: ClaimServer) async throws -> AsyncStream<ClaimServer.Reply> {
+    private func waiter(at claimServer: ClaimServer) async throws -> AsyncStream<ClaimServer.Reply> {
         var waiter: AsyncStream<ClaimServer.Reply>?
         try await TestCluster.wait("the arbiter knows who runs the key") {
-            let (id, replies) = await board.open(key, rejecting: nil, from: PeerID(rawValue: 9))
+            let (id, replies) = await claimServer.open(key, rejecting: nil, from: PeerID(rawValue: 9))
             if case .held(arbiters.selfID)? = await replies.first(where: { _ in true }) {
                 waiter = replies
                 return true
             }
-            await board.release(id)
+            await claimServer.release(id)
             return false
         }
         return try #require(waiter)
@@ -179,7 +179,7 @@ struct ClaimRenewalTests {
             return
         }
         let keeping = ClaimRenewal(claims: claims, key: key, run: run, runs: SharedRuns()) { $0 }
-        async let ended = keeping.carryOut(under: claim) {
+        async let ended = keeping.perform(under: claim) {
             try await Promise<StepRequest.Outcome>().value
         }
         arbiters.kill(first)

@@ -24,20 +24,20 @@ struct ClaimServerTests {
     }
 
     /// A claimant's end of a stream that `board` serves in `group`.
-    private func claim(_ board: ClaimServer, _ group: inout TaskGroup<Void>) async throws -> MemoryStream {
+    private func claim(_ claimServer: ClaimServer, _ group: inout TaskGroup<Void>) async throws -> MemoryStream {
         let (mine, theirs) = MemoryStream.pair()
-        group.addTask { try? await board.serve(theirs) }
+        group.addTask { try? await claimServer.serve(theirs) }
         try await mine.send(request)
         return mine
     }
 
     @Test func `the second claimant is answered with the first one's record`() async {
-        let board = ClaimServer()
+        let claimServer = ClaimServer()
         await withTaskGroup(of: Void.self) { group in
             do {
-                let first = try await claim(board, &group)
+                let first = try await claim(claimServer, &group)
                 #expect(try await first.receive(Peerbuild_Peer_V1_ClaimReply.self).granted)
-                let second = try await claim(board, &group)
+                let second = try await claim(claimServer, &group)
                 try await first.send(
                     Peerbuild_Peer_V1_ClaimFinish.with { $0.record = PeerMessage.record(record(on: 7)) })
                 await first.finish()
@@ -53,12 +53,12 @@ struct ClaimServerTests {
     }
 
     @Test func `a claimant whose stream breaks makes way for the next`() async {
-        let board = ClaimServer()
+        let claimServer = ClaimServer()
         await withTaskGroup(of: Void.self) { group in
             do {
-                let first = try await claim(board, &group)
+                let first = try await claim(claimServer, &group)
                 #expect(try await first.receive(Peerbuild_Peer_V1_ClaimReply.self).granted)
-                let second = try await claim(board, &group)
+                let second = try await claim(claimServer, &group)
                 first.reset()
                 #expect(try await second.receive(Peerbuild_Peer_V1_ClaimReply.self).granted)
                 second.reset()
@@ -69,18 +69,18 @@ struct ClaimServerTests {
     }
 
     @Test func `an outcome from one who was not granted the key locks nobody out`() async {
-        let board = ClaimServer()
+        let claimServer = ClaimServer()
         await withTaskGroup(of: Void.self) { group in
             do {
-                let first = try await claim(board, &group)
+                let first = try await claim(claimServer, &group)
                 #expect(try await first.receive(Peerbuild_Peer_V1_ClaimReply.self).granted)
-                let liar = try await claim(board, &group)
+                let liar = try await claim(claimServer, &group)
                 try await liar.send(
                     Peerbuild_Peer_V1_ClaimFinish.with { $0.record = PeerMessage.record(record(on: 6)) })
                 // Its side ends without an answer.
                 #expect(try await liar.receive() == nil)
                 first.reset()
-                let third = try await claim(board, &group)
+                let third = try await claim(claimServer, &group)
                 #expect(try await third.receive(Peerbuild_Peer_V1_ClaimReply.self).granted)
                 third.reset()
             } catch {

@@ -92,7 +92,7 @@ struct CoordinatorFailoverTests {
                     await build.abandon(reason: "the client has gone")
                 }
                 // Sooner than steps end whose home is lost.
-                #expect(TestCluster.timeout < OrphanedRuns.graceTime)
+                #expect(TestCluster.timeout < OrphanedRuns.orphanTimeout)
                 try await TestCluster.wait("no step runs") {
                     cluster.nodes[1...].allSatisfy { $0.slots.current.running == 0 }
                 }

@@ -56,7 +56,7 @@ struct DrainTests {
             let alone = try await Self.drain("n2", from: last, within: .seconds(3_600))
             #expect(
                 alone.text.hasSuffix(
-                    "it has 2 results without a replica on a node in service (no other node takes copies)"))
+                    "it has 2 results without a replica on a node in service (no other node accepts replicas)"))
         }
     }
 

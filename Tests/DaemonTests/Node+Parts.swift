@@ -14,6 +14,6 @@ extension Node {
     var store: RecordStore { root.stores.records }
     var records: RecordIndex { executing.records }
     var slots: Slots { executing.slots }
-    var fitness: RuntimeHealth { executing.fitness }
+    var health: RuntimeHealth { executing.health }
     var parts: Coordinator { coordinator }
 }

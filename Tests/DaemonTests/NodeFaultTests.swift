@@ -72,7 +72,7 @@ struct NodeFaultTests {
             #expect(await coordinator.report(ofBuild: "echo 3 > /3")?.vertices.allSatisfy { $0.attempts <= 1 } == true)
 
             try runtime.mend()
-            #expect(await sick.fitness.check() == nil)
+            #expect(await sick.health.check() == nil)
             try await TestCluster.wait("the other is known to be well") { await conditions() == [] }
         }
     }

@@ -136,7 +136,7 @@ struct PullingTests {
             (runner.fetcher, runner.prefetcher) = (fetcher, prefetcher)
             let executor = Executor(
                 runner: runner, layers: known.layers, records: known.records, slots: known.slots,
-                claimServer: node.executing.board, dialer: dialer, clock: known.clock, counters: known.counters,
+                claimServer: node.executing.claimServer, dialer: dialer, clock: known.clock, counters: known.counters,
                 jobs: known.jobs, logger: known.logger)
             let outcome = try await withTimeout(TestCluster.timeout, orThrow: PeerCallError.ended) {
                 try await executor.execute(

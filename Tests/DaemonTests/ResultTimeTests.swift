@@ -14,7 +14,7 @@ internal import Testing
         let blob = Descriptor(mediaType: MediaType.ociLayerGzip, digest: Digest.of([2]), size: 3)
         let image = LayerDescriptor(id: Digest.of([2]), bytes: 1, diffID: Digest.of([2]), blob: blob)
         let fresh = LayerDescriptor(id: Digest.of([3]), bytes: 1)
-        let outputs = Executor.dated([LayerChain([image, old, fresh]), nil, .scratch], at: 9)
+        let outputs = Executor.settingCreationTime([LayerChain([image, old, fresh]), nil, .scratch], at: 9)
         #expect(outputs[0]?.layers.map(\.created) == [nil, 5, 9])
         #expect(outputs[1] == nil && outputs[2] == .scratch)
         // It goes with the layer to other nodes.

@@ -70,7 +70,7 @@ struct SharedRunTests {
         let (ends, ended) = AsyncStream.makeStream(of: Void.self)
         let lines = LogLines()
         let orphans = OrphanedRuns(
-            jobs: TaskRegistry(), logger: Logger(label: "test") { _ in lines }, clock: SystemClock(), graceTime: .milliseconds(1))
+            jobs: TaskRegistry(), logger: Logger(label: "test") { _ in lines }, clock: SystemClock(), orphanTimeout: .milliseconds(1))
         let run = SharedRun(abandon: { ended.finish() }, orphaned: { orphans.keep($0, $1, step: "RUN make") })
         run.observer.started()
         let (coordinator, executor) = MemoryStream.pair()
@@ -79,12 +79,12 @@ struct SharedRunTests {
         follower.link = link
         let number = try #require(run.join(follower))
         coordinator.breakLink()
-        _ = try? await link.watching { try await executor.receive() }
+        _ = try? await link.detectingLoss { try await executor.receive() }
         let waiting = Task { try await run.outcome(for: number) }
         waiting.cancel()
         await #expect(throws: CancellationError.self) { try await waiting.value }
         for await _ in ends {}
-        #expect(lines.lines(with: "goes on for a while").count == 1)
+        #expect(lines.lines(with: "the step keeps running").count == 1)
         #expect(run.join(Ear().follower) == nil)
     }
 }

@@ -54,7 +54,7 @@ import Testing
         await #expect(throws: Gone.self) { try await gone.secret("a") }
         let none = SharedSession { [] }
         let error = await #expect(throws: (any Error).self) { try await none.secret("a") }
-        #expect(error.map { "\($0)" } == "the clients that waited for this step have gone")
+        #expect(error.map { "\($0)" } == "all clients that were waiting for this step have disconnected")
     }
 
     @Test func `an agent counts as lost when its client goes, not when the step has done with it`() async throws {

@@ -114,11 +114,11 @@ struct SideBySideTests {
             try await TestCluster.wait("another step runs") { other.screen.log.contains("here") }
             try confine(cluster.nodes[0], mebibytes: 50)
             let killed = try await Run([Self.hungry + " && sleep 0"], of: cluster)
-            try await killed.waits(for: "to run alone")
+            try await killed.waits(for: "before running alone")
             try confine(cluster.nodes[0], mebibytes: 150)
             await other.cancel()
             try await killed.task.value
-            #expect(killed.screen.log.contains("ran out of memory; the step runs once more, alone\n"))
+            #expect(killed.screen.log.contains("ran out of memory; retrying the step once with no other steps on the node\n"))
 
             let pair = try await Run((1...2).map { Self.hungry + " && sleep 100\($0)" }, of: cluster)
             try await pair.waits(for: "waiting for memory on n0")
@@ -130,10 +130,10 @@ struct SideBySideTests {
         try await TestCluster.with(1) { cluster in
             let limited = try await Run(["echo begun; \(Self.hungry) | cat"], of: cluster, memory: 30 << 20)
                 .logOfFailure()
-            #expect(limited.contains("its own limit of memory of 30 MiB"))
+            #expect(limited.contains("its memory limit of 30 MiB"))
             try confine(cluster.nodes[0], mebibytes: 50)
             let hopeless = try await Run(["echo begun; \(Self.hungry) || exit 2"], of: cluster).logOfFailure()
-            #expect(hopeless.contains("though no other step ran"))
+            #expect(hopeless.contains("although no other step was running"))
             #expect([limited, hopeless].map { $0.ranges(of: "begun").count } == [1, 2])
         }
     }

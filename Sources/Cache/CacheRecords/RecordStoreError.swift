@@ -13,7 +13,7 @@ package enum RecordStoreError: Error, Hashable, Sendable, CustomStringConvertibl
         case .unusable(let path, let call, let text):
             "record store \(path): \(call): \(text)"
         case .corrupt(let path, let text):
-            "record store \(path) is damaged: \(text); at its next start the node replaces it with an empty one"
+            "record store \(path) is corrupt: \(text); the node replaces it with an empty one at its next start"
         case .newer(let path, let found, let known):
             "record store \(path) has schema \(found), this version knows \(known); "
                 + "use the newer peerbuild, or another --root"

@@ -84,7 +84,7 @@ extension Node: LocalCache {
     private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {
         let snapshots = stores.snapshots
         let facts = try stores.records.layers()
-        let passing = executing.trial.probeLayer
+        let passing = executing.probe.probeLayer
         return try snapshots.list().filter { $0 != passing }.compactMap { layer in
             guard let created = facts[layer]?.created ?? snapshots.created(layer) else { return nil }
             let known = facts[layer] ?? LayerMetadata(bytes: 0, created: created)
@@ -301,9 +301,9 @@ extension Node {
         // On a full disk this fails, and must not keep the layers from going; the next garbage collection repeats it.
         try? stores.records.delete(stores.records.keysWithoutLayers(onlyStale: !isLast), layers: [])
         for start in stride(from: 0, to: layers.count, by: Self.removalBatchSize) {
-            let isLeasedOrEvicting = leasedUntil.map { ContinuousClock.now < $0 } ?? true
+            let areLeasesValid = leasedUntil.map { ContinuousClock.now < $0 } ?? true
             let some = await unneeded(Array(layers[start..<min(layers.count, start + Self.removalBatchSize)]))
-                .filter { isLeasedOrEvicting || usages[$0]?.isElsewhere != true }
+                .filter { areLeasesValid || usages[$0]?.isElsewhere != true }
             let gone = try await BlockingThread.run { [stores] in try Self.remove(some, from: stores) }
             for layer in gone {
                 if let usage = usages[layer] { try await removed(usage) }

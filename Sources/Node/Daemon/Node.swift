@@ -70,7 +70,7 @@ package final class Node: Sendable {
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
             ExecutionParts.Settings(
-                slots: settings.worker.slots, spareSlots: settings.worker.spareSlots, leaseRenewalPeriod: settings.process.leaseRenewalInterval,
+                slots: settings.worker.slots, spareSlots: settings.worker.spareSlots, leaseRenewalInterval: settings.process.leaseRenewalInterval,
                 hasClusterKey: hasClusterKey, trees: settings.process.treeSender, disk: settings.disk, mounts: settings.mounts),
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
@@ -180,7 +180,7 @@ package final class Node: Sendable {
         leaving.withLock { $0 = continuation }
         // Beside the rest: builds need not wait for it, and what stops the node ends it first.
         let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
-        jobs.start { [executing] in await executing.fitness.watch(report) }
+        jobs.start { [executing] in await executing.health.watch(report) }
         if settings.disk.copiesMin > 1 {
             jobs.start { [replicator = replicator, counters = executing.counters, logger] in
                 await replicator.run(counters: counters, logger: logger)
@@ -214,7 +214,7 @@ package final class Node: Sendable {
     /// With `leaving` the cluster is told good-bye first.
     package func stop(leaving isLeaving: Bool) async {
         let reason = "node \(settings.name) is stopping; submit the build again to another node"
-        executing.executor.parting.begin()
+        executing.executor.detachableStreams.begin()
         await builds.stop(reason: reason)
         if isLeaving { await peers.cluster.leave() }
         await peers.discovery?.stop()
@@ -261,10 +261,10 @@ package final class Node: Sendable {
         if peer != selfID, change.member.isUp { joinDeadline.withLock { $0 = nil } }
         if change.kind != .load, change.kind != .cacheSummary { listeners.put(()) }
         await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
-        await executing.reunion.memberChanged(change)
+        await executing.reconciliation.memberChanged(change)
         await executing.records.invalidations.memberChanged(change)
         guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }
-        await executing.board.nodeLost(peer)
+        await executing.claimServer.nodeLost(peer)
         await coordinator.solver.nodeLost(peer, hasLeft: change.kind == .left)
     }
 }

@@ -85,7 +85,7 @@ struct PeerServer: Sendable {
 
         services.register(unary: .offer) { request, _ in try await scheduler.serve(request) }
         services.register(unary: .times) { request, _ in try await times.serve(request) }
-        services.register(.claim) { try await executing.board.serve($0, from: $1) }
+        services.register(.claim) { try await executing.claimServer.serve($0, from: $1) }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.export) { stream, _ in try await exports.serve(stream) }
         services.register(.cachePush) { stream, _ in try await CachePushService(exports).serve(stream) }
@@ -95,7 +95,7 @@ struct PeerServer: Sendable {
         services.register(unary: .have) { request, _ in try have(request) }
         services.register(unary: .content) { request, _ in try await content(request) }
         services.register(unary: .lease) { request, _ in try lease(request) }
-        services.register(.reunion) { try await executing.reunion.serve($0, from: $1) }
+        services.register(.reunion) { try await executing.reconciliation.serve($0, from: $1) }
         services.register(.invalidations) { stream, _ in try await executing.records.invalidations.serve(stream) }
         services.register(.copies) { try await taker.serve($0, from: $1) }
         services.register(.mounts) { try await executing.mounts.serve($0, from: $1) { cluster.isDraining } }

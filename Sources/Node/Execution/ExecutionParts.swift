@@ -22,7 +22,7 @@ package struct ExecutionParts: Sendable {
         /// Steps more for small and urgent builds; nil for the usual number.
         let spareSlots: Int?
         /// How often peers are asked to keep layers that this node will come for.
-        let leaseRenewalPeriod: Duration
+        let leaseRenewalInterval: Duration
         /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
         let hasClusterKey: Bool
         /// Sends trees to clients of other home nodes; nil where there is no client API.
@@ -33,12 +33,12 @@ package struct ExecutionParts: Sendable {
         let mounts: MountSettings
 
         package init(
-            slots: Int, spareSlots: Int?, leaseRenewalPeriod: Duration, hasClusterKey: Bool, trees: (any TreeSender)?,
+            slots: Int, spareSlots: Int?, leaseRenewalInterval: Duration, hasClusterKey: Bool, trees: (any TreeSender)?,
             disk: DiskLimits, mounts: MountSettings
         ) {
             self.slots = slots
             self.spareSlots = spareSlots
-            self.leaseRenewalPeriod = leaseRenewalPeriod
+            self.leaseRenewalInterval = leaseRenewalInterval
             self.hasClusterKey = hasClusterKey
             self.trees = trees
             self.disk = disk
@@ -50,13 +50,13 @@ package struct ExecutionParts: Sendable {
     package let disk: GarbageCollector
     package let slots: Slots
     /// The empty container that says whether steps can run.
-    package let trial: RuntimeProbe
-    package let fitness: RuntimeHealth
+    package let probe: RuntimeProbe
+    package let health: RuntimeHealth
     package let records: RecordIndex
     /// Verifies stored data and quarantines what is damaged.
     package let integrity: StoreIntegrity
-    package let reunion: RecordReconciliation
-    package let board: ClaimServer
+    package let reconciliation: RecordReconciliation
+    package let claimServer: ClaimServer
     /// Exchanges cache mounts with other nodes.
     package let mounts: ClusterMounts
     package let leases: LeaseRenewal
@@ -91,11 +91,11 @@ package struct ExecutionParts: Sendable {
                 store: stores.records, digests: digests, dialer: cluster, jobs: jobs, logger: logger),
             dialer: cluster, counters: counters, logger: logger)
         integrity = try StoreIntegrity(stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
-        leases = LeaseRenewal(dialer: cluster, interval: settings.leaseRenewalPeriod, logger: logger)
+        leases = LeaseRenewal(dialer: cluster, interval: settings.leaseRenewalInterval, logger: logger)
         fetcher = LayerFetcher(
             snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases,
             integrity: integrity, disk: disk, logger: logger)
-        reunion = RecordReconciliation(
+        reconciliation = RecordReconciliation(
             store: stores.records, records: records, fetcher: fetcher, dialer: cluster, jobs: jobs, logger: logger)
 
         loader = ImageLoader(
@@ -113,20 +113,20 @@ package struct ExecutionParts: Sendable {
                 loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports"),
             dialer: cluster, trees: settings.trees)
 
-        trial = RuntimeProbe(steps: steps, snapshots: snapshots)
-        fitness = RuntimeHealth(logger: logger) { [trial] in try await trial.run() }
-        board = ClaimServer()
-        mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, board] in
+        probe = RuntimeProbe(steps: steps, snapshots: snapshots)
+        health = RuntimeHealth(logger: logger) { [probe] in try await probe.run() }
+        claimServer = ClaimServer()
+        mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer] in
             ClusterMounts(
                 $0, settings.mounts, fetcher: fetcher, disk: disk, slots: slots,
-                claims: Claims(board: board, dialer: cluster, logger: logger), jobs: jobs, logger: logger)
+                claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger), jobs: jobs, logger: logger)
         }
         runner = WorkerStepRunner(
             steps: steps, files: FileOperations(snapshots: snapshots), images: images, repositories: repositories,
             records: records, fetcher: fetcher, prefetcher: Prefetcher(fetcher, jobs: jobs), disk: disk,
-            fitness: fitness, capabilities: capabilities, dialer: cluster, logger: logger)
+            health: health, capabilities: capabilities, dialer: cluster, logger: logger)
         executor = Executor(
-            runner: runner, layers: snapshots, records: records, slots: slots, claimServer: board, dialer: cluster,
+            runner: runner, layers: snapshots, records: records, slots: slots, claimServer: claimServer, dialer: cluster,
             clock: cluster.clock, counters: counters, jobs: jobs, logger: logger)
     }
 }

@@ -41,7 +41,7 @@ final class SimulatedClaim {
     }
 
     /// When an arbiter dies, the node that runs the key tells the next one first.
-    private static let holderPrecedence = Duration.milliseconds(250)
+    private static let holderPrecedenceDelay = Duration.milliseconds(250)
 
     let key: CacheKey
     let rejected: PeerID?
@@ -106,7 +106,7 @@ final class SimulatedClaim {
     private func lost() {
         stream = nil
         guard !isGranted else { return reply?(.forgotten) ?? () }
-        node.after(Self.holderPrecedence) { [self] in
+        node.after(Self.holderPrecedenceDelay) { [self] in
             if reply != nil { follow(.unanswered(members: node.peers)) }
         }
     }

@@ -195,7 +195,7 @@ package actor GarbageCollector {
         var hasSpace = false
         do { hasSpace = try await reclaimSpace(request, backend) } catch {
             if !(error is CancellationError) {
-                logger.warning("the disk cannot be cleaned up", metadata: ["error": "\(error)"])
+                logger.warning("garbage collection failed", metadata: ["error": "\(error)"])
             }
         }
         tracker.collected(since: began, at: Self.now, hasSpace: hasSpace)
@@ -229,7 +229,7 @@ package actor GarbageCollector {
         }
         if entries > 0 {
             meters.update { $0.gcFreedBytes += UInt64(clamping: freed) }
-            logger.notice("unused cache was removed", metadata: ["things": "\(entries)", "bytesFreed": "\(freed)"])
+            logger.notice("garbage collection evicted unused cache", metadata: ["entries": "\(entries)", "bytesFreed": "\(freed)"])
         }
         if !hasSpace { warn() }
         return hasSpace
@@ -273,11 +273,11 @@ package actor GarbageCollector {
         {
             return logger.warning(
                 """
-                --cache-max is \(most / 1_000) kB, but \(own / 1_000) kB are in use: builds go on, and their results are \
+                --cache-max is \(most / 1_000) kB, but \(own / 1_000) kB are in use: builds continue, and their results are \
                 removed when they end; raise --cache-max to keep them
                 """)
         }
-        logger.warning("the disk has too little room for steps: \(diskUsageSummary)")
+        logger.warning("not enough disk space for steps: \(diskUsageSummary)")
     }
 
     /// Who has the disk, and what helps when nothing more can go.
@@ -317,7 +317,7 @@ package actor GarbageCollector {
                 let isLast = attempts + 1 == Self.attemptsMax
                 let isForStep = error is OperationError
                 let hasMore = try await WaitNotice.during(
-                    "making room on the node's disk, which was full; then it begins anew", progress
+                    "the node's disk is full; running garbage collection before retrying", progress
                 ) { _ in await reclaimAfterDiskFull(isLast: isLast, isForStep: isForStep) }
                 guard hasMore, !Task.isCancelled else { throw error }
             }

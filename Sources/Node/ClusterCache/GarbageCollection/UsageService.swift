@@ -99,12 +99,12 @@ package struct UsageService: Sendable {
                 case .record(let record):
                     count += 1
                     guard count <= Self.recordsMax else {
-                        throw PeerCallError.malformed("more than \(count - 1) things")
+                        throw PeerCallError.malformed("more than \(count - 1) usage records")
                     }
                     try await onEvent(PeerMessage.usage(record))
                 case .done(let done): return DiskBytes(free: max(0, done.freeBytes), total: max(0, done.diskBytes))
                 case .failed(let reason): throw PeerFailure(description: reason)
-                case nil: throw PeerCallError.malformed("an answer of an unknown kind")
+                case nil: throw PeerCallError.malformed("a response of an unknown type")
                 }
             }
         }

@@ -156,7 +156,7 @@ package final class ImageShare: ImageSharing {
                 }
                 if failure == nil { failure = error }
                 logger.debug(
-                    "the received bytes are not the blob", metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
+                    "the received blob does not match its digest", metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
                 guard !isSingleSource else { continue }
                 isSingleSource = true
                 attempts = Attempt.all(of: self.plan(for: blob.digest, skipsOwners: true))[...]
@@ -165,7 +165,7 @@ package final class ImageShare: ImageSharing {
             } catch {
                 try Task.checkCancellation()
                 if case .registry = attempt { failure = error } else if failure == nil { failure = error }
-                logger.debug("cannot get a blob", metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
+                logger.debug("cannot pull a blob", metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
             }
         }
         throw failure ?? ShareError.refused("no node has \(blob.digest)")
@@ -185,7 +185,7 @@ package final class ImageShare: ImageSharing {
     private func distrust(_ corruptPeer: PeerID, for blob: Descriptor) {
         reputation.distrust(corruptPeer)
         logger.warning(
-            "a node sent wrong bytes for a blob and is asked last from now on",
+            "a node sent a corrupt blob and is tried last from now on",
             metadata: ["blob": "\(blob.digest)", "node": "\(dialer.name(of: corruptPeer))"])
     }
 
@@ -270,7 +270,7 @@ package final class ImageShare: ImageSharing {
             case .waiting: continue
             case .credentialsRequest(let host):
                 requests += 1
-                guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many questions for logins") }
+                guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many requests for credentials") }
                 let login = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
                 try await stream.send(ShareMessage.login(login).proto)
             case .tokenRequest(let request):
@@ -280,7 +280,7 @@ package final class ImageShare: ImageSharing {
                 try await stream.send(ShareMessage.token(token).proto)
             case .end: return
             case .refused(let reason): throw ShareError.refused(reason)
-            case .fetch, .login, .token, .resolve, .resolution: throw ShareError.malformed("a message out of turn")
+            case .fetch, .login, .token, .resolve, .resolution: throw ShareError.malformed("an unexpected message")
             }
         }
     }
@@ -299,7 +299,7 @@ package final class ImageShare: ImageSharing {
         switch try ShareMessage(decoding: first) {
         case .fetch(let fetch): try await serve(fetch, stream)
         case .resolve(let text, let credentialsHashes): try await resolution(of: text, to: credentialsHashes, stream)
-        default: throw PeerCallError.malformed("a message out of turn")
+        default: throw PeerCallError.malformed("an unexpected message")
         }
         await stream.finish()
     }
@@ -308,12 +308,12 @@ package final class ImageShare: ImageSharing {
         let blob = fetch.blob
         // `ShareMessage` bounds the blob's size, not this.
         guard let offset = Int64(exactly: fetch.offset), offset <= blob.size else {
-            return try await refuse("byte \(fetch.offset) is behind the \(blob.size) bytes of the blob", stream)
+            return try await refuse("offset \(fetch.offset) exceeds the blob's \(blob.size) bytes", stream)
         }
         if content.contains(blob.digest) { return try await send(blob.digest, from: offset, on: stream) }
         if let transfer = transfer(of: blob.digest) {
             guard fetch.mode == .get ? await becomesFollowable(transfer) : transfer.isFromRegistry else {
-                return try await refuse("it waits for the blob itself", stream)
+                return try await refuse("it is still waiting for the blob", stream)
             }
             return try await follow(transfer, blob.digest, from: offset, stream)
         }
@@ -331,7 +331,7 @@ package final class ImageShare: ImageSharing {
         // The pull goes on when this requester goes away: others may follow it.
         async let led: Void = lead(transfer, blob, plan, source)
         async let followed: Void = follow(transfer, blob.digest, from: offset, stream)
-        do { try await led } catch { logger.debug("cannot get a blob for a peer", metadata: ["error": "\(error)"]) }
+        do { try await led } catch { logger.debug("cannot pull a blob for a peer", metadata: ["error": "\(error)"]) }
         try await followed
     }
 
@@ -384,7 +384,7 @@ package final class ImageShare: ImageSharing {
             while true {
                 let outcome = await transfer.progress(beyond: position)
                 try Task.checkCancellation()
-                if outcome == false { return try await refuse("it could not get the blob", stream) }
+                if outcome == false { return try await refuse("it could not pull the blob", stream) }
                 if outcome == true { return try await send(blob, from: position, on: stream) }
                 guard let bytes = try transfer.writer.bytes(at: position, count: ShareMessage.payloadBytesMax),
                     !bytes.isEmpty
@@ -398,7 +398,7 @@ package final class ImageShare: ImageSharing {
     private func resolution(of text: String, to credentialsHashes: [Digest], _ stream: any PeerStream) async throws {
         let reference = try Reference(parsing: text)
         guard let recent = await resolutions.recent(reference, to: Set(credentialsHashes.map(CredentialsHash.init(digest:)))) else {
-            return try await refuse("it has not resolved the reference for these logins", stream)
+            return try await refuse("it has not resolved the reference for these credentials", stream)
         }
         let age = UInt32(clamping: recent.age.components.seconds)
         try await stream.send(ShareMessage.resolution(recent.descriptor, ageSeconds: age).proto)
@@ -448,14 +448,14 @@ private struct RequesterCredentials: CredentialSource {
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
         guard case .login(let login) = try await reply(to: .credentialsRequest(host: host)) else {
-            throw ShareError.malformed("no login when it was asked for one")
+            throw ShareError.malformed("an unexpected response to a request for credentials")
         }
         return login
     }
 
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         guard case .token(let token) = try await reply(to: .tokenRequest(request)) else {
-            throw ShareError.malformed("no token when it was asked for one")
+            throw ShareError.malformed("an unexpected response to a request for a token")
         }
         return token
     }

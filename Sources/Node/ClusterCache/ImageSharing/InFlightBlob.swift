@@ -96,7 +96,7 @@ enum ShareError: Error, CustomStringConvertible {
         switch self {
         case .refused(let reason): "the node refused: \(reason)"
         case .malformed(let what): "the node sent \(what)"
-        case .stalled: "the node fell silent"
+        case .stalled: "the node did not respond before the idle timeout"
         case .ended: "the node ended the stream early"
         }
     }

@@ -35,7 +35,7 @@ package struct Scrubber: Sendable {
             } catch {
                 hasBacklog = false
                 guard !Task.isCancelled else { return }
-                integrity.logger.warning("the scrub has failed", metadata: ["error": "\(error)"])
+                integrity.logger.warning("scrub failed", metadata: ["error": "\(error)"])
             }
         }
     }

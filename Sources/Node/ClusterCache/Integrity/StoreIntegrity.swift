@@ -117,7 +117,7 @@ package final class StoreIntegrity: Sendable {
         }
         let value = try await send()
         guard !snapshots.hasQuarantined(anyOf: layers + substitutes, since: count) else {
-            throw BuildError("a layer of the result was found damaged while it was exported; run the build again")
+            throw BuildError("a layer of the result was found to be corrupt during the export; run the build again")
         }
         return value
     }
@@ -318,7 +318,7 @@ package struct CorruptDataError: Error, CustomStringConvertible {
     package init() {}
 
     package var description: String {
-        "stored data of the result was damaged; see `peerbuild status` and the node's log, and check its disk and memory"
+        "stored data of the result is corrupt; see `peerbuild status` and the node's log, and check its disk and memory"
     }
 
     /// Runs `work` again when it throws this error; `isRetry` is false for the first attempt.

@@ -25,7 +25,7 @@ package struct LayersUnavailable: Error, CustomStringConvertible {
     }
 
     package var description: String {
-        "no node could send layer \(layer) (asked \(holdersTried)); its step has to run again"
+        "no node could send layer \(layer) (tried \(holdersTried)); its step must run again"
     }
 }
 
@@ -125,7 +125,7 @@ package struct LayerFetcher: Sendable {
             return try outcome.get()
         } catch let error as PullFailure {
             try Task.checkCancellation()
-            logger.debug("a layer could not be pulled", metadata: ["layer": "\(layer)", "error": "\(error)"])
+            logger.debug("cannot pull a layer", metadata: ["layer": "\(layer)", "error": "\(error)"])
             throw LayersUnavailable(layer: layer, holdersTried: error.asked)
         }
     }
@@ -172,12 +172,12 @@ package struct LayerFetcher: Sendable {
         observer.sentCorruptData = { peer in
             reputation.distrust(PeerID(rawValue: peer))
             logger.warning(
-                "a node sent wrong bytes for a layer and is asked last from now on",
+                "a node sent a corrupt layer and is tried last from now on",
                 metadata: ["layer": "\(layer)", "node": "\(dialer.name(of: PeerID(rawValue: peer)))"])
         }
         observer.failed = { peer, reason in
             logger.debug(
-                "a node did not send a whole layer",
+                "a layer transfer was incomplete",
                 metadata: [
                     "layer": "\(layer)", "node": "\(dialer.name(of: PeerID(rawValue: peer)))", "error": "\(reason)",
                 ])

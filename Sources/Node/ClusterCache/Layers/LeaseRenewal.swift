@@ -33,7 +33,7 @@ package struct LeaseRenewal: Sendable {
                     released = []
                 } catch {
                     logger.debug(
-                        "a lease was not renewed",
+                        "cannot renew a lease",
                         metadata: ["node": "\(dialer.name(of: holder))", "error": "\(error)"])
                     break
                 }

@@ -141,7 +141,7 @@ package final class Prefetcher: Sendable {
             _ = try await TransferStats.$current.withValue(tally) { try await fetcher.hold(selection, in: held) }
         } catch {
             // The step pulls it itself, or says why not.
-            fetcher.logger.debug("cannot prefetch a tree", metadata: ["error": "\(error)"])
+            fetcher.logger.debug("cannot prefetch a snapshot", metadata: ["error": "\(error)"])
         }
     }
 }

@@ -58,7 +58,7 @@ package final class RecordIndex: RecordProvider {
         do {
             record = try store.record(for: key)
         } catch {
-            logger.error("a cache record cannot be read", metadata: ["key": "\(key)", "error": "\(error)"])
+            logger.error("cannot read a cache record", metadata: ["key": "\(key)", "error": "\(error)"])
             return nil
         }
         guard let record else { return nil }
@@ -114,7 +114,7 @@ package final class RecordIndex: RecordProvider {
             let keys = try [record.key] + store.aliases(of: record.key)
             digests.used(keys.map { MapEntry(key: $0, cost: record.cost, lastUsed: now) })
         } catch {
-            logger.debug("cannot store a time of use", metadata: ["key": "\(key)", "error": "\(error)"])
+            logger.debug("cannot store a last-used time", metadata: ["key": "\(key)", "error": "\(error)"])
         }
     }
 
@@ -241,7 +241,7 @@ package final class RecordIndex: RecordProvider {
                 return confirmed
             }
         } catch {
-            logger.debug("a peer did not confirm", metadata: ["peer": "\(dialer.name(of: peer))", "error": "\(error)"])
+            logger.debug("a peer did not confirm a cache hit", metadata: ["peer": "\(dialer.name(of: peer))", "error": "\(error)"])
         }
         counters.add(\.bloomHitsDenied, 1)
         return nil

@@ -102,7 +102,7 @@ package actor RecordReconciliation {
             handle(.compared(peer, number: number))
         } catch {
             logger.debug(
-                "results were not compared with those of a member that was away",
+                "cannot reconcile cache records with a member that was unreachable",
                 metadata: ["node": "\(dialer.name(of: peer))", "error": "\(error)"])
             handle(.failed(peer, number: number))
         }
@@ -127,7 +127,7 @@ package actor RecordReconciliation {
         try await records.add(theirs, key: key, aliases: [], cost: own.cost, name: own.description)
         for (alias, reads) in aliases { try await records.add(alias: alias, reads: reads, to: key) }
         logger.info(
-            "a step had run in both parts of the cluster; its first result counts",
+            "a step ran on both sides of a network partition; keeping the earlier result",
             metadata: ["step": "\(own.description)", "node": "\(dialer.name(of: peer))"])
         return false
     }

@@ -81,7 +81,7 @@ package struct ReplicaReceiver: Sendable {
             try Task.checkCancellation()
             return .with { $0.refusal = "\(error)" }
         }
-        if records.local(record.key) == nil { response.refusal = "it is removing a layer of the result" }
+        if records.local(record.key) == nil { response.refusal = "it is evicting a layer of the result" }
         return response
     }
 
@@ -123,6 +123,6 @@ package struct ReplicaReceiver: Sendable {
     }
 
     private struct NoSpace: Error, CustomStringConvertible {
-        var description: String { "its disk has no room" }
+        var description: String { "it is out of disk space" }
     }
 }

@@ -115,7 +115,7 @@ package actor Replicator {
     }
 
     private static func tooFewTargets(of targets: Int) -> String {
-        targets == 0 ? "no other node takes copies" : "only \(targets + 1) nodes take copies"
+        targets == 0 ? "no other node accepts replicas" : "only \(targets + 1) nodes accept replicas"
     }
 
     private func replicate(_ entries: ArraySlice<MapEntry>, to targets: [PeerID]) async throws {
@@ -166,14 +166,14 @@ package actor Replicator {
             }
         } catch {
             plan.markFailed(on: target)
-            if !Task.isCancelled { status.lastError = "node \(dialer.name(of: target)) takes no copies: \(error)" }
+            if !Task.isCancelled { status.lastError = "node \(dialer.name(of: target)) does not accept replicas: \(error)" }
         }
     }
 
     private func handle(_ response: Peerbuild_Peer_V1_ReplicaResponse, of target: PeerID, on record: CacheRecord, at index: Int)
     {
         guard response.refusal.isEmpty else {
-            status.lastError = "node \(dialer.name(of: target)) refused a copy: \(response.refusal)"
+            status.lastError = "node \(dialer.name(of: target)) refused a replica: \(response.refusal)"
             return
         }
         status.bytes += min(max(0, response.bytes), record.bytes)

@@ -430,7 +430,7 @@ final class Build: BuildHandle {
     func abandon(reason: String) async { await end(failure: reason) }
 
     func handOver() async {
-        link.lose()
+        link.markLost()
         await stop(reason: "node \(node.dialer.name(of: node.dialer.selfID)) drains, and has handed the build over")
     }
 

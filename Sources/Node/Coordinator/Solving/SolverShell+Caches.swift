@@ -82,7 +82,7 @@ extension SolverShell {
         let feed = feed(of: id)
         let progress: OperationContext.Progress = { feed.status($0) }
         let place = Promise<String>()
-        let record = try? await dispatcher.executor.bring(
+        let record = try? await dispatcher.executor.importResult(
             key, expected: offers[id]?.fetchSeconds ?? 0, progress, accepts: filter(for: id)
         ) {
             [self] in

@@ -114,7 +114,7 @@ extension Node: ClusterView {
                 view.warnings.append("steps on node \(member.name) have no network: \(problem)")
             }
             guard let fault = member.load.fault else { continue }
-            let reason = member.id == selfID ? executing.fitness.lack?.description : nil
+            let reason = member.id == selfID ? executing.health.missing?.description : nil
             view.warnings.append("node \(member.name) gets no steps: \(reason ?? fault.description)")
         }
         if let damage = executing.integrity.recentDamage {

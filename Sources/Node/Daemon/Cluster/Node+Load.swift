@@ -44,7 +44,7 @@ extension Node {
         record.diskFree = sample.diskFree
         record.platform = UInt8(clamping: settings.worker.platforms.firstIndex(of: .host) ?? 0)
         record.keySet = await peers.keys.keySet
-        record.fault = executing.fitness.lack?.fault
+        record.fault = executing.health.missing?.fault
         if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }
         record.hasFoundCorruption = executing.integrity.recentDamage != nil
         await peers.cluster.setLoad(record)

@@ -75,7 +75,7 @@ final class Doctor: Sendable {
     /// Starts an empty container, which needs the disk, overlayfs, cgroups and the runtime.
     private func diagnoseContainers() async -> [Finding] {
         var findings = [diagnoseDisk()].compactMap(\.self)
-        guard let lack = await executing.fitness.check() else {
+        guard let lack = await executing.health.check() else {
             return findings + [
                 Finding(.ok, .overlayfs, "layers can be mounted"), Finding(.ok, .runtime, "a container starts"),
             ]

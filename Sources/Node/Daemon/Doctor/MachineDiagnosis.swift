@@ -13,28 +13,28 @@ package enum MachineDiagnosis {
         let files = FileManager.default
         var parent = URL(fileURLWithPath: settings.root)
         while !files.fileExists(atPath: parent.path) { parent.deleteLastPathComponent() }
-        var trial = settings
-        trial.root = parent.appendingPathComponent("peerbuild-doctor-\(getpid())").path
-        defer { try? files.removeItem(atPath: trial.root) }
+        var probe = settings
+        probe.root = parent.appendingPathComponent("peerbuild-doctor-\(getpid())").path
+        defer { try? files.removeItem(atPath: probe.root) }
         // After a rotation, the current keys are there and not in the key file.
-        try? files.createDirectory(atPath: trial.root, withIntermediateDirectories: false)
-        try? files.copyItem(atPath: settings.root + "/keyring", toPath: trial.root + "/keyring")
-        return await run(trial, root: settings.root, logger).map { $0.at(settings.name) }
+        try? files.createDirectory(atPath: probe.root, withIntermediateDirectories: false)
+        try? files.copyItem(atPath: settings.root + "/keyring", toPath: probe.root + "/keyring")
+        return await run(probe, root: settings.root, logger).map { $0.at(settings.name) }
     }
 
-    private static func run(_ trial: NodeConfiguration, root: String, _ logger: Logger) async -> [Finding] {
+    private static func run(_ probe: NodeConfiguration, root: String, _ logger: Logger) async -> [Finding] {
         do {
-            let node = try await Node(trial, logger: logger)
+            let node = try await Node(probe, logger: logger)
             let findings = await node.server.doctor.diagnoseNode()
             await node.stop(leaving: false)
-            return findings + (trial.cluster.bind.port == 0 ? [] : [Finding(.ok, .ports, "\(trial.cluster.bind) is free")])
+            return findings + (probe.cluster.bind.port == 0 ? [] : [Finding(.ok, .ports, "\(probe.cluster.bind) is free")])
         } catch {
-            let text = "\(error)".replacing(trial.root, with: root)
+            let text = "\(error)".replacing(probe.root, with: root)
             switch error {
-            case WireError.bind where trial.cluster.bind.port != 0:
-                var other = trial
+            case WireError.bind where probe.cluster.bind.port != 0:
+                var other = probe
                 other.root += "/retry"
-                other.cluster.bind = PeerAddress(host: trial.cluster.bind.host, port: 0)
+                other.cluster.bind = PeerAddress(host: probe.cluster.bind.host, port: 0)
                 return [Finding(.error, .ports, describing: text)] + (await run(other, root: root, logger))
             case NodeError.root: return [Finding(.error, .overlayfs, describing: text)]
             default: return [Finding(.error, .node, describing: text)]

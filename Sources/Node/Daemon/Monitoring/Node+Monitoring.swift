@@ -69,7 +69,7 @@ extension Node: DashboardSource {
         snapshot.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
         snapshot.drain = admissionGate.refusal == nil ? nil : server.drains.own.lastProgress
         snapshot.warnings = await peers.cluster.warnings
-        if let lack = executing.fitness.lack { snapshot.warnings.insert("cannot run steps: \(lack)", at: 0) }
+        if let lack = executing.health.missing { snapshot.warnings.insert("cannot run steps: \(lack)", at: 0) }
         return snapshot
     }
 }

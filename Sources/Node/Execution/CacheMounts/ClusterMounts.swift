@@ -39,12 +39,12 @@ package final class ClusterMounts: CacheMountSynchronizer {
     let layers: MountSnapshotLayers
     let jobs: TaskRegistry
     let logger: Logger
-    private let claims: Claims
+    private let claims: ClaimClient
     private let table: Mutex<Table>
 
     init(
         _ shelf: CacheMountStore, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
-        slots: Slots, claims: Claims, jobs: TaskRegistry, logger: Logger
+        slots: Slots, claims: ClaimClient, jobs: TaskRegistry, logger: Logger
     ) {
         self.settings = settings
         self.claims = claims
@@ -254,7 +254,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
     func verifySnapshot(of mount: TrackedMount) async {
         guard let layer = mount.state.snapshot?.layer.id, await snapshotter.isDamaged(layer) else { return }
         logger.warning(
-            "the snapshot of a cache mount is damaged, and is made again from its directory",
+            "the snapshot of a cache mount is corrupt and is rebuilt from its directory",
             metadata: ["id": "\(mount.state.id)", "layer": "\(layer)"])
         mount.change { $0.dropSnapshot() }
     }
@@ -307,7 +307,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
             }
             // After the writes are here: a drain that begins later finds them, and passes them on.
             if isDraining() { refusal = "it is draining" }
-        case .status, .snapshot, .done, .working: throw PeerCallError.malformed("an answer instead of a request")
+        case .status, .snapshot, .done, .working: throw PeerCallError.malformed("a response instead of a request")
         }
         try await stream.send(MountMessage.done(refusal: refusal).encoded(about: key))
         await stream.finish()

@@ -42,7 +42,7 @@ struct MountClient: Sendable {
     /// - Throws: the peer's refusal, or the failure of the call.
     func request(_ message: MountMessage, about key: String, at peer: PeerID) async throws {
         guard case .done(let refusal) = try await call(message, about: key, at: peer, then: { $0 }) else {
-            throw PeerCallError.malformed("an answer to another request")
+            throw PeerCallError.malformed("a response to another request")
         }
         guard refusal.isEmpty else { throw VertexFailure(refusal) }
     }

@@ -14,17 +14,17 @@ struct MountLock: Sendable {
     /// How often the holder looks whether another node has become the arbiter.
     private static let pollInterval = Duration.milliseconds(250)
 
-    let claims: Claims
+    let claims: ClaimClient
     let key: CacheKey
 
     /// Waits for the lock.
-    func acquire() async throws -> Claim {
-        guard case .granted(let claim) = try await claims.acquire(key) else { return .untold }
+    func acquire() async throws -> GrantedClaim {
+        guard case .granted(let claim) = try await claims.acquire(key) else { return .unclaimed }
         return claim
     }
 
     /// Holds the lock while `work` lasts, also at the arbiters that follow the first one, and gives it back.
-    func hold(_ claim: Claim, during work: () async -> Void) async {
+    func hold(_ claim: GrantedClaim, during work: () async -> Void) async {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await keep(claim) }
             group.addTask { await followArbiters(after: claim.arbiter) }
@@ -34,9 +34,9 @@ struct MountLock: Sendable {
     }
 
     /// Keeps a claim until the task is cancelled; claims again when its arbiter is gone.
-    private func keep(_ first: Claim) async {
+    private func keep(_ first: GrantedClaim) async {
         var claim = first
-        while await claim.isForgotten() {
+        while await claim.waitUntilLost() {
             await claim.release()
             guard let next = try? await acquire() else { return }
             claim = next

@@ -59,7 +59,7 @@ struct MountPreparation {
         var holders: [(node: PeerID, status: MountStatus)] = []
         for (node, status) in statuses {
             guard let status else {
-                warn(missing: node, "it did not answer")
+                warn(missing: node, "it did not respond")
                 continue
             }
             if status.generation.id == mount.state.generation.id { holders.append((node, status)) }
@@ -190,7 +190,7 @@ struct MountSync {
         }
         return try await mounts.peers.call(.open(generation: generation, beyond: vector), about: key, at: holder) {
             guard case .snapshot(let snapshot) = $0 else {
-                throw PeerCallError.malformed("an answer to another request")
+                throw PeerCallError.malformed("a response to another request")
             }
             return try await merge(snapshot, holder)
         }

@@ -109,7 +109,7 @@ struct MountSnapshotter: Sendable {
         _ other: LayerDescriptor, from holders: [PeerID], into mount: TrackedMount, guarded: Set<SIMD2<UInt64>>
     ) async throws {
         guard other.bytes <= limit else {
-            throw NoSpace(description: "it has \(other.bytes) bytes, and this node takes \(limit) at most")
+            throw NoSpace(description: "it has \(other.bytes) bytes, and this node's limit is \(limit)")
         }
         let (held, snapshots) = (LayerPins(snapshots), snapshots)
         var temporary: [Digest] = []
@@ -200,7 +200,7 @@ struct MountSnapshotter: Sendable {
     /// Steps need the disk more than copies do: a copy leaves as much as it takes.
     private func checkSpace(for bytes: Int64) throws {
         guard let free = FileSystem.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
-        throw NoSpace(description: "a copy takes \(bytes) bytes, and the disk has only \(free) free")
+        throw NoSpace(description: "a replica needs \(bytes) bytes, and the disk has only \(free) free")
     }
 
     /// Runs work on a thread; its argument tells whether this task was cancelled.

@@ -51,7 +51,7 @@ final class WarmReplicas: Sendable {
 
     /// Offers a replica to other nodes, once no step has left it for a while.
     func offer(_ mount: TrackedMount, of mounts: ClusterMounts) {
-        let (job, key) = ("spare of \(mount.directory.name)", mount.directory.key)
+        let (job, key) = ("warm replica of \(mount.directory.name)", mount.directory.key)
         mounts.jobs.cancel(job)
         mounts.jobs.start(job) {
             guard (try? await Task.sleep(for: mounts.settings.warmReplicaDelay)) != nil, let snapshot = mount.state.snapshot
@@ -95,7 +95,7 @@ final class WarmReplicas: Sendable {
             guard bytes <= free / Self.freeSpaceDivisor, await !mounts.snapshotter.disk.needsSpace(for: bytes) else { continue }
             do { try await replicate(offer, mounts) } catch {
                 mounts.logger.debug(
-                    "a spare of a cache mount did not come", metadata: ["id": "\(offer.id)", "error": "\(error)"])
+                    "cannot fetch a warm replica of a cache mount", metadata: ["id": "\(offer.id)", "error": "\(error)"])
             }
         }
     }
@@ -105,7 +105,7 @@ final class WarmReplicas: Sendable {
     /// - Throws: why this node lacks some of its writes afterwards.
     func keep(_ offer: Offer, _ mounts: ClusterMounts) async throws {
         guard await mounts.snapshotter.disk.reclaimSpace(forReplicaOf: expectedGrowth(for: offer, mounts)) else {
-            throw VertexFailure("its disk has no room")
+            throw VertexFailure("it is out of disk space")
         }
         try await replicate(offer, mounts)
     }
@@ -168,7 +168,7 @@ package actor MountReplicator {
             lastError = "a cache mount cannot be saved: \(failure.reason)"
         }
         remaining = unreplicated.count + unsaved
-        if remaining > 0, targets.isEmpty { lastError = "no other node takes copies" }
+        if remaining > 0, targets.isEmpty { lastError = "no other node accepts replicas" }
         for (key, vector) in unreplicated where !Task.isCancelled { await replicate(key, vector) }
     }
 
@@ -184,7 +184,7 @@ package actor MountReplicator {
                 return
             } catch {
                 guard !Task.isCancelled else { return }
-                lastError = "node \(mounts.dialer.name(of: target)) did not take the cache mount \(id): \(error)"
+                lastError = "node \(mounts.dialer.name(of: target)) did not accept the cache mount \(id): \(error)"
             }
         }
     }

@@ -97,7 +97,7 @@ package actor ClaimServer {
         switch message.outcome {
         case .record(let record): .record(try PeerMessage.record(record))
         case .failure(let failure): .failed(PeerMessage.failure(failure))
-        case nil: throw PeerCallError.malformed("a claim's end without an outcome")
+        case nil: throw PeerCallError.malformed("a finished claim without an outcome")
         }
     }
 

@@ -11,11 +11,11 @@ internal import Tasks
 /// Waits for the right to execute a key, and shows meanwhile what the node that has it does.
 struct ClaimWaiter: Sendable {
     /// How long the last output of a step that has ended elsewhere is waited for.
-    private static let farewellLimit = Duration.seconds(2)
+    private static let finalOutputTimeout = Duration.seconds(2)
     /// A claim is granted a moment before its run can be joined.
     private static let retryDelay = Duration.milliseconds(250)
 
-    let claims: Claims
+    let claims: ClaimClient
     let runs: SharedRuns
     let remote: RemoteExecution
     let logger: Logger
@@ -23,43 +23,43 @@ struct ClaimWaiter: Sendable {
     private var dialer: any PeerDialer { remote.dialer }
 
     private enum Event: Sendable {
-        case answer(ClaimAnswer)
+        case response(ClaimResponse)
         case outputEnded
-        case late
+        case timedOut
     }
 
     func acquire(
         for execution: StepRequest, rejecting: PeerID?, _ observer: StepRequest.Observer
-    ) async throws -> ClaimAnswer {
-        let (holders, told) = AsyncStream.makeStream(of: PeerID.self, bufferingPolicy: .bufferingNewest(1))
-        let listening = Listening()
+    ) async throws -> ClaimResponse {
+        let (holders, holderUpdates) = AsyncStream.makeStream(of: PeerID.self, bufferingPolicy: .bufferingNewest(1))
+        let following = FollowState()
         return try await withThrowingTaskGroup(of: Event.self) { group in
             defer { group.cancelAll() }
             group.addTask {
-                defer { told.finish() }
-                return .answer(
+                defer { holderUpdates.finish() }
+                return .response(
                     try await claims.acquire(execution.key, rejecting: rejecting) { holder in
-                        listening.holder.withLock { $0 = holder }
-                        told.yield(holder)
+                        following.holder.withLock { $0 = holder }
+                        holderUpdates.yield(holder)
                     })
             }
             group.addTask {
-                for await holder in holders { await follow(execution, at: holder, observer, listening) }
+                for await holder in holders { await follow(execution, at: holder, observer, following) }
                 return .outputEnded
             }
-            var answer: ClaimAnswer?
+            var response: ClaimResponse?
             while let event = try await group.next() {
-                if case .answer(let value) = event {
-                    answer = value
-                    if case .outcome = value, listening.isOn.withLock(\.self) {
+                if case .response(let value) = event {
+                    response = value
+                    if case .outcome = value, following.isStreaming.withLock(\.self) {
                         group.addTask {
-                            try await dialer.clock.sleep(for: Self.farewellLimit)
-                            return .late
+                            try await dialer.clock.sleep(for: Self.finalOutputTimeout)
+                            return .timedOut
                         }
                         continue
                     }
                 }
-                if let answer { return answer }
+                if let response { return response }
             }
             throw CancellationError()
         }
@@ -67,11 +67,11 @@ struct ClaimWaiter: Sendable {
 
     /// Shows what the run at `holder` shows, until it ends.
     private func follow(
-        _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ listening: Listening
+        _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ following: FollowState
     ) async {
         let reason = "\(StepActivity.followingWait), which runs this step on \(dialer.name(of: holder))"
         try? await WaitNotice.during(reason, observer.progress, clock: dialer.clock) { _ in
-            while listening.holder.withLock(\.self) == holder, try await !join(execution, at: holder, observer, listening) {
+            while following.holder.withLock(\.self) == holder, try await !join(execution, at: holder, observer, following) {
                 try await dialer.clock.sleep(for: Self.retryDelay)
             }
         }
@@ -79,23 +79,23 @@ struct ClaimWaiter: Sendable {
 
     /// False when nothing of that key runs there, or not yet.
     private func join(
-        _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ listening: Listening
+        _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ following: FollowState
     ) async throws -> Bool {
-        defer { listening.isOn.withLock { $0 = false } }
+        defer { following.isStreaming.withLock { $0 = false } }
         do {
             if holder == dialer.selfID {
                 guard let run = runs.run(of: execution.key) else { return false }
-                listening.isOn.withLock { $0 = true }
+                following.isStreaming.withLock { $0 = true }
                 return try await run.follow(.init(execution, observer)) != nil
             }
             return try await remote.join(execution, at: holder, observer) {
-                listening.isOn.withLock { $0 = true }
+                following.isStreaming.withLock { $0 = true }
             }
         } catch {
             // The arbiter says what became of the claim; this was only its output.
             try Task.checkCancellation()
             logger.debug(
-                "the output of another node's step ended",
+                "lost the log stream of a step on another node",
                 metadata: ["node": "\(dialer.name(of: holder))", "error": "\(error)"])
             return true
         }
@@ -103,8 +103,8 @@ struct ClaimWaiter: Sendable {
 }
 
 /// Whether output comes from another run now.
-private final class Listening: Sendable {
+private final class FollowState: Sendable {
     /// The node that currently holds the claim.
     let holder = Mutex<PeerID?>(nil)
-    let isOn = Mutex(false)
+    let isStreaming = Mutex(false)
 }

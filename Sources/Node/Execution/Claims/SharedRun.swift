@@ -35,7 +35,7 @@ final class SharedRun: Sendable {
 
     private struct State {
         var followers: [(number: Int, follower: Follower)] = []
-        var audience = StepSubscribers()
+        var subscribers = StepSubscribers()
         var hasStarted = false
         /// Bounded by what a step's output may be.
         var logs: [(stream: Int, bytes: [UInt8])] = []
@@ -66,25 +66,25 @@ final class SharedRun: Sendable {
     var observer: StepRequest.Observer {
         StepRequest.Observer(
             started: { [self] in
-                tell({ state in
+                broadcast({ state in
                     state.hasStarted = true
-                    state.audience.started()
+                    state.subscribers.started()
                 }) { $0.started() }
             },
             log: { [self] stream, bytes in
-                tell({ $0.logs.append((stream, bytes)) }) { $0.log(stream, bytes) }
+                broadcast({ $0.logs.append((stream, bytes)) }) { $0.log(stream, bytes) }
             },
             progress: { [self] status in
-                tell({ state in
+                broadcast({ state in
                     state.statuses.removeAll { $0.id == status.id }
                     state.statuses.append(status)
                 }) { $0.progress(status) }
             })
     }
 
-    private func tell(_ note: (inout State) -> Void, _ body: (StepRequest.Observer) -> Void) {
+    private func broadcast(_ update: (inout State) -> Void, _ body: (StepRequest.Observer) -> Void) {
         state.withLock { state in
-            note(&state)
+            update(&state)
             for (_, follower) in state.followers { body(follower.observer) }
         }
     }
@@ -111,7 +111,7 @@ final class SharedRun: Sendable {
     /// Adds a follower and shows it everything so far; its number, or nil when the step is being stopped.
     func join(_ follower: Follower) -> Int? {
         state.withLock { state in
-            guard let number = state.audience.join() else { return nil }
+            guard let number = state.subscribers.join() else { return nil }
             if state.hasStarted { follower.observer.started() }
             for status in state.statuses {
                 follower.observer.progress(status)
@@ -123,18 +123,18 @@ final class SharedRun: Sendable {
     }
 
     private func leave(_ number: Int) {
-        carryOut { state in
+        apply { state in
             let follower = state.followers.first { $0.number == number }?.follower
             state.followers.removeAll { $0.number == number }
-            return state.audience.leave(number, isLost: follower?.link?.isLost == true)
+            return state.subscribers.leave(number, isLost: follower?.link?.isLost == true)
         }
     }
 
     /// No build has come back for the run in time; returns whether that stops it.
     func gracePeriodExpired(_ gracePeriod: Int) -> Bool {
         var isStopped = false
-        carryOut { [isOver = outcome.outcome != nil] state in
-            let effect = state.audience.gracePeriodExpired(gracePeriod)
+        apply { [isOver = outcome.outcome != nil] state in
+            let effect = state.subscribers.gracePeriodExpired(gracePeriod)
             isStopped = effect == .stop && !isOver
             return effect
         }
@@ -142,12 +142,12 @@ final class SharedRun: Sendable {
     }
 
     /// Another node runs the same step by now.
-    func superseded() { carryOut { $0.audience.superseded() } }
+    func superseded() { apply { $0.subscribers.superseded() } }
 
     /// Waits until the run is over, or the task is cancelled, without a wish for its outcome.
     func waitUntilEnded() async { _ = try? await outcome.value }
 
-    private func carryOut(_ decide: (inout State) -> StepSubscribers.Effect) {
+    private func apply(_ decide: (inout State) -> StepSubscribers.Effect) {
         let effect = state.withLock { decide(&$0) }
         guard outcome.outcome == nil else { return }
         switch effect {
@@ -179,27 +179,27 @@ final class SharedRuns: Sendable {
 /// always.
 struct OrphanedRuns: Sendable {
     /// How long a step goes on for a build that may come back.
-    static let graceTime = Duration.seconds(120)
+    static let orphanTimeout = Duration.seconds(120)
 
     let jobs: TaskRegistry
     let logger: Logger
     let clock: any NodeClock
-    var graceTime = Self.graceTime
+    var orphanTimeout = Self.orphanTimeout
     var list = OrphanList()
 
     /// Lets the run go on for a while; `vigil` is what `StepSubscribers` calls this wait.
     func keep(_ run: SharedRun, _ gracePeriod: Int, step: String, of build: String = "") {
         logger.info(
-            "the home node of a step is gone; the step goes on for a while, as its build may come back",
-            metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
+            "the coordinator of a step is unreachable; the step keeps running in case its build fails over",
+            metadata: ["step": "\(step)", "seconds": "\(orphanTimeout.components.seconds)"])
         list.runs.withLock { $0.append((build, run, gracePeriod)) }
-        jobs.start(for: .current) { [graceTime, logger, clock, list] in
+        jobs.start(for: .current) { [orphanTimeout, logger, clock, list] in
             defer { list.runs.withLock { $0.removeAll { $0.run === run && $0.gracePeriod == gracePeriod } } }
-            _ = try? await withTimeout(graceTime, clock: clock) { await run.waitUntilEnded() }
+            _ = try? await withTimeout(orphanTimeout, clock: clock) { await run.waitUntilEnded() }
             guard run.gracePeriodExpired(gracePeriod), !Task.isCancelled else { return }
             logger.warning(
-                "no build has come back for a step whose home is gone; it is stopped, and a later build runs it anew",
-                metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
+                "no build resumed an orphaned step; the step is cancelled, and a later build will run it again",
+                metadata: ["step": "\(step)", "seconds": "\(orphanTimeout.components.seconds)"])
         }
     }
 }

@@ -36,7 +36,7 @@ package final class SharedSession: StepSession {
                 try await session.hasSSHAgent(id) ? try await session.connectSSHAgent(id) : nil
             }
             guard let agent else {
-                throw VertexFailure("no client that waits for this step has the SSH agent \(id) any more")
+                throw VertexFailure("no client that is waiting for this step provides the SSH agent \(id) any longer")
             }
             return MonitoredAgent(agent) { [weak self] in self?.agentLost.withLock { $0 = true } }
         } catch {
@@ -46,23 +46,23 @@ package final class SharedSession: StepSession {
     }
 
     /// The first answer that is one; the first failure when no client gives any.
-    private func first<Answer: Sendable>(
-        _ ask: (any StepSession) async throws -> Answer?
-    ) async throws -> Answer? {
+    private func first<Response: Sendable>(
+        _ request: (any StepSession) async throws -> Response?
+    ) async throws -> Response? {
         var failure: (any Error)?
-        var asked: Set<ObjectIdentifier> = []
+        var tried: Set<ObjectIdentifier> = []
         // Who came while others were asked has a turn too.
-        while let session = await sessions().first(where: { !asked.contains(ObjectIdentifier($0)) }) {
-            asked.insert(ObjectIdentifier(session))
+        while let session = await sessions().first(where: { !tried.contains(ObjectIdentifier($0)) }) {
+            tried.insert(ObjectIdentifier(session))
             do {
-                if let answer = try await ask(session) { return answer }
+                if let response = try await request(session) { return response }
             } catch {
                 try Task.checkCancellation()
                 failure = failure ?? error
             }
         }
         if let failure { throw failure }
-        guard !asked.isEmpty else { throw VertexFailure("the clients that waited for this step have gone") }
+        guard !tried.isEmpty else { throw VertexFailure("all clients that were waiting for this step have disconnected") }
         return nil
     }
 }

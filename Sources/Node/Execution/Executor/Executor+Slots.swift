@@ -14,7 +14,7 @@ internal import Worker
 /// An operation's turn on this node.
 extension Executor {
     /// Builds that a waiting step names, and the bytes of each name.
-    private static let holdersNamedMax = 4
+    private static let holdersListedMax = 4
     private static let referenceBytesMax = 64
 
     /// Steps take a slot, and so do file operations, of their own kind; pulling images is bounded by the network.
@@ -38,7 +38,7 @@ extension Executor {
             }
             return value
         case .file, .merge, .diff:
-            let notice = notice("\(fileSlots.count) places for file operations", observer)
+            let notice = notice("\(fileSlots.count) file operation slots", observer)
             return try await fileSlots.withSlot(request, notice: notice) { _ in try await body(StepResourceOptions()) }
         default: return try await body(StepResourceOptions())
         }
@@ -67,7 +67,7 @@ extension Executor {
                 let kill = use.kill
             else { return try result.get() }
             let runsAgain = !request.isExclusive && Self.mayFitAlone(use, error)
-            let line = lastWords(kill, use, request, runsAgain: runsAgain)
+            let line = oomMessage(kill, use, request, runsAgain: runsAgain)
             observer.log(2, Array("peerbuild: \(line)\n".utf8))
             logger.warning("\(line)", metadata: ["step": "\(execution.name)"])
             return runsAgain ? nil : try result.get()
@@ -84,37 +84,37 @@ extension Executor {
         let use = Mutex<MemoryUsage?>(nil)
     }
 
-    private func lastWords(_ kill: MemoryUsage.OOMKill, _ use: MemoryUsage, _ request: SlotRequest, runsAgain: Bool) -> String
+    private func oomMessage(_ kill: MemoryUsage.OOMKill, _ use: MemoryUsage, _ request: SlotRequest, runsAgain: Bool) -> String
     {
-        let start = "the kernel killed a process of this step"
+        let start = "a process of this step was OOM-killed"
         guard kill == .nodeOutOfMemory else {
             let limit = request.memoryBytesMax.map { " of " + Self.size($0) } ?? ""
-            return "\(start), which exceeded its own limit of memory\(limit); raise --memory"
+            return "\(start) because the step exceeded its memory limit\(limit); raise --memory"
         }
         let cause =
-            "\(start) at \(Self.size(use.peakBytes)), as node \(dialer.name(of: dialer.selfID)) ran out of memory"
-        if runsAgain { return "\(cause); the step runs once more, alone" }
-        return request.isExclusive ? "\(cause), though no other step ran" : cause
+            "\(start) at \(Self.size(use.peakBytes)) because node \(dialer.name(of: dialer.selfID)) ran out of memory"
+        if runsAgain { return "\(cause); retrying the step once with no other steps on the node" }
+        return request.isExclusive ? "\(cause), although no other step was running" : cause
     }
 
-    private func notice(_ places: String, _ observer: StepRequest.Observer) -> Slots.Notice {
+    private func notice(_ slotsDescription: String, _ observer: StepRequest.Observer) -> Slots.Notice {
         { wait, holders, isOver in
             let node = dialer.name(of: dialer.selfID)
             let line =
                 switch wait {
-                case .slot, .limit: "waiting for one of the \(places) of \(node)"
-                case .memory(let bytes): "waiting for memory on \(node): such a step needed \(Self.size(bytes)) before"
-                case .emptyNode: "waiting for the other steps on \(node) to end, to run alone"
-                case .otherStep: "waiting for another step, which needs the memory of \(node)"
+                case .slot, .limit: "waiting for one of the \(slotsDescription) of \(node)"
+                case .memory(let bytes): "waiting for memory on \(node): a similar step used \(Self.size(bytes))"
+                case .emptyNode: "waiting for the other steps on \(node) to finish before running alone"
+                case .otherStep: "waiting for another step that needs the memory of \(node)"
                 }
-            observer.progress(ProgressStatus(line + Self.naming(holders), isDone: isOver))
+            observer.progress(ProgressStatus(line + Self.describe(holders), isDone: isOver))
         }
     }
 
-    private static func naming(_ holders: [BuildID]) -> String {
+    private static func describe(_ holders: [BuildID]) -> String {
         guard !holders.isEmpty else { return "" }
         // Clients choose their references.
-        let names = holders.prefix(holdersNamedMax).map { BuildScope.line($0.rawValue, bytesMax: referenceBytesMax) }
+        let names = holders.prefix(holdersListedMax).map { BuildScope.line($0.rawValue, bytesMax: referenceBytesMax) }
         let rest = holders.count > names.count ? " and \(holders.count - names.count) more" : ""
         return "; slots are held by \(holders.count == 1 ? "build" : "builds") " + names.joined(separator: ", ") + rest
     }

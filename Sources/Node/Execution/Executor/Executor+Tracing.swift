@@ -17,14 +17,14 @@ extension Executor {
         defer { span.end(error: failure) }
         do {
             let outcome = try await span.enclosing { try await execute(execution, observer) }
-            let word: String
+            let label: String
             switch outcome {
-            case .finished(_, let merged, _, _): word = merged ? "shared" : "ran"
-            case .failed(let cause): (word, failure) = ("failed", cause.message)
-            case .inputLost: word = "input lost"
-            case .requeued, .rejected: word = "moved"
+            case .finished(_, let merged, _, _): label = merged ? "shared" : "ran"
+            case .failed(let cause): (label, failure) = ("failed", cause.message)
+            case .inputLost: label = "input lost"
+            case .requeued, .rejected: label = "moved"
             }
-            span.attributes["peerbuild.outcome"] = word
+            span.attributes["peerbuild.outcome"] = label
             return outcome
         } catch {
             failure = "\(error)"

@@ -28,7 +28,7 @@ package struct Executor: Sendable {
     /// For operations that change files and run no step: more at once than disks and processors take would only keep
     /// everybody else waiting.
     let fileSlots: Slots
-    let claims: Claims
+    let claims: ClaimClient
     let dialer: any PeerDialer
     let counters: RuntimeCounters
     let jobs: TaskRegistry
@@ -37,7 +37,7 @@ package struct Executor: Sendable {
     /// Steps that have no slot yet.
     package let waiting: WaitingSteps
     /// Streams on which others run steps for this node.
-    package let parting = DetachableStreams()
+    package let detachableStreams = DetachableStreams()
     /// Steps that go on without a home.
     package let orphans = OrphanList()
     /// Takes steps of other homes off this node.
@@ -59,14 +59,14 @@ package struct Executor: Sendable {
         self.counters = counters
         self.jobs = jobs
         self.logger = logger
-        claims = Claims(board: claimServer, dialer: dialer, logger: logger)
+        claims = ClaimClient(claimServer: claimServer, dialer: dialer, logger: logger)
         fileSlots = Slots(
             count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax), clock: clock)
         waiting = WaitingSteps(clock: clock)
     }
 
     /// Runs vertices on other nodes.
-    package var remote: RemoteExecution { RemoteExecution(dialer: dialer, parting: parting, jobs: jobs) }
+    package var remote: RemoteExecution { RemoteExecution(dialer: dialer, detachableStreams: detachableStreams, jobs: jobs) }
 
     /// Runs the vertex unless a record of its key is found; waits while another node runs it.
     package func execute(_ execution: StepRequest, _ observer: StepRequest.Observer) async throws -> StepRequest.Outcome {
@@ -75,23 +75,23 @@ package struct Executor: Sendable {
             guard let key = execution.keyInBuild else { return try await run(execution, observer) }
             (execution.key, execution.commonKey) = (key, execution.key)
         }
-        let following = ClaimWaiter(claims: claims, runs: runs, remote: remote, logger: logger)
-        var course = ExecutionState()
-        var effect = course.handle(.started)
+        let waiter = ClaimWaiter(claims: claims, runs: runs, remote: remote, logger: logger)
+        var state = ExecutionState()
+        var effect = state.handle(.started)
         while true {
             switch effect {
-            case .lookUp: effect = course.handle(.lookedUp(usable(records.local(execution.key), for: execution)))
+            case .lookUp: effect = state.handle(.lookedUp(usable(records.local(execution.key), for: execution)))
             case .claim(let rejected):
                 if case .exec = execution.operation.op { runner.warmUp() }
-                let answer = try await Span.around("claim") {
-                    try await following.acquire(for: execution, rejecting: rejected, observer)
+                let response = try await Span.around("claim") {
+                    try await waiter.acquire(for: execution, rejecting: rejected, observer)
                 }
-                switch answer {
+                switch response {
                 case .granted(let claim): return try await runClaimed(execution, claim, observer)
-                case .outcome(let outcome): effect = course.handle(.outcome(outcome))
+                case .outcome(let outcome): effect = state.handle(.outcome(outcome))
                 }
             case .confirm(let holder):
-                effect = course.handle(.confirmed(usable(await confirm(execution.key, at: holder), for: execution)))
+                effect = state.handle(.confirmed(usable(await confirm(execution.key, at: holder), for: execution)))
             case .take(let record): return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
             case .fail(let failure): return .failed(failure)
             case .runUnclaimed: return try await run(execution, observer)
@@ -107,7 +107,7 @@ package struct Executor: Sendable {
 
     /// Runs the step for all who wait for it or will: it goes on when this caller leaves and another is there.
     private func runClaimed(
-        _ execution: StepRequest, _ claim: Claim, _ observer: StepRequest.Observer
+        _ execution: StepRequest, _ claim: GrantedClaim, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
         if let outcome = try await joined(execution, claim, observer) { return outcome }
         // A key whose arbiter has changed may run twice here: each run has a job of its own.
@@ -130,7 +130,7 @@ package struct Executor: Sendable {
     /// What came of a run of the key that is here already, as another arbiter had given it; nil when there is none, or it
     /// made nothing.
     private func joined(
-        _ execution: StepRequest, _ claim: Claim, _ observer: StepRequest.Observer
+        _ execution: StepRequest, _ claim: GrantedClaim, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome? {
         guard let run = runs.run(of: execution.key) else { return nil }
         do {
@@ -151,21 +151,21 @@ package struct Executor: Sendable {
         }
     }
 
-    private func perform(_ execution: StepRequest, _ granted: Claim, _ shared: SharedRun) async {
-        let keeping = ClaimRenewal(claims: claims, key: execution.key, run: shared, runs: runs) { record in
+    private func perform(_ execution: StepRequest, _ granted: GrantedClaim, _ shared: SharedRun) async {
+        let renewal = ClaimRenewal(claims: claims, key: execution.key, run: shared, runs: runs) { record in
             for holder in record.result.holders {
                 if let known = usable(await confirm(execution.key, at: holder), for: execution) { return known }
             }
             return nil
         }
-        let (result, kept) = await keeping.carryOut(under: granted) {
+        let (result, kept) = await renewal.perform(under: granted) {
             // Between the look-up of the home node and this grant somebody may have finished it here.
             guard let known = usable(records.local(execution.key), for: execution) else {
                 return try await run(execution, shared.observer)
             }
             return .finished(known, merged: true, moved: TransferredBytes(), seconds: 0)
         }
-        let told: ClaimOutcome? =
+        let outcome: ClaimOutcome? =
             switch result {
             case .success(.finished(let record, _, _, _)): .record(record)
             case .success(.failed(let failure))
@@ -177,23 +177,23 @@ package struct Executor: Sendable {
             case .success, .failure: nil
             }
         for claim in kept {
-            if let told { await claim.finish(told) } else { await claim.release() }
+            if let outcome { await claim.finish(outcome) } else { await claim.release() }
         }
     }
 
     private func run(
         _ execution: StepRequest, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
-        let tally = TransferStats()
+        let stats = TransferStats()
         // Pins the inputs and outputs until the outcome is known, also while GC frees space for another attempt.
         let held = LayerPins(layers)
         defer { held.release() }
-        return try await TransferStats.$current.withValue(tally) {
+        return try await TransferStats.$current.withValue(stats) {
             try await runner.supervise(execution, observer) {
                 do {
-                    return try await run(execution, in: held, observer, tally)
-                } catch let move as WaitingSteps.Requeued {
-                    return .requeued(for: move.node)
+                    return try await run(execution, in: held, observer, stats)
+                } catch let requeue as WaitingSteps.Requeued {
+                    return .requeued(for: requeue.node)
                 } catch let full as Slots.Full {
                     let text = "the node's queue is full (\(full.waiting) steps); add nodes, or build later"
                     return .failed(VertexFailure(text, cause: .unknown))
@@ -203,7 +203,7 @@ package struct Executor: Sendable {
     }
 
     private func run(
-        _ execution: StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ tally: TransferStats
+        _ execution: StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ stats: TransferStats
     ) async throws -> StepRequest.Outcome {
         var execution = execution
         // Before the step reads anything: an invalidation that arrives later applies to this run too.
@@ -226,7 +226,7 @@ package struct Executor: Sendable {
         _ = held.hold(outputs.layers.map(\.id))
         counters.add(\.verticesExecuted, 1)
         let record = try await record(outputs, of: execution, seconds: seconds)
-        return .finished(record, merged: false, moved: tally.value, seconds: seconds)
+        return .finished(record, merged: false, moved: stats.value, seconds: seconds)
     }
 
     /// Runs `body` in a slot, unless the step is given back while it waits for one.
@@ -245,7 +245,7 @@ package struct Executor: Sendable {
     /// Says when the layers that this run made were made.
     ///
     /// The time is part of the record, so that an image has the same one wherever and whenever it is exported.
-    static func dated(_ outputs: [LayerChain?], at time: Int64) -> [LayerChain?] {
+    static func settingCreationTime(_ outputs: [LayerChain?], at time: Int64) -> [LayerChain?] {
         outputs.map { chain in
             guard var chain else { return nil }
             for index in chain.layers.indices

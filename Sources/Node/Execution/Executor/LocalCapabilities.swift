@@ -10,7 +10,7 @@ package import Worker
 package final class LocalCapabilities: Sendable {
     /// How long emulators and devices are not detected again.
     private static let detectionInterval = Duration.seconds(3)
-    private static let networkRetryPeriod = Duration.seconds(10)
+    private static let networkRetryInterval = Duration.seconds(10)
 
     /// The parts of the node's description that do not change while it runs.
     private let configured: NodeInfo
@@ -55,8 +55,8 @@ package final class LocalCapabilities: Sendable {
 
     /// Probes a step network that does not work until it does again; ends when the task is cancelled.
     package func watchNetwork() async {
-        while (try? await Task.sleep(for: Self.networkRetryPeriod)) != nil {
-            if steps.networkProblem != nil { await steps.probeNetwork(maxAge: Self.networkRetryPeriod / 2) }
+        while (try? await Task.sleep(for: Self.networkRetryInterval)) != nil {
+            if steps.networkProblem != nil { await steps.probeNetwork(maxAge: Self.networkRetryInterval / 2) }
         }
     }
 

@@ -45,7 +45,7 @@ package struct StepRequest: Sendable {
     /// What later vertices of the segment read and that exists already: it may come while this one runs.
     var prefetch: [SnapshotSelection] = []
     /// Where what a failure leaves behind is kept; nil when no client will look into it.
-    var leftovers: FailedStepMounts?
+    var failedMounts: FailedStepMounts?
     /// Nodes that the step must not be given back for while it waits for a slot; nil when it has to stay here.
     package var excludedNodes: [PeerID]?
     /// The requirements by which the coordinator chose this node.
@@ -70,7 +70,7 @@ package struct StepRequest: Sendable {
         self.ignoresCache = ignoresCache
         self.priority = priority
         self.prefetch = prefetch
-        leftovers = isDebuggable ? FailedStepMounts() : nil
+        failedMounts = isDebuggable ? FailedStepMounts() : nil
     }
 
     /// What goes on, as it happens.
@@ -123,7 +123,7 @@ final class FailedStepMounts: Sendable {
     private let state = Mutex<(trees: [LayerChain?], action: Int?)>(([], nil))
 
     /// Takes it from the operation.
-    var taker: OperationContext.FailureHandler {
+    var handler: OperationContext.FailureHandler {
         { [self] trees, action in state.withLock { $0 = (trees, action) } }
     }
 

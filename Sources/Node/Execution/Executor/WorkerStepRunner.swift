@@ -24,7 +24,7 @@ package struct WorkerStepRunner: StepRunner {
     var fetcher: LayerFetcher
     var prefetcher: Prefetcher
     let disk: GarbageCollector
-    let fitness: RuntimeHealth
+    let health: RuntimeHealth
     package let capabilities: LocalCapabilities
     let dialer: any PeerDialer
     let logger: Logger
@@ -32,7 +32,7 @@ package struct WorkerStepRunner: StepRunner {
     package var node: NodeInfo { capabilities.node }
 
     package var condition: NodeCondition {
-        if fitness.lack != nil { return .notReady }
+        if health.missing != nil { return .notReady }
         // Stalls of the event loop are ignored here: this node's own slots describe its load better.
         let isDiskLow = FileSystem.freeBytes(at: fetcher.snapshots.root).map { $0 < DiskWatermark.lowBytes } ?? false
         return isDiskLow ? .degraded : .healthy
@@ -74,15 +74,15 @@ package struct WorkerStepRunner: StepRunner {
     /// A failure with whose fault it is: what the error leaves open an empty container tells.
     private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
         var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, cause: FailureCause(of: error))
-        execution.leftovers?.add(to: &failure, holder: dialer.selfID)
+        execution.failedMounts?.add(to: &failure, holder: dialer.selfID)
         if await disk.isOutOfSpace(error) {
-            failure.message += "; without what it wrote, \(await disk.diskUsageSummary)"
+            failure.message += "; after removing its output, \(await disk.diskUsageSummary)"
         }
         guard failure.cause != .work, !failure.cause.isOfSpecialNeed else { return failure }
-        let lack = await fitness.check()
+        let missing = await health.check()
         guard failure.cause == .unknown, case .exec(let step) = execution.operation.op else { return failure }
-        if let lack {
-            failure.cause = .node(lack.fault)
+        if let missing {
+            failure.cause = .node(missing.fault)
         } else if case OperationError.notStarted = error, execution.resources == nil, step.network == .unset,
             step.security == .sandbox
         {
@@ -96,29 +96,29 @@ package struct WorkerStepRunner: StepRunner {
         of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer
     ) async throws -> Int? {
         let reads = InputDependency.reads(of: execution.operation, inputs: execution.inputs.count)
-        var aside: [SnapshotSelection] = []
+        var preempted: [SnapshotSelection] = []
         for (index, input) in execution.inputs.enumerated() {
             do {
                 let reading = SnapshotSelection(tree: input, selections: reads[index])
-                aside += await prefetcher.preempt(to: input.chain.layers.map(\.id))
+                preempted += await prefetcher.preempt(to: input.chain.layers.map(\.id))
                 let prefetched = prefetcher.takeStats(input.chain)
                 TransferStats.current?.add(prefetched)
                 execution.inputs[index].chain = try await WaitNotice.during(
                     "fetching the step's inputs from other nodes", observer.progress
                 ) { _ in try await fetcher.hold(reading, in: held) }
             } catch let error as LayersUnavailable {
-                logger.warning("an input is lost", metadata: ["step": "\(execution.name)", "error": "\(error)"])
-                prefetcher.add(aside)
+                logger.warning("an input of a step is unavailable", metadata: ["step": "\(execution.name)", "error": "\(error)"])
+                prefetcher.add(preempted)
                 return index
             }
         }
-        prefetcher.add(aside + execution.prefetch)
+        prefetcher.add(preempted + execution.prefetch)
         return nil
     }
 
     package func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws {
         try await WaitNotice.during(
-            "waiting for room on the disk of \(dialer.name(of: dialer.selfID))", progress
+            "waiting for disk space on \(dialer.name(of: dialer.selfID))", progress
         ) { _ in await disk.reclaimSpace() }
     }
 
@@ -140,7 +140,7 @@ package struct WorkerStepRunner: StepRunner {
             progress: observer.progress)
         context.ignoresCache = execution.refreshes
         context.resetMounts = execution.resetMounts
-        context.onFailure = execution.leftovers?.taker
+        context.onFailure = execution.failedMounts?.handler
         context.diskLimit = await disk.stepLimit
         let inputs = execution.inputs.map(\.chain)
         let operation = execution.operation
@@ -160,14 +160,14 @@ package struct WorkerStepRunner: StepRunner {
         case .source(let source): return [try await image(source, operation, context)]
         case .passthrough(let passthrough): return passthrough.outputs.map { inputs[Int($0)] }
         case .build, nil:
-            throw OperationError.unsupported("the op \"\(execution.name)\" is of a kind that nodes do not run")
+            throw OperationError.unsupported("the op \"\(execution.name)\" has an unsupported type")
         }
     }
 
     private func repository(_ source: Pb_SourceOp, _ context: OperationContext) async throws -> LayerChain {
         let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
         guard let revision = GitRevision(foundIn: source.attrs) else {
-            throw OperationError.unsupported("source \"\(source.identifier)\" came without its commit")
+            throw OperationError.unsupported("source \"\(source.identifier)\" has no resolved commit")
         }
         let chain = try await repositories.tree(request, revision, context: context)
         records.recordUse(of: chain, .gitSource, "git snapshot for \(request.remote.shownURL)#\(request.ref)")
@@ -179,7 +179,7 @@ package struct WorkerStepRunner: StepRunner {
     ) async throws -> LayerChain {
         let prefix = "docker-image://"
         guard source.identifier.hasPrefix(prefix) else {
-            throw OperationError.unsupported("source \"\(source.identifier)\" is read at the home node only")
+            throw OperationError.unsupported("source \"\(source.identifier)\" can only be read by the coordinator")
         }
         let platform =
             operation.hasPlatform && !operation.platform.architecture.isEmpty ? Platform(operation.platform) : .host

@@ -13,8 +13,8 @@ internal import Telemetry
 /// Puts layers into a cache outside the cluster, on a node that has them.
 package struct CachePush: Sendable {
     /// Layers that are packed and written at once.
-    private static let layersAtOnce = 4
-    private static let questionsAtOnce = 16
+    private static let concurrentLayersMax = 4
+    private static let concurrentChecksMax = 16
 
     /// Layers for one `--cache-to` of a build.
     package struct Request: Sendable {
@@ -39,7 +39,7 @@ package struct CachePush: Sendable {
     }
 
     /// What it shares with pushes of images.
-    let parts: ExportRunner
+    let runner: ExportRunner
 
     /// Writes the blobs that the cache lacks.
     ///
@@ -47,17 +47,17 @@ package struct CachePush: Sendable {
     package func run(
         _ request: Request, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
-        let stores = CacheBackends(registry: parts.registry, session: request.session)
+        let stores = CacheBackends(registry: runner.registry, session: request.session)
         let target = try CacheTarget(exporting: request.cache)
         guard let writer = try stores.writer(to: target) else { return [:] }
-        let held = LayerPins(parts.fetcher.snapshots)
+        let held = LayerPins(runner.fetcher.snapshots)
         defer { held.release() }
-        let fetcher = parts.fetcher
-        let exporter = parts.imageWriter(for: request.session, progress: progress)
+        let fetcher = runner.fetcher
+        let exporter = runner.imageWriter(for: request.session, progress: progress)
         return try await withThrowingTaskGroup(of: (Digest, Descriptor)?.self) { group in
             var blobs: [Digest: Descriptor] = [:]
             for (index, layer) in request.layers.enumerated() {
-                if index >= Self.layersAtOnce, let (id, blob) = try await group.next() ?? nil { blobs[id] = blob }
+                if index >= Self.concurrentLayersMax, let (id, blob) = try await group.next() ?? nil { blobs[id] = blob }
                 group.addTask {
                     let tree = Assignment.Input(chain: LayerChain([layer]), holders: request.holders)
                     do {
@@ -84,7 +84,7 @@ package struct CachePush: Sendable {
         let blobs = try await exporter.blobs(
             of: layer, compression: target.compression, isForced: target.isCompressionForced)
         guard let blob = blobs.first else { return nil }
-        let descriptor = described(blob)
+        let descriptor = annotatedDescriptor(blob)
         let id = "writing layer \(descriptor.digest)"
         progress(.started(id))
         try await writer.write(descriptor) { try await exporter.source(of: blob) }
@@ -94,12 +94,12 @@ package struct CachePush: Sendable {
 
     /// Which blobs the cache has, as this node sees it.
     package func present(_ blobs: [Descriptor], in request: Request) async throws -> Set<Digest> {
-        let stores = CacheBackends(registry: parts.registry, session: request.session)
+        let stores = CacheBackends(registry: runner.registry, session: request.session)
         guard let writer = try stores.writer(to: try CacheTarget(exporting: request.cache)) else { return [] }
         return try await withThrowingTaskGroup(of: Digest?.self) { group in
             var present: Set<Digest> = []
             for (index, blob) in blobs.enumerated() {
-                if index >= Self.questionsAtOnce, let digest = try await group.next() ?? nil { present.insert(digest) }
+                if index >= Self.concurrentChecksMax, let digest = try await group.next() ?? nil { present.insert(digest) }
                 group.addTask { try await writer.has(blob) ? blob.digest : nil }
             }
             for try await case let digest? in group { present.insert(digest) }
@@ -107,7 +107,7 @@ package struct CachePush: Sendable {
         }
     }
 
-    private static func described(_ blob: ImageWriter.Blob) -> Descriptor {
+    private static func annotatedDescriptor(_ blob: ImageWriter.Blob) -> Descriptor {
         var descriptor = blob.descriptor
         descriptor.annotations = (descriptor.annotations ?? [:]).merging([
             ImportedCache.diffIDAnnotation: blob.diffID.description, ImportedCache.createdAnnotation: blob.created,
@@ -125,7 +125,7 @@ package struct CachePushService: Sendable {
     let dialer: any PeerDialer
 
     package init(_ exports: PeerExportService) {
-        push = CachePush(parts: exports.runner)
+        push = CachePush(runner: exports.runner)
         dialer = exports.dialer
     }
 
@@ -195,7 +195,7 @@ package struct CachePushService: Sendable {
                 case .progress(let status): progress(PeerMessage.progress(status))
                 case .done(let done): return try Self.blobs(done, of: request)
                 case .failed(let failure): throw PeerMessage.failure(failure)
-                case nil: throw PeerCallError.malformed("an answer of an unknown kind")
+                case nil: throw PeerCallError.malformed("a response of an unknown type")
                 }
             }
         }

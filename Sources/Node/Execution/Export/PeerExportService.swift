@@ -102,7 +102,7 @@ package struct PeerExportService: Sendable {
                 case .done(let done): return (done.response, PeerMessage.moved(done))
                 case .failed(let failure) where failure.cause == FailureCause.work.code: throw BuildError(failure.message)
                 case .failed(let failure): throw PeerMessage.failure(failure)
-                case nil: throw PeerCallError.malformed("an answer of an unknown kind")
+                case nil: throw PeerCallError.malformed("a response of an unknown type")
                 }
             }
         }
@@ -159,7 +159,7 @@ extension PeerMessage {
         _ messages: [Peerbuild_Peer_V1_ExportRequest.Statement]
     ) throws(PeerCallError) -> [StatementDraft] {
         guard messages.count <= statementsMax, messages.allSatisfy({ $0.subjects.count <= subjectsMax }) else {
-            throw .malformed("\(messages.count) statements about a tree")
+            throw .malformed("\(messages.count) attestation statements for one platform")
         }
         var drafts: [StatementDraft] = []
         for message in messages {

@@ -98,7 +98,7 @@ final class RemoteClient: ClientSession {
     // MARK: What only the home node has
 
     private struct CoordinatorOnlyError: ClientCausedError, CustomStringConvertible {
-        var description: String { "only the home node of a build can read its client's files" }
+        var description: String { "only the coordinator of a build can read its client's files" }
     }
 
     func serves(_ method: String) -> Bool { false }

@@ -90,12 +90,12 @@ package struct ExecutionService: Sendable {
                 return Self.event(outcome)
             }
             group.addTask {
-                try await link.watching { try await events.send(to: stream) }
+                try await link.detectingLoss { try await events.send(to: stream) }
                 return nil
             }
             group.addTask {
                 // An end or a reset means that nobody wants the result; a message, that the build moves.
-                if try await link.watching({ try await stream.receive() }) != nil { link.lose() }
+                if try await link.detectingLoss({ try await stream.receive() }) != nil { link.markLost() }
                 throw CancellationError()
             }
             group.addTask { throw try await executor.evictions.next() }
@@ -167,13 +167,13 @@ package final class Evictions: Sendable {
     /// The node has ended the step; that is no fault of either.
     struct Evicted: Error {}
 
-    private let coming = Mutex(Promise<Evicted>())
+    private let nextEviction = Mutex(Promise<Evicted>())
 
     /// Ends the steps that are here now.
-    package func evict() { coming.withLock { exchange(&$0, with: Promise()) }.fulfil(Evicted()) }
+    package func evict() { nextEviction.withLock { exchange(&$0, with: Promise()) }.fulfil(Evicted()) }
 
     /// Waits for the next eviction; throws `CancellationError`.
-    func next() async throws -> Evicted { try await coming.withLock { $0 }.value }
+    func next() async throws -> Evicted { try await nextEviction.withLock { $0 }.value }
 }
 
 /// What a step tells its home node, while that reads more slowly.

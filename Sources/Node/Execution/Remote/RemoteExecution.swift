@@ -14,10 +14,10 @@ internal import Telemetry
 /// Runs a vertex on a peer: the asking side of "execute".
 package struct RemoteExecution: Sendable {
     /// How long a peer has to read that the build moves; then the step ends with its stream.
-    private static let farewellLimit = Duration.seconds(5)
+    private static let detachTimeout = Duration.seconds(5)
 
     let dialer: any PeerDialer
-    let parting: DetachableStreams
+    let detachableStreams: DetachableStreams
     let jobs: TaskRegistry
 
     /// Throws when the peer or the link to it is lost; then the vertex may run elsewhere.
@@ -25,7 +25,7 @@ package struct RemoteExecution: Sendable {
         _ execution: StepRequest, on peer: PeerID, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
         guard let outcome = try await run(try request(execution), on: peer, execution.link, observer) else {
-            throw PeerCallError.malformed("an answer of an unknown kind")
+            throw PeerCallError.malformed("a response of an unknown type")
         }
         return outcome
     }
@@ -53,7 +53,7 @@ package struct RemoteExecution: Sendable {
     ) async throws -> StepRequest.Outcome? {
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
-            defer { if link?.isLost == true { leaveRunning(stream) } else { parting.end(stream) } }
+            defer { if link?.isLost == true { detach(stream) } else { detachableStreams.end(stream) } }
             try await stream.send(request)
             while true {
                 let message = try await stream.receive(Peerbuild_Peer_V1_ExecuteEvent.self)
@@ -72,24 +72,24 @@ package struct RemoteExecution: Sendable {
                 case .inputLost(let index): return .inputLost(Int(index))
                 case .requeuedFor(let node): return .requeued(for: PeerID(rawValue: node))
                 case .rejected(let bits): return .rejected(NodeCapabilities(rawValue: bits))
-                case nil: throw PeerCallError.malformed("an answer of an unknown kind")
+                case nil: throw PeerCallError.malformed("a response of an unknown type")
                 }
             }
         } onCancel: {
-            if link?.isLost != true { parting.end(stream) }
+            if link?.isLost != true { detachableStreams.end(stream) }
         }
     }
 
     /// Ends a stream so that its step goes on for a while, as if the link had broken.
-    private func leaveRunning(_ stream: any PeerStream) {
+    private func detach(_ stream: any PeerStream) {
         jobs.start {
-            _ = try? await withTimeout(Self.farewellLimit, clock: dialer.clock) {
+            _ = try? await withTimeout(Self.detachTimeout, clock: dialer.clock) {
                 try await stream.send([1])
                 await stream.finish()
                 // A reset could overtake the message.
                 while try await stream.receive() != nil {}
             }
-            parting.end(stream)
+            detachableStreams.end(stream)
         }
     }
 
@@ -109,7 +109,7 @@ package struct RemoteExecution: Sendable {
             ($0.lineage, $0.reads) = (Data(execution.lineage.encoded), Data(execution.reads.encoded))
             if let key = execution.keyInBuild { $0.keyInBuild = Data(key.digest.bytes) }
             if let estimate = execution.estimate { $0.estimate = PeerMessage.estimate(estimate) }
-            $0.debuggable = execution.leftovers != nil
+            $0.debuggable = execution.failedMounts != nil
             $0.resetMounts = execution.resetMounts.sorted()
             $0.movable = execution.excludedNodes != nil
             $0.excludedNodes = execution.excludedNodes?.map(\.rawValue) ?? []
@@ -126,19 +126,19 @@ package struct RemoteExecution: Sendable {
 /// So the steps go on there for a while, as they do when a home dies: the builds may come back by another node.
 package final class DetachableStreams: Sendable {
     /// Nil while the node goes on.
-    private let left = Mutex<[any PeerStream]?>(nil)
+    private let detached = Mutex<[any PeerStream]?>(nil)
 
     /// The node begins to stop.
-    package func begin() { left.withLock { $0 = $0 ?? [] } }
+    package func begin() { detached.withLock { $0 = $0 ?? [] } }
 
     /// Lets go of a stream whose step this node no longer waits for.
     func end(_ stream: any PeerStream) {
-        let isLeft = left.withLock { left in
+        let isDetached = detached.withLock { detached in
             // Whoever lets go of the last reference ends the stream.
-            left?.append(stream)
-            return left != nil
+            detached?.append(stream)
+            return detached != nil
         }
-        if !isLeft { stream.reset() }
+        if !isDetached { stream.reset() }
     }
 }
 
@@ -154,14 +154,14 @@ package final class RequesterConnection: Sendable {
     package init() {}
 
     /// The requester is about to leave, and its build may come back by another node.
-    package func lose() { lost.store(true, ordering: .releasing) }
+    package func markLost() { lost.store(true, ordering: .releasing) }
 
     /// Does something on the peer's stream, and notes when the loss of the link ends it.
-    func watching<Value>(_ body: () async throws -> Value) async throws -> Value {
+    func detectingLoss<Value>(_ body: () async throws -> Value) async throws -> Value {
         do {
             return try await body()
         } catch {
-            if (error as? any PeerStreamFailure)?.isLinkLost == true { lose() }
+            if (error as? any PeerStreamFailure)?.isLinkLost == true { markLost() }
             throw error
         }
     }

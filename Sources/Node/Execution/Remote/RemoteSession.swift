@@ -9,7 +9,7 @@ internal import Synchronization
 /// The client's session as seen from an executor: every question goes to the home node, which has the client.
 final class RemoteSession: StepSession {
     /// A client has 60 s, as it may ask its user for a password, and the home node may have to ask a second one.
-    private static let answerLimit = Duration.seconds(130)
+    private static let responseTimeout = Duration.seconds(130)
 
     private let requester: Requester
     private let coordinator: PeerID
@@ -58,7 +58,7 @@ final class RemoteSession: StepSession {
         request.requester = PeerMessage.requester(requester)
         fill(&request)
         let reply: Peerbuild_Peer_V1_SessionReply = try await dialer.call(
-            .session, at: coordinator, request, timeout: Self.answerLimit)
+            .session, at: coordinator, request, timeout: Self.responseTimeout)
         guard reply.error.isEmpty else { throw VertexFailure(reply.error) }
         return reply
     }

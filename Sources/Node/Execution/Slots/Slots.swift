@@ -21,10 +21,10 @@ package actor Slots {
     package typealias Notice = @Sendable (_ wait: SlotWait, _ holders: [BuildID], _ isOver: Bool) -> Void
 
     /// Least time between two looks at the memory.
-    private static let memoryPeriod = Duration.seconds(1)
+    private static let memoryPollInterval = Duration.seconds(1)
 
     /// Least time between two lines of one wait that differ only in the builds that they name.
-    private static let holdersPeriod = Duration.seconds(30)
+    private static let holdersUpdateInterval = Duration.seconds(30)
 
     /// Without the spare ones.
     package nonisolated let count: Int
@@ -101,7 +101,7 @@ package actor Slots {
             readMemory()
             if let wakeAt = queue.wakeAt, wakeAt <= now { handle(.woke) }
             guard let wait = queue.wait(of: ticket) else { continue }
-            if let shown, shown.wait == wait, now - shown.since < Self.holdersPeriod || shown.holders == holders {
+            if let shown, shown.wait == wait, now - shown.since < Self.holdersUpdateInterval || shown.holders == holders {
                 continue
             }
             if let shown { notice(shown.wait, shown.holders, true) }
@@ -139,7 +139,7 @@ package actor Slots {
     }
 
     private func readMemory() {
-        guard let memory, memoryReadAt.map({ now - $0 >= Self.memoryPeriod }) ?? true else { return }
+        guard let memory, memoryReadAt.map({ now - $0 >= Self.memoryPollInterval }) ?? true else { return }
         memoryReadAt = now
         let reading = memory()
         handle(.memoryChanged(bytes: reading?.totalBytes))

@@ -19,11 +19,11 @@ package final class WaitingSteps: Sendable {
         var arriving: [DurationEstimate?] = []
         var count = 0
         /// The oldest first; whoever takes an entry out decides whether its step begins here or is given back.
-        var movable: [(step: RebalancePolicy.Step, taker: Promise<PeerID>)] = []
+        var movable: [(step: RebalancePolicy.Step, target: Promise<PeerID>)] = []
 
         mutating func take(_ number: Int) -> Promise<PeerID>? {
             guard let index = movable.firstIndex(where: { $0.step.number == number }) else { return nil }
-            return movable.remove(at: index).taker
+            return movable.remove(at: index).target
         }
     }
 
@@ -85,19 +85,19 @@ package final class WaitingSteps: Sendable {
         _ execution: StepRequest, _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
     ) async throws -> Value {
         guard let excludedNodes = execution.excludedNodes, case .exec = execution.operation.op else { return try await body {} }
-        let taker = Promise<PeerID>()
-        let number = add(execution, excludedNodes, taker)
+        let target = Promise<PeerID>()
+        let number = add(execution, excludedNodes, target)
         defer { remove(number) }
         return try await withThrowingTaskGroup(of: Value?.self) { group in
             defer { group.cancelAll() }
             group.addTask {
                 try await body { [self] in
                     remove(number)
-                    if case .success(let node) = taker.outcome { throw Requeued(node: node) }
+                    if case .success(let node) = target.outcome { throw Requeued(node: node) }
                 }
             }
             group.addTask {
-                guard let node = try? await taker.value else { return nil }
+                guard let node = try? await target.value else { return nil }
                 throw Requeued(node: node)
             }
             for try await case let value? in group { return value }
@@ -105,7 +105,7 @@ package final class WaitingSteps: Sendable {
         }
     }
 
-    private func add(_ execution: StepRequest, _ excludedNodes: [PeerID], _ taker: Promise<PeerID>) -> Int {
+    private func add(_ execution: StepRequest, _ excludedNodes: [PeerID], _ target: Promise<PeerID>) -> Int {
         var step = RebalancePolicy.Step(
             number: 0, since: .zero, constraints: execution.constraints, inputs: execution.inputs,
             excludedNodes: excludedNodes, estimate: execution.estimate)
@@ -113,7 +113,7 @@ package final class WaitingSteps: Sendable {
         return state.withLock { state in
             state.count += 1
             (step.number, step.since) = (state.count, now)
-            state.movable.append((step, taker))
+            state.movable.append((step, target))
             return step.number
         }
     }

@@ -28,7 +28,7 @@ extension Executor {
     /// One node may run a step that another one loads. With the claim the first result is that of all: what is made of it
     /// has one key, and runs once. But a result that is here in seconds does not wait for a run of minutes: `seconds` is what
     /// the download is expected to take. A record of the cluster is taken instead if it passes `accepts`.
-    package func bring(
+    package func importResult(
         _ key: CacheKey, expected seconds: Double, _ progress: @escaping OperationContext.Progress,
         accepts: RecordIndex.Filter, _ load: @Sendable () async -> Loaded?
     ) async throws -> FoundRecord? {
@@ -37,26 +37,26 @@ extension Executor {
             guard let record, await accepts(record) else { return nil }
             return record
         }
-        var course = ExecutionState()
-        var effect = course.handle(.started)
+        var state = ExecutionState()
+        var effect = state.handle(.started)
         while true {
             switch effect {
-            case .lookUp: effect = course.handle(.lookedUp(await accepted(records.local(key))))
+            case .lookUp: effect = state.handle(.lookedUp(await accepted(records.local(key))))
             case .claim(let rejected):
-                let reason = "waiting for another node, which runs this step or loads its result"
-                let answer = try await WaitNotice.during(reason, progress, clock: clock) { _ in
+                let reason = "waiting for another node that is running this step or importing its result"
+                let response = try await WaitNotice.during(reason, progress, clock: clock) { _ in
                     await acquire(key, rejecting: rejected, for: timeout)
                 }
                 try Task.checkCancellation()
-                guard let answer else { return await load()?.record }
-                switch answer {
+                guard let response else { return await load()?.record }
+                switch response {
                 case .granted(let claim):
                     // Between the look-up of the coordinator and this grant it may have come here.
-                    return await bring(await accepted(records.local(key)), under: claim, load)
-                case .outcome(let outcome): effect = course.handle(.outcome(outcome))
+                    return await importResult(await accepted(records.local(key)), under: claim, load)
+                case .outcome(let outcome): effect = state.handle(.outcome(outcome))
                 }
             case .confirm(let holder):
-                effect = course.handle(.confirmed(await accepted(await confirm(key, at: holder))))
+                effect = state.handle(.confirmed(await accepted(await confirm(key, at: holder))))
             case .take(let record): return record
             // The step may have failed elsewhere: a result is a result.
             case .fail, .runUnclaimed: return await load()?.record
@@ -67,8 +67,8 @@ extension Executor {
     /// Waits for the right to a key, or for what somebody else makes of it, and gives up after a while.
     private func acquire(
         _ key: CacheKey, rejecting rejected: PeerID?, for timeout: Duration
-    ) async -> ClaimAnswer? {
-        await withTaskGroup(of: ClaimAnswer?.self) { [claims] group in
+    ) async -> ClaimResponse? {
+        await withTaskGroup(of: ClaimResponse?.self) { [claims] group in
             group.addTask { try? await claims.acquire(key, rejecting: rejected) }
             group.addTask {
                 try? await clock.sleep(for: timeout)
@@ -82,8 +82,8 @@ extension Executor {
         }
     }
 
-    private func bring(
-        _ known: FoundRecord?, under claim: Claim, _ load: @Sendable () async -> Loaded?
+    private func importResult(
+        _ known: FoundRecord?, under claim: GrantedClaim, _ load: @Sendable () async -> Loaded?
     ) async -> FoundRecord? {
         let loaded: Loaded? = if let known { Loaded(known, isRecorded: true) } else { await load() }
         if let loaded, loaded.isRecorded {

@@ -13,9 +13,9 @@ internal import Tasks
 /// A granted right to execute a key.
 ///
 /// Exactly one of its two ends must be called.
-struct Claim: Sendable {
+struct GrantedClaim: Sendable {
     /// A right that nobody has to know of.
-    static let untold = Claim(arbiter: nil, finish: { _ in }, release: {})
+    static let unclaimed = GrantedClaim(arbiter: nil, finish: { _ in }, release: {})
 
     /// The node that gave it; nil for none.
     var arbiter: PeerID?
@@ -26,24 +26,24 @@ struct Claim: Sendable {
     /// Waits until the arbiter has lost sight of this node, or is gone, and nobody knows of this right any more.
     ///
     /// False when that can't be, or when this task is cancelled before.
-    var isForgotten: @Sendable () async -> Bool = { false }
+    var waitUntilLost: @Sendable () async -> Bool = { false }
 }
 
 /// What the arbiter answered.
-enum ClaimAnswer: Sendable {
-    case granted(Claim)
+enum ClaimResponse: Sendable {
+    case granted(GrantedClaim)
     /// Somebody else has run it.
     case outcome(ClaimOutcome)
 }
 
 /// The claimant's side: asks the arbiters that `ClaimSearch` names.
-struct Claims: Sendable {
+struct ClaimClient: Sendable {
     /// How long a finished step waits for the arbiter to take its outcome; a hung arbiter must not hold up the build.
-    static let farewellLimit = Duration.seconds(2)
+    static let finishTimeout = Duration.seconds(2)
     /// When an arbiter dies, the node that runs the key tells the next one before those that wait for it ask there.
-    private static let holderPrecedence = Duration.milliseconds(250)
+    private static let holderPrecedenceDelay = Duration.milliseconds(250)
 
-    let board: ClaimServer
+    let claimServer: ClaimServer
     let dialer: any PeerDialer
     let logger: Logger
 
@@ -52,22 +52,22 @@ struct Claims: Sendable {
     /// `heldBy` is told the node that has the right meanwhile, and again when it passes on.
     func acquire(
         _ key: CacheKey, rejecting: PeerID? = nil, heldBy: @escaping @Sendable (PeerID) -> Void = { _ in }
-    ) async throws -> ClaimAnswer {
+    ) async throws -> ClaimResponse {
         var search = ClaimSearch(key: key, claimant: dialer.selfID)
         var effect = search.handle(.started(members: dialer.livePeers.map(\.id)))
         while case .ask(let arbiter) = effect {
             try Task.checkCancellation()
-            if let answer = try await acquire(key, rejecting, from: arbiter, heldBy) { return answer }
+            if let response = try await acquire(key, rejecting, from: arbiter, heldBy) { return response }
             effect = search.handle(.unanswered(members: dialer.livePeers.map(\.id)))
         }
-        logger.warning("no arbiter answers; a step runs without a claim and may run elsewhere too")
-        return .granted(.untold)
+        logger.warning("no arbiter is reachable; a step runs without a claim and may also run on another node")
+        return .granted(.unclaimed)
     }
 
     /// What the arbiter makes of the claim; nil when it does not answer or turns the claim away.
     func acquire(
         _ key: CacheKey, _ rejecting: PeerID?, from arbiter: PeerID, _ heldBy: @escaping @Sendable (PeerID) -> Void
-    ) async throws -> ClaimAnswer? {
+    ) async throws -> ClaimResponse? {
         guard arbiter != dialer.selfID else { return try await acquireHere(key, rejecting, heldBy) }
         do {
             return try await acquire(key, rejecting, at: arbiter, heldBy)
@@ -76,7 +76,7 @@ struct Claims: Sendable {
         } catch {
             try Task.checkCancellation()
             logger.debug(
-                "the arbiter of a key did not answer",
+                "the arbiter of a key did not respond",
                 metadata: ["node": "\(dialer.name(of: arbiter))", "error": "\(error)"])
             return nil
         }
@@ -84,29 +84,29 @@ struct Claims: Sendable {
 
     private func acquireHere(
         _ key: CacheKey, _ rejecting: PeerID?, _ heldBy: @Sendable (PeerID) -> Void
-    ) async throws -> ClaimAnswer? {
-        let (id, replies) = await board.open(key, rejecting: rejecting, from: dialer.selfID)
+    ) async throws -> ClaimResponse? {
+        let (id, replies) = await claimServer.open(key, rejecting: rejecting, from: dialer.selfID)
         for await reply in replies {
             switch reply {
             case .granted:
                 return .granted(
-                    Claim(
+                    GrantedClaim(
                         arbiter: dialer.selfID,
-                        finish: { [board] in await board.finish(id, with: $0) },
-                        release: { [board] in await board.release(id) })
+                        finish: { [claimServer] in await claimServer.finish(id, with: $0) },
+                        release: { [claimServer] in await claimServer.release(id) })
                 )
             case .held(let node): heldBy(node)
             case .outcome(let outcome): return .outcome(outcome)
             }
         }
-        await board.release(id)
+        await claimServer.release(id)
         try Task.checkCancellation()
         return nil
     }
 
     private func acquire(
         _ key: CacheKey, _ rejecting: PeerID?, at arbiter: PeerID, _ heldBy: @escaping @Sendable (PeerID) -> Void
-    ) async throws -> ClaimAnswer {
+    ) async throws -> ClaimResponse {
         let stream = try await dialer.open(.claim, to: arbiter)
         return try await withTaskCancellationHandler {
             var isHeld = false
@@ -128,12 +128,12 @@ struct Claims: Sendable {
                     case .failure(let failure):
                         stream.reset()
                         return .outcome(.failed(PeerMessage.failure(failure)))
-                    case nil: throw PeerCallError.malformed("an empty answer to a claim")
+                    case nil: throw PeerCallError.malformed("an empty response to a claim")
                     }
                 }
             } catch {
                 stream.reset()
-                if isHeld { try await dialer.clock.sleep(for: Self.holderPrecedence) }
+                if isHeld { try await dialer.clock.sleep(for: Self.holderPrecedenceDelay) }
                 throw Task.isCancelled ? CancellationError() : error
             }
         } onCancel: {
@@ -141,8 +141,8 @@ struct Claims: Sendable {
         }
     }
 
-    private func claim(on stream: any PeerStream, of arbiter: PeerID) -> Claim {
-        Claim(
+    private func claim(on stream: any PeerStream, of arbiter: PeerID) -> GrantedClaim {
+        GrantedClaim(
             arbiter: arbiter,
             finish: { outcome in
                 let message = Peerbuild_Peer_V1_ClaimFinish.with {
@@ -154,7 +154,7 @@ struct Claims: Sendable {
                 // If the arbiter is gone, nobody waits there.
                 try? await stream.send(message)
                 await stream.finish()
-                try? await withTimeout(Self.farewellLimit, orThrow: PeerCallError.ended, clock: dialer.clock) {
+                try? await withTimeout(Self.finishTimeout, orThrow: PeerCallError.ended, clock: dialer.clock) {
                     try await withTaskCancellationHandler {
                         // The arbiter ends its side when it has the outcome; a reset before that could lose it.
                         while try await stream.receive() != nil {}
@@ -165,7 +165,7 @@ struct Claims: Sendable {
                 stream.reset()
             },
             release: { stream.reset() },
-            isForgotten: {
+            waitUntilLost: {
                 // It sends nothing while the step runs.
                 while (try? await stream.receive()) != nil {}
                 return !Task.isCancelled
