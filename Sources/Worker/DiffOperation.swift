@@ -3,7 +3,7 @@ package import LLB
 package import Snapshots
 internal import Tasks
 
-/// Runs diff ops (LLB): what leads from one tree to the other, deletions as whiteouts.
+/// Runs LLB diff ops: computes the changes from one snapshot to another, with deletions as whiteouts.
 ///
 /// Input -1 is scratch.
 package enum DiffOperation {

@@ -3,7 +3,7 @@ package import LLB
 package import Snapshots
 internal import Tasks
 
-/// Runs merge ops (LLB): one tree over the other, the first lowest.
+/// Runs LLB merge ops: stacks snapshots, with the first input at the bottom.
 package enum MergeOperation {
     package static func execute(
         _ op: Pb_MergeOp, inputs: [LayerChain], snapshots: SnapshotStore

@@ -1,17 +1,17 @@
 package import ClusterModel
 package import Files
 
-/// Why an operation failed; the descriptions are the texts that clients of BuildKit know.
+/// A failed operation; the descriptions match the messages that BuildKit's clients expect.
 package enum OperationError: Error, Hashable, Sendable {
-    /// The step's process ended with a code that is not among the valid ones; 128 + n after signal n.
+    /// The step's process exited with a code that is not a valid exit code; 128 + n after signal n.
     case exit(arguments: [String], code: Int32)
-    /// The step failed, and the file system that holds the node's state has no room left.
+    /// The step failed, and the file system of the node's root directory is full.
     case diskFull(arguments: [String], code: Int32, path: String, bytesFree: Int64)
     /// The operation exceeded a limit of the node; a file operation has no arguments and no exit code.
     case limitExceeded(LimitViolation, arguments: [String], code: Int32?)
-    /// The OCI runtime could not start the step's process; `reason` is the runtime's own text.
+    /// The OCI runtime could not start the step's process; `reason` is the runtime's message.
     case notStarted(arguments: [String], reason: String)
-    /// No OCI runtime was found at the places that were searched.
+    /// No OCI runtime was found in the searched locations.
     case runtimeMissing(searched: [String])
     /// A path of an operation does not exist in its input.
     case notFound(path: String)
@@ -23,15 +23,15 @@ package enum OperationError: Error, Hashable, Sendable {
     case entitlementMissing(Entitlement)
     /// The step needs a device that this node does not have; the text says which.
     case deviceMissing(String)
-    /// This node is rootless and cannot do the operation as others do; the text says why and what helps.
+    /// The operation cannot run on a rootless node; the text has the reason and remedy.
     case needsRoot(String)
-    /// The step is for a platform that neither the processor nor a registered emulator can run.
+    /// The step is for an operating system other than Linux.
     case platformUnsupported(requested: String, host: String)
-    /// A system call failed on the trees and files of the operation.
+    /// A system call on the operation's files failed.
     case system(SystemError)
-    /// The operation's message makes no sense; the text says what and where.
+    /// The operation is malformed.
     case invalid(String)
-    /// The operation is valid, but this node cannot do it; the text says why and what helps.
+    /// The operation is valid, but this node cannot run it; the text has the reason and remedy.
     case unsupported(String)
 }
 
@@ -70,14 +70,14 @@ extension OperationError: CustomStringConvertible {
 }
 
 extension OperationError {
-    /// Does the work of an operation, so that a system call that fails in it counts as the operation's.
+    /// Runs `work` and attributes any failed system call to the operation.
     ///
-    /// A store's own failures have errors of their own: they are never the fault of what the operation works on.
+    /// Stores throw their own error types, so their failures are never attributed to the operation.
     static func ofOperation<Value>(_ work: () throws -> Value) throws -> Value {
         do { return try work() } catch let error as SystemError { throw OperationError.system(error) }
     }
 
-    /// A file or an output that has more than the `bytesMax` bytes that are read.
+    /// Returns the error for a file or output that exceeds `bytesMax`.
     static func tooLarge(_ name: String, bytesMax: Int) -> OperationError {
         .invalid("\(name) is larger than \(bytesMax) bytes")
     }

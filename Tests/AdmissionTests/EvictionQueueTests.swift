@@ -2,7 +2,7 @@ import Admission
 import Testing
 
 struct EvictionQueueTests {
-    @Test func `the source with the most connections loses its oldest, and the oldest of all breaks a tie`() {
+    @Test func `the oldest connection of the source with the most connections is evicted first`() {
         var queue = EvictionQueue()
         for (number, source) in [(1, "probe"), (4, "flood"), (2, "flood"), (3, "client"), (5, "flood")] {
             queue.insert(EvictionQueue.Entry(number: UInt64(number), source: source))

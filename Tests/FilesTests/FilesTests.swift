@@ -20,7 +20,7 @@ private final class Directory {
 }
 
 @Suite struct FilesTests {
-    @Test func `the text of a failed call ends in lower case`() {
+    @Test func `a system error message ends with the lower-case errno text`() {
         #expect(SystemError("open", "/x", code: ENOENT).description == "open /x: no such file or directory")
         #expect(SystemError("pipe2", code: EMFILE).description == "pipe2: too many open files")
         #expect(SystemError("write", "/x", code: ENOSPC).isDiskFull)
@@ -48,7 +48,7 @@ private final class Directory {
         }
     }
 
-    @Test func `links of a tree lead to places in the tree`() throws {
+    @Test func `symbolic links cannot escape a rooted tree`() throws {
         let directory = Directory()
         let tree = try RootedTree(directory.path)
         #expect(symlink("/etc", directory.path + "/absolute") == 0)
@@ -62,7 +62,7 @@ private final class Directory {
         #expect(error == SystemError("open", "/absolute/passwd", code: ENOENT))
     }
 
-    @Test func `a long directory is listed whole and in order`() throws {
+    @Test func `a large directory is listed completely and in order`() throws {
         let directory = Directory()
         let names = (0..<2_000).map { "a name that is not short \($0)" }
         for name in names.reversed() { #expect(mkdir(directory.path + "/" + name, 0o700) == 0) }
@@ -70,7 +70,7 @@ private final class Directory {
         #expect(DirectoryListing.names(directory.path + "/none") == nil)
     }
 
-    @Test func `a directory that is removed while it is open has no names`() throws {
+    @Test func `a directory that is removed while open is listed as empty`() throws {
         let directory = Directory()
         #expect(mkdir(directory.path + "/gone", 0o700) == 0)
         let open = try FileDescriptor.open(directory.path + "/gone", O_RDONLY | O_DIRECTORY)
@@ -78,7 +78,7 @@ private final class Directory {
         #expect(try DirectoryListing.names(in: open, shown: "gone").isEmpty)
     }
 
-    @Test func `a tree is removed without what its links lead to`() throws {
+    @Test func `removing a tree does not follow symbolic links`() throws {
         let (kept, removed) = (Directory(), Directory())
         #expect(mkdir(kept.path + "/inside", 0o700) == 0 && mkdir(removed.path + "/below", 0o700) == 0)
         #expect(symlink(kept.path, removed.path + "/below/link") == 0)
@@ -88,7 +88,7 @@ private final class Directory {
         #expect(FileTree.remove("/proc/self")?.path == "/proc/self")
     }
 
-    @Test func `an entry of a directory is removed with all levels below it`() throws {
+    @Test func `a directory entry is removed recursively`() throws {
         let directory = Directory()
         let holder = try FileDescriptor.open(directory.path, O_RDONLY | O_DIRECTORY)
         var path = directory.path + "/top"
@@ -104,8 +104,8 @@ private final class Directory {
         #expect(try DirectoryListing.names(in: holder, shown: "/").isEmpty)
     }
 
-    /// A step can leave such a tree; it must not keep the node from its next start.
-    @Test func `a tree of more levels than the process has descriptors is removed`() throws {
+    /// A step can create such a tree, and it must not prevent the node's next start.
+    @Test func `a tree deeper than the descriptor limit is removed`() throws {
         let directory = Directory()
         #expect(mkdir(directory.path + "/top", 0o700) == 0)
         var last = try FileDescriptor.open(directory.path + "/top", O_RDONLY | O_DIRECTORY)
@@ -123,7 +123,7 @@ private final class Directory {
         #expect(!directory.holds("top"))
     }
 
-    @Test func `what is opened below a directory is reached through no link`() throws {
+    @Test func `opening beneath a directory rejects symbolic links and parent references`() throws {
         let directory = Directory()
         #expect(mkdir(directory.path + "/inside", 0o700) == 0)
         #expect(symlink("inside", directory.path + "/link") == 0)

@@ -3,7 +3,7 @@ import Foundation
 import Testing
 
 struct TreeDiskUsageTests {
-    /// Two directories, each with a file of a mebibyte.
+    /// Runs `body` with two directories that each contain a 1 MiB file.
     private static func withTrees(_ body: (_ one: String, _ other: String) throws -> Void) throws {
         let root = FileManager.default.temporaryDirectory.path + "/peerbuild-share-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: root) }
@@ -14,7 +14,7 @@ struct TreeDiskUsageTests {
         try body(root + "/one", root + "/other")
     }
 
-    @Test func `a file with names in two trees counts half in each`() throws {
+    @Test func `a file with hard links in two trees counts half in each`() throws {
         try Self.withTrees { one, other in
             let (before, alone) = (TreeDiskUsage(of: one), TreeDiskUsage(of: other))
             #expect(before.bytes >= 1 << 20 && !before.isShared)
@@ -25,7 +25,7 @@ struct TreeDiskUsageTests {
         }
     }
 
-    @Test func `two names in one tree are one file`() throws {
+    @Test func `hard links within one tree count once`() throws {
         try Self.withTrees { one, _ in
             let before = TreeDiskUsage(of: one)
             try FileManager.default.linkItem(atPath: one + "/own", toPath: one + "/again")
@@ -33,7 +33,7 @@ struct TreeDiskUsageTests {
         }
     }
 
-    @Test func `a directory that was used is measured again`() throws {
+    @Test func `recording a use invalidates the cached disk usage`() throws {
         try Self.withTrees { one, _ in
             let directory = PersistentDirectory(path: one)
             _ = directory.bytes(isInUse: false)
@@ -44,11 +44,11 @@ struct TreeDiskUsageTests {
         }
     }
 
-    @Test func `what does not change is measured once, until its files get other names`() throws {
+    @Test func `cached disk usage is reused until it is invalidated`() throws {
         try Self.withTrees { one, other in
             let bytes = TreeDiskUsage.cachedBytes(one)
             try Data(repeating: 1, count: 1 << 20).write(to: URL(fileURLWithPath: one + "/more"))
-            // Where the file system takes no such attributes it is measured each time.
+            // A file system without these extended attributes cannot cache the usage.
             let noted = TreeDiskUsage.cachedBytes(one)
             #expect(noted == bytes || noted == TreeDiskUsage(of: one).bytes)
             try FileManager.default.linkItem(atPath: one + "/own", toPath: other + "/linked")

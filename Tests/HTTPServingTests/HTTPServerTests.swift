@@ -41,7 +41,7 @@ import Testing
         return answer.status == 200 ? String(decoding: bytes, as: UTF8.self) : "\(answer.status)"
     }
 
-    @Test func `a handler gets only requests that are let in`() async throws {
+    @Test func `requests with a foreign host, another method or oversized headers are rejected`() async throws {
         try await serving(HTTPServerLimits(), { .text("\($0.path) \($0.query["q"] ?? "") \($0.headers["x-a"] ?? "")") }) {
             url in
             let answers = [
@@ -55,7 +55,7 @@ import Testing
         }
     }
 
-    @Test func `a stream outlasts the idle time, and a late handler does not`() async throws {
+    @Test func `a stream outlives the idle timeout, while a slow handler gets status 503`() async throws {
         var limits = HTTPServerLimits()
         (limits.idleSeconds, limits.responseTimeoutSeconds) = (1, 2)
         let (late, isLate) = AsyncStream.makeStream(of: Void.self)
@@ -80,7 +80,7 @@ import Testing
         }
     }
 
-    @Test(arguments: [true, false]) func `a stream ends when its client goes, or does not read`(goes: Bool) async throws
+    @Test(arguments: [true, false]) func `a stream is cancelled when its client disconnects or stops reading`(goes: Bool) async throws
     {
         var limits = HTTPServerLimits()
         (limits.streamsMax, limits.idleSeconds) = (1, goes ? 600 : 1)

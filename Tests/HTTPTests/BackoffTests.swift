@@ -31,7 +31,7 @@ import Testing
         #expect(Self.delays(.serverError(retryAfter: .seconds(200)), retry: 300) == [200])
     }
 
-    @Test func `a response says whether and when to retry`() async throws {
+    @Test func `the retry reason follows the status and the Retry-After header`() async throws {
         let client = HTTPClient()
         func reason(_ status: Int, _ header: String) async throws -> RetryReason? {
             let server = try await LoopbackHTTPServer.start { _ in .init(status, headers: [("Retry-After", header)]) }

@@ -25,7 +25,7 @@ import Testing
         try await server.stop()
     }
 
-    /// Bytes that differ from place to place.
+    /// Returns bytes that do not repeat.
     private static func pattern(_ count: Int) -> [UInt8] {
         (0..<count / 8).map { UInt64($0) &* 0x9e37_79b9_7f4a_7c15 }.withUnsafeBytes { Array($0) }
     }
@@ -34,7 +34,7 @@ import Testing
         try await answer.body.reduce(into: []) { $0 += $1 }
     }
 
-    @Test func `a redirect is followed, and takes a login to no other host`() async throws {
+    @Test func `a redirect is followed without sending credentials to another host`() async throws {
         let body = Array("moved".utf8)
         try await Self.with { _ in
             LoopbackHTTPServer.Response(200, body: body)
@@ -60,7 +60,7 @@ import Testing
     }
 
     @Test(arguments: [-1, 0, 5])
-    func `who accepts a request and then says nothing is given up, and the wait is told`(after: Int) async throws {
+    func `a stalled server causes a waiting notice and then a timeout`(after: Int) async throws {
         try await Self.with(limits: Self.limits) { _ in
             LoopbackHTTPServer.Response(200, body: [UInt8](repeating: 1, count: 10), silentAfter: after)
         } _: { server, client in
@@ -75,19 +75,19 @@ import Testing
         }
     }
 
-    @Test func `a body that is larger than what is kept for its reader comes whole`() async throws {
+    @Test func `a body larger than the receive buffer arrives completely`() async throws {
         let body = Self.pattern(4_000_000)
         try await Self.with(limits: Self.limits) { _ in
             LoopbackHTTPServer.Response(200, body: body)
         } _: { server, client in
             let answer = try await client.send(HTTPRequest(url: "http://\(server.host)/"))
-            // A reader who takes his time is no silent server.
+            // A slow reader must not trigger the idle timeout.
             try await Task.sleep(for: Self.limits.idleTimeout * 3)
             #expect(try await Self.bytes(of: answer) == body)
         }
     }
 
-    @Test func `an upload is sent again from its start when it is redirected`() async throws {
+    @Test func `a redirected upload is resent from the start`() async throws {
         let body = Self.pattern(2_000_000)
         try await Self.with { request in
             request.target == "/here"
@@ -101,7 +101,7 @@ import Testing
         }
     }
 
-    @Test func `the end of a task ends its request`() async throws {
+    @Test func `cancelling a task cancels its request`() async throws {
         try await Self.with { _ in
             LoopbackHTTPServer.Response(200, silentAfter: -1)
         } _: { server, client in
@@ -117,7 +117,7 @@ import Testing
         }
     }
 
-    @Test func `gzip is undone when it was agreed on, and x-gzip, as archives have it, is not`() async throws {
+    @Test func `gzip content encoding is decoded, but x-gzip is not`() async throws {
         // `printf data | gzip -n`
         let packed: [UInt8] = [
             0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3, 0x4b, 0x49, 0x2c, 0x49, 4, 0, 0x63, 0xf3, 0xf3, 0xad, 4, 0, 0, 0,

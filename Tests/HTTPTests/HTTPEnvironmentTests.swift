@@ -23,7 +23,7 @@ import Testing
             ("10.0.0.0/33,:80,a b", [], ["http://10.0.0.0", "http://a"]),
             ("", ["http://localhost:5000", "http://127.1.2.3", "http://[::1]"], ["http://a.example"]),
         ] as [(String, [String], [String])])
-    func `NO_PROXY has the forms of Go`(value: String, direct: [String], proxied: [String]) throws {
+    func `NO_PROXY is interpreted as in Go`(value: String, direct: [String], proxied: [String]) throws {
         let settings = ProxySettings(environment: ["HTTP_PROXY": "p:1", "https_proxy": "p:1", "no_proxy": value])
         for url in direct + proxied {
             let address = try #require(HTTPAddress(url))

@@ -4,7 +4,7 @@ internal import Testing
 @Suite struct BlockingThreadTests {
     private struct Failure: Error {}
 
-    @Test func `the task that waits gets the value or the error of blocking work`() async throws {
+    @Test func `blocking work returns its value or throws its error to the calling task`() async throws {
         #expect(try await BlockingThread.run { 1 } == 1)
         #expect(try await BlockingThread.runPooled { 2 } == 2)
         await #expect(throws: Failure.self) { try await BlockingThread.run { () throws -> Void in throw Failure() } }

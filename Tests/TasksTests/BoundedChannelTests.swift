@@ -12,7 +12,7 @@ internal import Testing
         handoff.finish()
     }
 
-    @Test(arguments: [1, 3]) func `all elements come in order, and then the end`(capacity: Int) async throws {
+    @Test(arguments: [1, 3]) func `elements are received in order until the channel finishes`(capacity: Int) async throws {
         let handoff = BoundedChannel<Int>(capacity: capacity)
         async let sent: Void = send(0..<200, to: handoff)
         var received: [Int] = []
@@ -22,7 +22,7 @@ internal import Testing
         #expect(try await handoff.next() == nil)
     }
 
-    @Test func `a sender waits for room, and one take gives all that waits`() async throws {
+    @Test func `takeAll returns the buffered elements and unblocks the sender`() async throws {
         let handoff = BoundedChannel<Int>(capacity: 2)
         try await handoff.send(1)
         try await handoff.send(2)
@@ -33,7 +33,7 @@ internal import Testing
         #expect(try await handoff.send(4) == false)
     }
 
-    @Test func `what was sent before the end is received before its error`() async throws {
+    @Test func `buffered elements are received before the finishing error`() async throws {
         let handoff = BoundedChannel<Int>(capacity: 1)
         try await handoff.send(1)
         handoff.finish(throwing: Failure())
@@ -42,7 +42,7 @@ internal import Testing
         await #expect(throws: Failure.self) { try await handoff.next() }
     }
 
-    @Test func `the end frees a sender that waits for room`() async throws {
+    @Test func `finishing the channel unblocks a waiting sender`() async throws {
         let handoff = BoundedChannel<Int>(capacity: 1)
         try await handoff.send(1)
         async let second = handoff.send(2)
@@ -50,7 +50,7 @@ internal import Testing
         #expect(try await second == false)
     }
 
-    @Test func `a cancelled task waits no longer`() async throws {
+    @Test func `cancellation unblocks a waiting sender or receiver`() async throws {
         let handoff = BoundedChannel<Int>(capacity: 1)
         await withTaskGroup(of: Bool.self) { group in
             group.addTask {
@@ -70,7 +70,7 @@ internal import Testing
         #expect(try await handoff.next() == 1)
     }
 
-    @Test func `a receiver that waits for the end goes on with it, and loses no element`() async throws {
+    @Test func `waitForEnd returns after finish without consuming elements`() async throws {
         let handoff = BoundedChannel<Int>(capacity: 1)
         try await handoff.send(1)
         #expect(try await withTimeout(.milliseconds(1)) { try await handoff.waitForEnd() } == nil)

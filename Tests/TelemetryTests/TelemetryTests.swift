@@ -7,7 +7,7 @@ import Testing
 @Suite struct TelemetryTests {
     private static let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
-    @Test func `only a valid traceparent names a parent`() {
+    @Test func `an invalid traceparent header is ignored`() {
         let header = Self.header
         #expect(SpanContext(traceparent: header)?.traceparent == header)
         #expect(SpanContext(traceparent: "01" + header.dropFirst(2) + "-more")?.traceparent == header)
@@ -18,7 +18,7 @@ import Testing
         #expect(bad.compactMap(SpanContext.init(traceparent:)).isEmpty)
     }
 
-    @Test func `a queue that nobody empties drops spans`() {
+    @Test func `a full span queue drops spans`() {
         let queue = SpanQueue(resource: [:])
         let name = String(repeating: "x", count: 5_000)
         for _ in 0..<5_000 { Span(name, kind: .inner, below: nil, in: queue).end() }
@@ -29,7 +29,7 @@ import Testing
         #expect(queue.takeRequests().isEmpty)
     }
 
-    @Test func `a trace that its caller does not record has no spans`() async {
+    @Test func `an unsampled trace records no spans`() async {
         let queue = SpanQueue(resource: [:])
         for (flags, count) in [("00", 0), ("01", 1)] {
             let scope = BuildScope(build: "b", traceparent: Self.header.dropLast(2) + flags, spans: queue)
@@ -38,7 +38,7 @@ import Testing
         }
     }
 
-    @Test func `the variables of OpenTelemetry name the collector`() {
+    @Test func `the OTEL environment variables select the collector`() {
         func read(_ variables: [String: String]) -> String {
             let settings = TraceSettings(
                 environment: Dictionary(uniqueKeysWithValues: variables.map { ("OTEL_" + $0.key, $0.value) }))

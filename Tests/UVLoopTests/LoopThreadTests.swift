@@ -82,9 +82,7 @@ actor Echo {
     }
 }
 
-/// A connection that was accepted.
-///
-/// Touched on the loop's thread only.
+/// An accepted connection that echoes its input; used only on the loop's thread.
 final class Basket: @unchecked Sendable {
     private let connection: TCPConnection
 
@@ -135,7 +133,7 @@ actor BlockPipe {
         }
     }
 
-    /// Bytes count up, modulo a prime.
+    /// Checks that the bytes count up modulo a prime.
     private func check(_ count: Int) {
         for (index, byte) in target.bytes(0..<count).enumerated() where byte != UInt8((received + index) % 251) {
             isInOrder = false
@@ -166,9 +164,7 @@ actor BlockPipe {
     }
 }
 
-/// Keeps a connection that was accepted.
-///
-/// Touched on the loop's thread only.
+/// Retains an accepted connection; used only on the loop's thread.
 final class ConnectionHolder: @unchecked Sendable {
     let connection: TCPConnection
 
@@ -200,7 +196,7 @@ func eventually(_ what: String, _ condition: () async -> Bool) async {
         await loop.shutDown()
     }
 
-    @Test(arguments: ["127.0.0.1", "::1"]) func `bytes come back over TCP`(_ host: String) async throws {
+    @Test(arguments: ["127.0.0.1", "::1"]) func `a TCP connection echoes bytes`(_ host: String) async throws {
         let loop = try LoopThread()
         let echo = Echo(loop: loop)
         let address = try await echo.listen(host: host)
@@ -227,7 +223,7 @@ func eventually(_ what: String, _ condition: () async -> Bool) async {
         await loop.shutDown()
     }
 
-    @Test func `work goes to another thread and comes back, also while the loop stops`() async throws {
+    @Test func `offloaded work completes on the loop thread, even during shutdown`() async throws {
         let loop = try LoopThread()
         let pipe = BlockPipe(loop: loop)
         let counts = Mutex((elsewhere: 0, back: 0))
@@ -243,7 +239,7 @@ func eventually(_ what: String, _ condition: () async -> Bool) async {
         #expect(counts.withLock { $0.elsewhere } > 0)
     }
 
-    @Test func `a refused connection says so`() async throws {
+    @Test func `a refused connection reports ECONNREFUSED`() async throws {
         let loop = try LoopThread()
         let echo = Echo(loop: loop)
         let address = try await echo.listen(host: "127.0.0.1")
@@ -255,7 +251,7 @@ func eventually(_ what: String, _ condition: () async -> Bool) async {
         await loop.shutDown()
     }
 
-    @Test func `an IPv6 socket takes IPv4 and names it as such`() async throws {
+    @Test func `an IPv6 socket receives IPv4 datagrams and reports an IPv4 source`() async throws {
         let loop = try LoopThread()
         let both = Echo(loop: loop)
         let four = Echo(loop: loop)
@@ -266,7 +262,7 @@ func eventually(_ what: String, _ condition: () async -> Bool) async {
         await loop.shutDown()
     }
 
-    @Test func `an actor still runs after the shutdown, and opening anything throws`() async throws {
+    @Test func `after shutdown an actor still runs, but opening a handle throws`() async throws {
         let loop = try LoopThread()
         let echo = Echo(loop: loop)
         await loop.shutDown()
@@ -275,7 +271,7 @@ func eventually(_ what: String, _ condition: () async -> Bool) async {
         await loop.shutDown()
     }
 
-    @Test func `names resolve, and unknown ones give the resolver's words`() async throws {
+    @Test func `localhost resolves, and an invalid name throws`() async throws {
         let loop = try LoopThread()
         let found = try await loop.resolve(host: "localhost", port: 7)
         #expect(

@@ -4,7 +4,7 @@ import Testing
 @testable import Worker
 
 @Suite struct DelegatedCgroupTests {
-    @Test func `the limits of a build become the files of version 2`() {
+    @Test func `resource limits are converted to cgroup v2 settings`() {
         var resources = Pb_LinuxResources()
         (resources.memory, resources.memorySwap) = (100, 150)
         (resources.cpuQuota, resources.cpuPeriod, resources.cpusetCpus) = (50_000, 100_000, "0-1")

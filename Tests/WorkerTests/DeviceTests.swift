@@ -6,7 +6,7 @@ import Testing
 
 @testable import Worker
 
-/// Devices of the Container Device Interface, from their files to a step.
+/// Container Device Interface (CDI) devices, from their specs to a running step.
 @Suite(.timeLimit(.minutes(1))) struct DeviceTests {
     private static let card = """
         ---
@@ -46,7 +46,7 @@ import Testing
         }
     }
 
-    /// What a request finds, by the variables that it sets.
+    /// The expected devices are identified by the variables that they set.
     @Test(
         arguments: [
             ("vendor.example/card=1", ["COMMON=1", "QUOTED=it's", "CARD=one"]),
@@ -54,14 +54,14 @@ import Testing
             ("vendor.example/card=*", ["COMMON=1", "QUOTED=it's", "CARD=zero", "CARD=one"]),
             ("fast", ["COMMON=1", "QUOTED=it's", "CARD=zero", "CARD=one"]),
         ])
-    func `a device is named in full, by its kind or by its class`(name: String, variables: [String]) throws {
+    func `a device can be requested by name, kind or class`(name: String, variables: [String]) throws {
         let catalog = try Self.catalog([[Self.card]])
         #expect(catalog.devices.map(\.name) == ["vendor.example/card=0", "vendor.example/card=1"])
         let edits = try catalog.edits(for: [Self.request(name)], entitlements: ["device"])
         #expect(edits.environment == variables)
     }
 
-    @Test func `a device is for builds whose client allows it, or for all`() throws {
+    @Test func `a device requires an entitlement unless it is allowed for all builds`() throws {
         let name = "vendor.example/card=1"
         let request = [Self.request(name)]
         let catalog = try Self.catalog([[Self.card]])
@@ -83,7 +83,7 @@ import Testing
         #expect(try Self.catalog([[marked]]).devices.allSatisfy(\.isAllowed))
     }
 
-    @Test func `a device that is not here is another node's matter, unless the step can do without`() throws {
+    @Test func `a missing device is an error unless it is optional`() throws {
         let catalog = try Self.catalog([[Self.card]])
         #expect(throws: OperationError.deviceMissing("required device \"a/b=c\" is not registered")) {
             try catalog.edits(for: [Self.request("a/b=c")], entitlements: ["device"])
@@ -95,7 +95,7 @@ import Testing
         }
     }
 
-    @Test func `later directories take precedence, and a name that is there twice is nobody's`() throws {
+    @Test func `later directories take precedence, and a name defined twice in one directory is dropped`() throws {
         let other = Self.card.replacing("CARD=one", with: "CARD=other")
         let request = [Self.request("vendor.example/card=1")]
         let later = try Self.catalog([[Self.card], [other]])
@@ -111,17 +111,17 @@ import Testing
             "kind: a/b\ncontainerEdits:\n  mounts:\n  - hostPath: b\n    containerPath: /c",
             String(repeating: "[", count: 10_000), String(repeating: "- ", count: 10_000), "\"", "{\"a\": \"\\",
         ])
-    func `a file that makes no sense is refused`(text: String) {
+    func `an invalid CDI spec is rejected`(text: String) {
         #expect(throws: CDISpecError.self) { try CDISpec(parsing: text) }
     }
 
-    @Test func `a list may go over thousands of lines`() throws {
+    @Test func `a list may span thousands of lines`() throws {
         let names = (0..<5_000).map { "{name: \"d\($0)\"}" }
         let file = try CDISpec(parsing: "kind: a/b\ndevices: [\n\(names.joined(separator: ",\n"))\n]")
         #expect(file.devices.count == names.count)
     }
 
-    @Test func `devices are listed anew when a file has changed`() throws {
+    @Test func `the device cache is refreshed when a spec changes`() throws {
         let directory = URL(filePath: NSTemporaryDirectory() + "peerbuild-devices-" + UUID().uuidString)
         try FileManager.default.createDirectory(at: directory, withIntermediateDirectories: true)
         defer { try? FileManager.default.removeItem(at: directory) }
@@ -136,7 +136,7 @@ import Testing
         }
     }
 
-    @Test func `a step has the nodes, files and variables of its devices, and its result has none of them`()
+    @Test func `a step gets the nodes, mounts and variables of its devices, but its result does not`()
         async throws
     {
         try await StepFixture.with { fixture in

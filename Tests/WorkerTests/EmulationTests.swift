@@ -23,7 +23,7 @@ import Testing
         #expect(Emulation.architectures(of: handler(magic, mask: mask)) == [architecture])
     }
 
-    @Test func `a handler that cannot run programs in containers does not count`() {
+    @Test func `a handler that cannot run programs in containers is ignored`() {
         #expect(Emulation.architectures(of: handler(Self.arm64, mask: nil, flags: "OC")).isEmpty)
         #expect(Emulation.architectures(of: handler(Self.arm64, mask: nil, state: "disabled")).isEmpty)
         #expect(Emulation.architectures(of: handler("a70d0d0a", mask: nil)).isEmpty)

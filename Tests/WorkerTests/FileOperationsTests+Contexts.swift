@@ -4,8 +4,8 @@ internal import Snapshots
 internal import Testing
 
 extension FileOperationsTests {
-    /// GNU gzip 1.12 refuses a file with a second link; BuildKit v0.33 gives a copied file one.
-    @Test func `Many files of a client's directory are copied whole, and each copy has one link`() async throws {
+    /// GNU gzip 1.12 rejects a file with a second hard link; files that BuildKit v0.33 copies have one link.
+    @Test func `Files copied from a build context are complete and have one hard link`() async throws {
         let files = try Files()
         defer { files.close() }
         let made = try files.tree("for n in $(seq 300); do seq $n 9000 > f$n; done; ln f1 f300b")
@@ -19,14 +19,14 @@ extension FileOperationsTests {
         #expect(try files.look(one, "stat -c %h f") == "1\n")
     }
 
-    /// Each file has 1.3 MB and other bytes, so that only the right digest fits it.
+    /// Files of 1.3 MB with different contents, so that a mixed-up digest is detected.
     private static let equalSizes = """
         mkdir a b; for f in a/f a/g b/f b/g b/h; do head -c 1300000 /dev/urandom > $f; done; ln a/g a/twin; ln -s a link
         tar -cf b.tar -C b f
         """
 
     @Test(arguments: ["one copy", "through links", "copy over copy", "archive over copy", "file over copy"])
-    func `The manifest of copied files says what is on the disk`(kind: String) async throws {
+    func `The manifest of a copy matches the files on disk`(kind: String) async throws {
         let files = try Files()
         defer { files.close() }
         let written = made(Pb_FileAction()) {
@@ -48,7 +48,7 @@ extension FileOperationsTests {
         #expect(try LayerInspector(of: files.snapshots).verify(result.layers[1].id).isEmpty)
     }
 
-    @Test func `A copy takes the digests of its source, so a damaged source does not become a sound layer`()
+    @Test func `A copy keeps the digests of its source, so corruption remains detectable`()
         async throws
     {
         let files = try Files()
@@ -59,7 +59,7 @@ extension FileOperationsTests {
         #expect(try LayerInspector(of: files.snapshots).verify(result.layers[0].id).count == 1)
     }
 
-    @Test func `Directories get their metadata after their files, however many there are`() async throws {
+    @Test func `Directory metadata is preserved in a copy of many files`() async throws {
         let files = try Files()
         defer { files.close() }
         let source = try files.tree(

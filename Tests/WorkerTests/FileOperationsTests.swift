@@ -20,7 +20,7 @@ internal import Worker
 
         func close() { try? FileManager.default.removeItem(atPath: root) }
 
-        /// A chain of one layer that a script makes in an empty tree.
+        /// Returns a one-layer snapshot that a script creates in an empty directory.
         func tree(_ script: String) throws -> LayerChain {
             let work = try snapshots.prepare(over: .scratch)
             let process = Process()
@@ -33,7 +33,7 @@ internal import Worker
             return LayerChain(try snapshots.commit(work).map { [$0] } ?? [])
         }
 
-        /// What a script prints in a tree.
+        /// Returns the output of a script that runs in a snapshot.
         func look(_ chain: LayerChain?, _ script: String) throws -> String {
             let view = try snapshots.view(of: chain ?? .scratch)
             defer { view.release() }
@@ -86,12 +86,12 @@ internal import Worker
         """
 
     @Test(arguments: [
-        // source, destination, what the tree then has
+        // source, destination, expected path
         ("/f", "/x", "x"), ("/f", "/x/", "x/f"), ("/f", "/there", "there/f"), ("/f", "/new/deep/y", "new/deep/y"),
         ("/d", "/x", "x/a"), ("/d", "/there", "there/a"), ("/d/", "/x/", "x/sub/b"), ("/link", "/x", "x"),
         ("/?", "/x/", "x/f"), ("/d/s*", "/x/", "x/b"), ("/f", "/to-there", "there/f"), ("/d/rel", "/x", "x/b"),
     ])
-    func `Copies land where a Dockerfile author expects`(source: String, target: String, path: String) async throws {
+    func `Copy destinations follow the rules of Dockerfile COPY`(source: String, target: String, path: String) async throws {
         let files = try Files()
         defer { files.close() }
         let base = try files.tree("mkdir there; ln -s there to-there")
@@ -99,7 +99,7 @@ internal import Worker
         #expect(try files.look(result, "test -f \(path) && echo yes") == "yes\n")
     }
 
-    @Test func `Copies keep metadata, links, holes and fifos, or take what the op says`() async throws {
+    @Test func `A copy preserves metadata, links, holes and FIFOs unless the op overrides them`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(Self.source)
@@ -121,12 +121,12 @@ internal import Worker
                 }
             ], [.scratch, input])
         #expect(try files.look(changed, "stat -c '%a %u:%g %Y' d/sub/b d/sub") == "640 42:43 5\n640 42:43 5\n")
-        // Parents that a copy makes are from now, unless the op gives a time: then equal ops give equal bytes.
+        // New parent directories get the current time unless the op specifies one, which makes the result reproducible.
         let fixed = Self.copy("/d", "/new/d") { $0.timestamp = 1_000_000_000 }
         #expect(try await files.run([fixed], [.scratch, input]) == files.run([fixed], [.scratch, input]))
     }
 
-    @Test func `What a change of owner clears is there after every way of writing files`() async throws {
+    @Test func `Copying and unpacking preserve setuid bits and file capabilities`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(
@@ -159,7 +159,7 @@ internal import Worker
         }
     }
 
-    @Test func `Patterns choose what is copied`() async throws {
+    @Test func `Include and exclude patterns select the copied files`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree("mkdir -p a/b c; touch a/1.go a/2.txt a/b/3.go c/4.txt")
@@ -171,7 +171,7 @@ internal import Worker
         #expect(try files.look(excluded, "find . | sort") == ".\n./a\n./a/1.go\n./c\n")
     }
 
-    @Test func `What is missing fails with its path`() async throws {
+    @Test func `A missing source fails with its path`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(Self.source)
@@ -184,7 +184,7 @@ internal import Worker
         }
     }
 
-    @Test func `Links never lead out of a tree`() async throws {
+    @Test func `Symbolic links cannot escape the source or the destination`() async throws {
         let files = try Files()
         defer { files.close() }
         let name = "peerbuild-escape-\(UUID().uuidString)"
@@ -202,7 +202,7 @@ internal import Worker
         }
     }
 
-    @Test func `Owners that the tree does not know are root`() async throws {
+    @Test func `An unknown user or group name falls back to root`() async throws {
         let files = try Files()
         defer { files.close() }
         let base = try files.tree(
@@ -223,7 +223,7 @@ internal import Worker
         }
     }
 
-    @Test func `An archive stays in the directory that it is added to, and devices are not read as files`() async throws
+    @Test func `An archive cannot escape its destination, and a device is not read as passwd`() async throws
     {
         let files = try Files()
         defer { files.close() }
@@ -251,7 +251,7 @@ internal import Worker
         #expect(error?.description == "/etc/passwd is not a regular file")
     }
 
-    @Test func `Actions chain by index and make one layer`() async throws {
+    @Test func `Chained actions produce a single layer`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree("mkdir etc; echo 'app:x:5:6::/:' > etc/passwd; echo y > f")
@@ -302,7 +302,7 @@ internal import Worker
     }
 
     @Test(arguments: ["", "z", "j", "J", "--zstd"])
-    func `Archives are unpacked, other files copied`(compression: String) async throws {
+    func `Archives are unpacked and other files are copied`(compression: String) async throws {
         let files = try Files()
         defer { files.close() }
         let option = compression.hasPrefix("--") ? compression : compression.isEmpty ? "" : "-\(compression)"
@@ -338,10 +338,10 @@ internal import Worker
                 == "\(numbers) 4194304\n50next\n")
     }
 
-    @Test func `Archives of pzstd are unpacked, and user attributes of links passed over`() async throws {
+    @Test func `A pzstd archive is unpacked, skipping user attributes of symbolic links`() async throws {
         let files = try Files()
         defer { files.close() }
-        // pzstd begins with a frame to skip: here its 4 bytes are "skip". GNU tar takes any pax record for a link.
+        // pzstd starts with a skippable frame, here with the 4 bytes "skip". GNU tar accepts any pax record for a link.
         let input = try files.tree(
             """
             echo t >f; ln -s f l; tar --format=pax --pax-option=SCHILY.xattr.user.k:=v -cf a l f
@@ -353,7 +353,7 @@ internal import Worker
     }
 
     @Test(arguments: ["cat", "gzip", "zstd -q -c", "bzip2", "xz"])
-    func `Archives keep owners and names of whiteouts, and end at their end mark`(program: String) async throws {
+    func `Unpacking keeps owners and whiteout names, and stops at the end-of-archive marker`(program: String) async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(
@@ -382,7 +382,7 @@ internal import Worker
     }
 
     @Test(arguments: ["cat", "gzip", "zstd -q -c", "xz"])
-    func `An archive that is cut off is refused with its name`(program: String) async throws {
+    func `A truncated archive fails with its path`(program: String) async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(

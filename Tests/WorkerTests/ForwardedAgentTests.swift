@@ -5,9 +5,9 @@ import Testing
 
 @testable import Worker
 
-/// An SSH agent of the client, as programs of the node see it.
+/// Forwarding of a client's SSH agent to programs that the node runs.
 @Suite(.timeLimit(.minutes(1))) struct ForwardedAgentTests {
-    /// An agent that refuses everything, and remembers what it was asked.
+    /// An agent that rejects and records every request.
     private final class Agent: StepSession, ByteDuplex {
         let asked = Mutex<[UInt8]>([])
         private let answers = AsyncStream<[UInt8]>.makeStream()
@@ -30,7 +30,7 @@ import Testing
         func close() { answers.continuation.finish() }
     }
 
-    @Test func `a program asks the client's agent, as long as it is lent`() async throws {
+    @Test func `a program reaches the client's agent through a temporary socket`() async throws {
         let agent = Agent()
         let path = Mutex("")
         try await ForwardedAgent.withSocket("default", of: agent) { socket in

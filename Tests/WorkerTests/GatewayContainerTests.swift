@@ -5,7 +5,7 @@ internal import Interfaces
 internal import Testing
 internal import Worker
 
-/// Containers whose processes are started by hand.
+/// Containers in which a client starts processes through the gateway API.
 @Suite(.serialized) struct GatewayContainerTests {
     private static func with(
         mounts: [Pb_Mount] = [StepFixture.mount("/")], entitlements: Set<Entitlement> = [],
@@ -35,7 +35,7 @@ internal import Worker
             ProcessRequest(meta: meta, descriptors: [0, 1, 2], hasTerminal: hasTerminal))
     }
 
-    /// What it writes to its output until it ends, or until `text` came.
+    /// Returns the standard output until the process exits or has printed `text`.
     private static func output(of process: any ContainerProcess, until text: String? = nil) async -> String {
         var bytes: [UInt8] = []
         while let piece = await process.nextOutput() {
@@ -45,7 +45,7 @@ internal import Worker
         return String(decoding: bytes, as: UTF8.self)
     }
 
-    @Test func `Bytes go through a process and its exit code comes back`() async throws {
+    @Test func `A process receives its input and returns its output and exit code`() async throws {
         try await Self.with { _, container in
             let process = try await Self.start("cat; exit 3", in: container)
             let text = String(repeating: "0123456789abcdef", count: 64 << 10)
@@ -59,7 +59,7 @@ internal import Worker
         }
     }
 
-    @Test func `Further processes share the container and end with its first one`() async throws {
+    @Test func `Additional processes share the container and are killed when the first exits`() async throws {
         try await Self.with { _, container in
             let first = try await Self.start("cat", in: container)
             let writer = try await Self.start("echo hello > /tmp/file; grep Seccomp: /proc/self/status", in: container)
@@ -78,7 +78,7 @@ internal import Worker
         }
     }
 
-    @Test(arguments: [true, false]) func `A terminal has the size that the client says`(isFirst: Bool) async throws {
+    @Test(arguments: [true, false]) func `A terminal has the size that the client sets`(isFirst: Bool) async throws {
         try await Self.with { _, container in
             if !isFirst { _ = try await Self.start("cat", in: container) }
             let process = try await Self.start(
@@ -92,7 +92,7 @@ internal import Worker
         }
     }
 
-    @Test func `A signal reaches the process itself, and a release kills what is left`() async throws {
+    @Test func `A signal reaches the process, and releasing the container kills the rest`() async throws {
         try await Self.with { _, container in
             let first = try await Self.start("echo ready; sleep 100", in: container)
             _ = await Self.output(of: first, until: "ready")
@@ -106,7 +106,7 @@ internal import Worker
         }
     }
 
-    @Test func `What can't start says so, and insecure processes need the entitlement`() async throws {
+    @Test func `A process without its program or its entitlement fails to start`() async throws {
         try await Self.with { _, container in
             await #expect(throws: OperationError.entitlementMissing("security.insecure")) {
                 var meta = Pb_Meta()
@@ -122,7 +122,7 @@ internal import Worker
         }
     }
 
-    @Test func `Mounts are read before anything runs, and no link leads out of them`() async throws {
+    @Test func `Mounts can be read before a process starts, and paths cannot escape them`() async throws {
         let mounts = [StepFixture.mount("/"), StepFixture.mount("/tmp/memory", .tmpfs)]
         try await Self.with(mounts: mounts) { _, container in
             #expect(try await container.stat("/bin/sh", ofMount: 0).mode & S_IFMT == S_IFREG)

@@ -2,11 +2,11 @@ import Testing
 
 @testable import Worker
 
-/// Both versions of control groups by their files: a machine has only one.
+/// Tests cgroup v1 and v2 with fake files, because a host has only one version.
 struct MemoryMonitorTests {
     private static let cgroup = Cgroup(path: "/node/step-1")
 
-    /// The sum of a step whose group has the files `during` at one look, and `after` at its end.
+    /// Returns the usage of a step whose cgroup has the files `during` at one sample and `after` at its end.
     private func use(
         isUnified: Bool, isNested: Bool = false, limit: Int64? = nil, code: Int32 = 137,
         during: [String: String] = [:], after: [String: String]
@@ -21,7 +21,7 @@ struct MemoryMonitorTests {
         return gauge.finish(code: code)
     }
 
-    @Test func `pages of files are no part of a peak`() {
+    @Test func `the page cache does not count towards peak memory`() {
         let written = use(
             isUnified: true, during: ["memory.stat": "anon 30\nfile 910\nshmem 10\n"], after: ["memory.peak": "935\n"])
         let brief = use(
@@ -30,7 +30,7 @@ struct MemoryMonitorTests {
         #expect([written, brief] == [MemoryUsage(peakBytes: 40), MemoryUsage(peakBytes: 600)])
     }
 
-    @Test func `a shortage is told from a step's own limit, and from a kill of another kind`() {
+    @Test func `an OOM kill is attributed to the step's own limit or to the node`() {
         let (none, one) = (["/proc/vmstat": "oom_kill 7\n"], ["/proc/vmstat": "oom_kill 8\n"])
         func peak(_ bytes: Int) -> [String: String] { one.merging(["memory.max_usage_in_bytes": "\(bytes)\n"]) { $1 } }
         let counted = ["memory.events": "oom 0\noom_kill 0\n"].merging(none) { $1 }
@@ -48,7 +48,7 @@ struct MemoryMonitorTests {
         #expect(uses.map(\.kill) == expected)
     }
 
-    @Test func `version 2 hands controllers down, unless a group has processes`() {
+    @Test func `cgroup v2 controllers are enabled down to the first cgroup with processes`() {
         var written: [String] = []
         func write(_ text: String, _ file: String) -> Bool {
             written.append(text + " " + file.dropFirst(Cgroup.root.count))

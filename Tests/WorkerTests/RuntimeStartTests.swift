@@ -7,7 +7,7 @@ import Testing
 @testable import Worker
 
 @Suite struct RuntimeStartTests {
-    /// Where control groups of version 2 are, also on a machine whose steps use version 1.
+    /// The cgroup v2 mount point, also on a host whose steps use v1.
     private static let unified = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].first {
         access($0 + "/cgroup.controllers", F_OK) == 0
     }
@@ -18,7 +18,7 @@ import Testing
         try ChildProcess(command, cgroup: group, executable: executable).wait()
     }
 
-    @Test(.enabled(if: unified != nil)) func `processes are born in groups that share one device program`() throws {
+    @Test(.enabled(if: unified != nil)) func `a process starts in its cgroup with the device filter applied`() throws {
         for _ in 0..<2 {
             let name = "peerbuild-\(UUID().uuidString)"
             let path = "\(Self.unified ?? "")/\(name)"
@@ -32,7 +32,7 @@ import Testing
         }
     }
 
-    @Test func `the copy of crun cannot be changed, and follows its file`() throws {
+    @Test func `the sealed copy of crun is immutable and is refreshed when the file changes`() throws {
         let directory = NSTemporaryDirectory() + "peerbuild-\(UUID().uuidString)"
         mkdir(directory, 0o700)
         defer { FileTree.remove(directory) }

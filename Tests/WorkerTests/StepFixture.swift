@@ -8,7 +8,7 @@ internal import Synchronization
 internal import Transfer
 internal import Worker
 
-/// A root directory with a busybox file system and everything that runs steps over it.
+/// A temporary root directory with a busybox snapshot and an executor.
 final class StepFixture: Sendable {
     let root: String
     let snapshots: SnapshotStore
@@ -53,7 +53,7 @@ final class StepFixture: Sendable {
         try? FileManager.default.removeItem(atPath: root)
     }
 
-    /// A fixture that is taken down afterwards.
+    /// Runs `body` with a fixture and removes it afterwards.
     static func with<Value>(
         forbidsNewPrivileges: Bool = false, limits: StepLimits = StepLimits(),
         _ body: (StepFixture) async throws -> Value
@@ -93,7 +93,7 @@ final class StepFixture: Sendable {
         return mount
     }
 
-    /// What a run printed and made.
+    /// The output and results of a step.
     struct Run {
         var output: String
         var results: [LayerChain?]
@@ -116,7 +116,7 @@ final class StepFixture: Sendable {
         return Run(output: output.text, results: results)
     }
 
-    /// Paths of the layer that a step added, below the base.
+    /// Returns the paths in the layers that a step added to the base.
     func changes(_ run: Run) throws -> [String] {
         guard let chain = run.results.first ?? nil else { return [] }
         return try chain.layers.dropFirst().flatMap { layer in
@@ -136,7 +136,7 @@ final class StepFixture: Sendable {
         return LayerChain(try snapshots.commit(work).map { [$0] } ?? [])
     }
 
-    /// The content of a file of a result; nil when it is not there.
+    /// Returns the contents of a file in a result, or nil if it does not exist.
     func read(_ path: String, in chain: LayerChain?) throws -> String? {
         let view = try snapshots.view(of: chain ?? .scratch)
         defer { view.release() }
@@ -144,7 +144,7 @@ final class StepFixture: Sendable {
     }
 }
 
-/// Takes what a step prints.
+/// Collects the output of a step.
 final class OutputCollector: Sendable {
     private let bytes = Mutex<[UInt8]>([])
 
@@ -165,7 +165,7 @@ final class SecretSession: StepSession {
     func hasSSHAgent(_ id: String) async throws -> Bool { false }
 }
 
-/// A message with fields set.
+/// Returns a copy of `message` with `change` applied.
 func made<Message>(_ message: Message, _ change: (inout Message) -> Void) -> Message {
     var message = message
     change(&message)

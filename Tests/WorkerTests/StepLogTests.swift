@@ -9,7 +9,7 @@ import Testing
         var value: String { text.withLock { $0 } }
     }
 
-    /// What is shown of pieces that came at these seconds.
+    /// Returns the log for chunks that are written at the given seconds.
     private func shown(_ pieces: [(second: Int, text: String)], _ environment: [String: String]) -> String {
         let output = Output()
         var second = 0
@@ -24,7 +24,7 @@ import Testing
         return output.value
     }
 
-    @Test func `the end follows the gap, and the line between says which limit was reached`() {
+    @Test func `a clipped log names the limit and ends with the tail`() {
         let small = ["BUILDKIT_STEP_LOG_MAX_SIZE": "4", "BUILDKIT_STEP_LOG_MAX_SPEED": "-1"]
         #expect(shown([(0, "a\nb\n")], small) == "a\nb\n")
         #expect(shown([(0, "a\nb\nc\n"), (1, "d\n")], small) == "a\nb\n[output clipped, log limit 4B reached]\nc\nd\n")
@@ -35,7 +35,7 @@ import Testing
         #expect(shown([(0, line), (0, "end\n")], slow) == line + clipped + "end\n")
     }
 
-    @Test func `a long gap leaves the last lines whole`() {
+    @Test func `the tail after a long gap starts at a line boundary`() {
         let limits = ["BUILDKIT_STEP_LOG_MAX_SIZE": "0"]
         let lines = (0..<200_000).map { (0, "line \($0)\n") }
         let text = shown(lines, limits)
@@ -44,7 +44,7 @@ import Testing
         #expect(text.utf8.count <= StepLog.tailBytesMax + 100)
     }
 
-    @Test func `without limits everything passes`() {
+    @Test func `nothing is clipped without limits`() {
         let none = ["BUILDKIT_STEP_LOG_MAX_SIZE": "-1", "BUILDKIT_STEP_LOG_MAX_SPEED": "-1"]
         let piece = String(repeating: "y\n", count: 2 << 20)
         #expect(shown([(0, piece)], none) == piece)

@@ -5,7 +5,7 @@ internal import Interfaces
 internal import Testing
 internal import Worker
 
-/// Mounts and rights that steps ask for, in real containers.
+/// The mounts and privileges of steps, in real containers.
 @Suite(.serialized) struct StepMountTests {
     private static func cache(
         _ destination: String, _ id: String, _ sharing: Pb_CacheSharingOpt = .locked, input: Int64 = -1
@@ -17,7 +17,7 @@ internal import Worker
     }
 
     @Test(.timeLimit(.minutes(1)), arguments: [Pb_CacheSharingOpt.locked, .private, .shared])
-    func `A step that mounts one volume twice sees one directory`(_ sharing: Pb_CacheSharingOpt) async throws {
+    func `A step that mounts one cache twice sees one directory`(_ sharing: Pb_CacheSharingOpt) async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run("echo one > /m1/f; cat /m2/f") {
                 $0.mounts += [Self.cache("/m1", "a", sharing), Self.cache("/m2", "a")]
@@ -27,10 +27,10 @@ internal import Worker
     }
 
     @Test(.timeLimit(.minutes(1)))
-    func `Steps that lock the same volumes in other orders do not wait for each other for ever`() async throws {
+    func `Steps that lock the same cache mounts in different orders do not deadlock`() async throws {
         try await StepFixture.with { fixture in
             let image = try fixture.files(["seed": "x"])
-            // The same name with other initial content is another volume.
+            // The same ID with different initial content is a different cache mount.
             let mounts = [Self.cache("/a", "a"), Self.cache("/b", "b"), Self.cache("/c", "a", input: 1)]
             try await withThrowingTaskGroup(of: Void.self) { group in
                 for turn in 0..<9 {
@@ -46,7 +46,7 @@ internal import Worker
         }
     }
 
-    @Test func `Without the cache a volume begins empty, once a build, and stays`() async throws {
+    @Test func `A no-cache build resets a cache mount once, and later builds keep the new one`() async throws {
         try await StepFixture.with { fixture in
             func touch(_ file: String, withoutCacheIn build: String? = nil) async throws -> String {
                 try await fixture.run("touch /m/\(file); ls /m", buildWithoutCache: build) {
@@ -61,7 +61,7 @@ internal import Worker
         }
     }
 
-    @Test func `A volume that is in use when a build begins it anew stays whole for its users`() async throws {
+    @Test func `Resetting a cache mount does not affect a step that is using it`() async throws {
         try await StepFixture.with { fixture in
             let started = OutputCollector()
             try await withThrowingTaskGroup(of: Void.self) { group in
@@ -76,7 +76,7 @@ internal import Worker
                         context: OperationContext(log: { started.add($0, $1) }))
                 }
                 try await waitUntil { started.text.contains("started") }
-                // LOCKED, and does not wait: what it gets is another directory.
+                // The mount is locked, but this step gets a new directory and does not wait.
                 let run = try await fixture.run("ls /m; touch /m/new", buildWithoutCache: "1") {
                     $0.mounts.append(Self.cache("/m", "a"))
                 }
@@ -94,7 +94,7 @@ internal import Worker
         while !condition() { try await Task.sleep(for: .milliseconds(20)) }
     }
 
-    @Test func `Steps that share a new volume fill it once`() async throws {
+    @Test func `Concurrent steps populate a new shared cache mount once`() async throws {
         try await StepFixture.with { fixture in
             let names = (0..<200).map { "dir\($0)/file" }
             let image = try fixture.files(Dictionary(uniqueKeysWithValues: names.map { ($0, "x") }))
@@ -113,7 +113,7 @@ internal import Worker
     }
 
     @Test(arguments: [(UInt32(0o700), true), (0o555, true), (0o400, false)])
-    func `A secret can be run when its mode says so`(_ mode: UInt32, runs: Bool) async throws {
+    func `A secret is executable if its mode allows it`(_ mode: UInt32, runs: Bool) async throws {
         try await StepFixture.with { fixture in
             let session = SecretSession(["tool": "#!/bin/sh\necho ran\n"])
             let run = try await fixture.run("/run/tool || true", session: session) {
@@ -137,7 +137,7 @@ internal import Worker
         }
     }
 
-    @Test func `A privileged step has the machine's devices, others have not`() async throws {
+    @Test func `Only a privileged step has the host's devices`() async throws {
         let script = "ls /dev/fuse /dev/loop-control /dev/null; echo x > /dev/null && echo written"
         try await StepFixture.with { fixture in
             let privileged = try await fixture.run(script, entitlements: ["security.insecure"]) {
@@ -151,7 +151,7 @@ internal import Worker
         }
     }
 
-    @Test func `What a step asks for and this node does not know is refused`() async throws {
+    @Test func `A step with an unknown mode or device is rejected`() async throws {
         let refusals: [(text: String, change: (inout Pb_ExecOp) -> Void)] = [
             ("invalid security mode 2", { $0.security = .UNRECOGNIZED(2) }),
             ("invalid network mode 7", { $0.network = .UNRECOGNIZED(7) }),

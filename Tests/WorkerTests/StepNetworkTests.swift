@@ -5,7 +5,7 @@ internal import LLB
 internal import Testing
 @testable import Worker
 
-/// Values of the steps' network; what packets do is in EndToEndTests.
+/// The value types of step networking; EndToEndTests covers real packets.
 @Suite struct StepNetworkValueTests {
     @Test func `name servers are found in a file with CR LF line ends`() {
         let file = ResolvConf("search example\r\nnameserver 127.0.0.53\r\n")
@@ -16,13 +16,13 @@ internal import Testing
         ("10.112.0.0/20", 4_096), ("10.0.0.0/8", 1 << 24), ("192.0.2.7/32", 1), ("0.0.0.0/0", 1 << 32),
         ("10.112.1.0/20", nil), ("10.112.0.0", nil), ("10.112.0.0/33", nil), ("fd00::/64", nil), ("10.1/16", nil),
     ])
-    func `A range is an address and a prefix that ends before it`(_ text: String, count: Int?) {
+    func `A subnet is parsed only from valid IPv4 CIDR text without host bits`(_ text: String, count: Int?) {
         let block = IPv4Subnet(text)
         #expect(block?.count == count)
         #expect(block == nil || block?.description == text)
     }
 
-    @Test func `A range is free when no route but the default one leads into it`() throws {
+    @Test func `A subnet is free if it overlaps no route except the default route`() throws {
         let machine = HostNetwork(
             routes: """
                 Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT
@@ -37,11 +37,11 @@ internal import Testing
         #expect(ranges.map { range in machine.routed.contains(where: range.overlaps) } == [false, true, true, false])
     }
 
-    @Test func `A node's ports are closed at all its addresses, and on its own machine at every one`() {
+    @Test func `A node's ports are blocked at its addresses, and at all local ones if it is local`() {
         let ports = BlockedPorts([
             .init(hosts: ["192.0.2.1", "2001:db8::1", "no address; drop table"], ports: [7946, 1234]),
             .init(hosts: ["10.0.0.1"], ports: [7947]), .init(hosts: [], ports: [80], isHere: true),
-            // It has a container bridge like this machine's.
+            // This node's host has a container bridge with the same address as the local one.
             .init(hosts: ["192.0.2.2"], elsewhere: ["198.51.100.2", "172.17.0.1"], ports: [7948]),
         ])
         let (v4, v6) = ports.pairs(localAddresses: ["10.0.0.1", "172.17.0.1", "fd00::1"])
@@ -54,7 +54,7 @@ internal import Testing
             v6.map(\.description) == ["[2001:db8::1]:1234", "[2001:db8::1]:7946", "[fd00::1]:80", "[fd00::1]:7947"])
     }
 
-    @Test func `Resolvers that only the node reaches are replaced, and nothing else`() {
+    @Test func `Only host-local name servers are replaced`() {
         let file = ResolvConf(
             "# by hand\nnameserver 127.0.0.53\nnameserver 192.0.2.53\nnameserver\t::1\nsearch corp.example\noptions edns0\n"
         )
@@ -64,7 +64,7 @@ internal import Testing
                 == "# by hand\nnameserver 10.112.0.3\nnameserver 192.0.2.53\nsearch corp.example\noptions edns0\n")
     }
 
-    @Test func `DNS settings replace only the parts of the machine's file that they name`() {
+    @Test func `DNS settings override only the fields that they set`() {
         let file = ResolvConf("nameserver 192.0.2.1\nnameserver 192.0.2.2\ndomain home\noptions edns0\n")
         var dns = DNSSettings()
         dns.nameServers = ["127.0.0.53"]
@@ -74,7 +74,7 @@ internal import Testing
                 == "options edns0\nnameserver 10.112.0.3\nsearch a.example b.example\n")
     }
 
-    @Test func `A network in which something was sent is given to no other step`() {
+    @Test func `A network namespace that sent traffic is not reused`() {
         let silent = """
             Icmp: InMsgs OutMsgs
             Icmp: 0 0

@@ -22,6 +22,6 @@ package enum DescriptorLimit {
         setrlimit(resource, &limit)
     }
 
-    /// Returns `wanted`, or one in `parts` of all descriptors if that is less, so that builds keep most of them.
+    /// Returns `wanted`, capped at 1/`parts` of the limit, so that most descriptors remain available for builds.
     package static func share(_ wanted: Int, atMostOneIn parts: Int) -> Int { max(1, min(wanted, current / parts)) }
 }

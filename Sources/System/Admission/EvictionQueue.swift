@@ -1,13 +1,12 @@
-/// The connections that a full listener may close to make room for a new one.
+/// The connections that a full listener may close to accept a new one.
 ///
-/// The victim is the oldest connection of the source that has the most, so a flood from some addresses evicts only its own
-/// connections, and a probe or client from another address gets through.
+/// The victim is the oldest connection of the source address with the most connections. A flood therefore evicts only
+/// its own connections, and health probes and clients from other addresses get through.
 package struct EvictionQueue: Sendable {
-    /// One connection.
     package struct Entry: Hashable, Sendable {
         /// Higher for later connections.
         package let number: UInt64
-        /// The address that it came from, without the port.
+        /// The remote address, without the port.
         package let source: String
 
         package init(number: UInt64, source: String) {

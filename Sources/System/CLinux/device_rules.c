@@ -8,7 +8,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-// Registers: 1 the context, 2 the access, 3 the node's type, 4 its major and 5 its minor number, 6 for computing.
+// Registers: 1 the context, 2 the access, 3 the node's type, 4 its major and 5 its minor number, 6 scratch.
 enum { rule_instructions_max = 8, frame_instructions = 8 };
 
 static struct bpf_insn load(int target, short offset) {
@@ -23,7 +23,7 @@ static struct bpf_insn copy(int target, int source) {
     return (struct bpf_insn){.code = BPF_ALU | BPF_MOV | BPF_X, .dst_reg = target, .src_reg = source};
 }
 
-// Skips the rest of a rule, whose length is not known yet, when the register differs.
+// Skips the rest of the rule if the register differs; add_rule sets the jump offset.
 static struct bpf_insn require(int target, int value) {
     return (struct bpf_insn){.code = BPF_JMP | BPF_JNE | BPF_K, .dst_reg = target, .imm = value};
 }
@@ -77,7 +77,7 @@ int linux_restrict_devices(int group, int program) {
     attributes.target_fd = (uint32_t)group;
     attributes.attach_bpf_fd = (uint32_t)program;
     attributes.attach_type = BPF_CGROUP_DEVICE;
-    // Programs of groups above stay in force.
+    // The programs of ancestor cgroups remain in effect.
     attributes.attach_flags = BPF_F_ALLOW_MULTI;
     return syscall(SYS_bpf, BPF_PROG_ATTACH, &attributes, sizeof attributes) < 0 ? -errno : 0;
 }

@@ -2,7 +2,7 @@
 //
 // libdispatch (Swift 6.3), which runs Swift's tasks, opens /proc/TID/stat of its threads once a second while it is busy, and
 // traps if that fails (_dispatch_workq_monitor_pools). It has no setting for this, but it tolerates a failed read. So this
-// definition of open(2), which takes precedence over the C library's, answers that one call with an invalid descriptor.
+// definition of open(2), which takes precedence over the C library's, returns an invalid descriptor for that one call.
 #undef _FORTIFY_SOURCE
 #define _GNU_SOURCE
 #include <errno.h>

@@ -24,7 +24,7 @@ static const char variable[] = "PEERBUILD_USER_NAMESPACE";
 static int entry_error = -1;
 static const char *entry_call = "";
 
-// Returns when nobody has the other end of a pipe any more. Closes all other descriptors first.
+// Closes all other descriptors, then waits for end of file on a pipe.
 static void await_end(int reading) {
     dup2(reading, 0);
     if (syscall(SYS_close_range, 1, ~0U, 0) < 0)
@@ -36,7 +36,7 @@ static void await_end(int reading) {
 pid_t linux_hold_user_namespace(int *release) {
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) < 0) return -errno;
-    // The flags come first on all architectures that Swift has.
+    // The flags come first on all architectures that Swift supports.
     pid_t pid = (pid_t)syscall(SYS_clone, CLONE_NEWUSER | SIGCHLD, 0, 0, 0, 0);
     if (pid == 0) {
         close(ends[1]);
@@ -70,7 +70,7 @@ int linux_restart_in_user_namespace(int user_namespace, const char *path, char *
     return error;
 }
 
-// The inode of one of a process's namespaces; 0 where we may not look.
+// The inode of one of a process's namespaces; 0 if access is denied.
 static ino_t namespace_of(const char *process, const char *kind) {
     char path[320];
     struct stat status;
@@ -78,7 +78,7 @@ static ino_t namespace_of(const char *process, const char *kind) {
     return stat(path, &status) == 0 ? status.st_ino : 0;
 }
 
-// A runtime that was starting a container may finish that after a sweep.
+// Sweep repeatedly, because a runtime may finish starting a container after one sweep.
 enum { sweeps = 3, sweep_pause_milliseconds = 100 };
 
 static void guard(int reading) {

@@ -29,7 +29,7 @@ static int fs_config(int context, unsigned command, const char *key, const char 
     return (int)syscall(SYS_fsconfig, context, command, key, value, 0);
 }
 
-// The mount API of Linux 6.5: one `lowerdir+` a layer, each at most 255 bytes.
+// The mount API of Linux 6.5: one `lowerdir+` per layer, each at most 255 bytes.
 static int mount_by_parameters(const struct linux_overlay *overlay, const char **stage) {
     *stage = "fsopen";
     int context = (int)syscall(SYS_fsopen, "overlay", FSOPEN_CLOEXEC);
@@ -132,13 +132,13 @@ struct request {
 
 static void *run(void *argument) {
     struct request *request = argument;
-    // The working directory is the process's unless this thread leaves the sharing.
+    // Unshare the working directory, so that chdir affects only this thread.
     request->stage = "unshare(CLONE_FS)";
     if (unshare(CLONE_FS)) return request->error = errno, NULL;
     request->stage = "chdir";
     if (chdir(request->overlay->base)) return request->error = errno, NULL;
     request->error = mount_by_parameters(request->overlay, &request->stage);
-    // Before 6.5 overlayfs takes every parameter at first, and refuses unknown ones at the end.
+    // Before 6.5 overlayfs accepts every parameter, and rejects unknown ones only on creation.
     int is_old_kernel = request->error == ENOSYS
         || (request->error == EINVAL
             && (strcmp(request->stage, "fsconfig(lowerdir+)") == 0 || strcmp(request->stage, "fsconfig(create)") == 0));

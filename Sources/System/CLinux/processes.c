@@ -19,7 +19,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-// The thread that writes "0" moves itself, which takes no lock of the whole machine (cgroup_procs_write_start).
+// Writing "0" moves the calling thread, which avoids a system-wide lock (cgroup_procs_write_start).
 static int enter(const char *task_file) {
     int tasks = open(task_file, O_WRONLY | O_CLOEXEC);
     if (tasks < 0) return -1;
@@ -44,7 +44,7 @@ static int restore_descriptor_limit(void) {
     return setrlimit(RLIMIT_NOFILE, &limit);
 }
 
-// Runs between the fork and execve: system calls only, writes to nothing but the child's own stack. Gives errno.
+// Runs between the fork and execve: it may only make system calls and write to its own stack. Returns errno.
 static int become(const struct linux_spawn_request *request) {
     struct sigaction standard = {.sa_handler = SIG_DFL};
     for (int number = 1; number < NSIG; number++) sigaction(number, &standard, NULL);
@@ -57,7 +57,7 @@ static int become(const struct linux_spawn_request *request) {
     if (request->detached_mounts != NULL) {
         if (unshare(CLONE_NEWNS) < 0) return errno;
         if (mount(NULL, "/", NULL, MS_REC | MS_SLAVE, NULL) < 0) return errno;
-        // A mount that has gone in the meantime needs no detaching.
+        // Ignore errors: a mount may have been removed in the meantime.
         for (const char *const *path = request->detached_mounts; *path != NULL; path++) umount2(*path, MNT_DETACH);
     }
     if (request->directory != NULL && chdir(request->directory) < 0) return errno;
@@ -75,7 +75,7 @@ static int become(const struct linux_spawn_request *request) {
     return errno;
 }
 
-// A child that shares our memory until it has become the program.
+// Starts a child that shares our memory until execve.
 static pid_t spawn_here(const struct linux_spawn_request *request, int *failure) {
     volatile int error = 0;
     pid_t pid = vfork();
@@ -117,7 +117,7 @@ static pid_t spawn_in_group(const struct linux_spawn_request *request, int *fail
     return (pid_t)result;
 }
 #else
-// A child born in another control group; vfork can't do that, so it has a copy of our memory and reports by a pipe.
+// Starts a child in another cgroup. vfork cannot do that, so the child has a copy of our memory and reports through a pipe.
 static pid_t spawn_in_group(const struct linux_spawn_request *request, int *failure) {
     int report[2];
     if (pipe2(report, O_CLOEXEC) < 0) return -1;
@@ -131,7 +131,7 @@ static pid_t spawn_in_group(const struct linux_spawn_request *request, int *fail
     }
     int error = errno;
     close(report[1]);
-    // Closed by execve, which is the end of a good start.
+    // A successful execve closes the pipe.
     if (pid > 0 && read(report[0], failure, sizeof *failure) < (ssize_t)sizeof *failure) *failure = 0;
     close(report[0]);
     errno = error;
@@ -208,7 +208,7 @@ int64_t linux_delivery_rate(int socket, int *is_lower_bound) {
     socklen_t size = sizeof info;
     *is_lower_bound = 0;
     if (getsockopt(socket, IPPROTO_TCP, TCP_INFO, &info, &size) < 0) return -errno;
-    // An older kernel tells less.
+    // An older kernel lacks this field.
     if (size < offsetof(struct tcp_info, tcpi_delivery_rate) + sizeof info.tcpi_delivery_rate) return 0;
     *is_lower_bound = info.tcpi_delivery_rate_app_limited;
     return (int64_t)info.tcpi_delivery_rate;

@@ -6,12 +6,12 @@
 #include <resolv.h>
 #include <string.h>
 
-// Longest answer of a resolver that is read: what TCP can carry.
+// The maximum size of a DNS response over TCP.
 enum { answer_bytes_max = 65535 };
 
 int linux_service_records(const char *name, struct linux_service_record *records, int records_max) {
     static __thread unsigned char answer[answer_bytes_max];
-    // A state of its own: the configuration is read anew at each call, and threads share nothing.
+    // Use private resolver state, so that each call rereads the configuration and threads share nothing.
     struct __res_state state;
     memset(&state, 0, sizeof state);
     if (res_ninit(&state) != 0) return -NO_RECOVERY;
@@ -33,7 +33,7 @@ int linux_service_records(const char *name, struct linux_service_record *records
         found->weight = ns_get16(data + 2);
         found->port = ns_get16(data + 4);
         int expanded = dn_expand(ns_msg_base(message), ns_msg_end(message), data + 6, found->target, sizeof found->target);
-        // A target of one dot says that the service is not there.
+        // The target "." means that the service is not available.
         if (expanded < 0 || found->target[0] == 0 || strcmp(found->target, ".") == 0) continue;
         count++;
     }

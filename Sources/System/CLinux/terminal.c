@@ -10,7 +10,7 @@
 #include <unistd.h>
 
 int linux_receive_descriptor(int socket) {
-    // The sender names the terminal, which nobody reads here.
+    // The sender also passes the terminal's name, which is ignored.
     char name[4096];
     union {
         char bytes[CMSG_SPACE(sizeof(int))];

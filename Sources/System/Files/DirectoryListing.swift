@@ -1,24 +1,24 @@
 internal import CLinux
 internal import Glibc
 
-/// Names in a directory, sorted by bytes, so that what is done with them is done in the same order everywhere.
+/// Lists directories in byte order, so that all nodes process entries in the same order.
 package enum DirectoryListing {
     private static let bufferBytes = 64 << 10
 
-    /// Names below an open directory, raw bytes, without `.` and `..`.
+    /// Returns the raw names in an open directory, without `.` and `..`.
     package static func names(in directory: FileDescriptor, shown: String) throws(SystemError) -> [[UInt8]] {
-        // A descriptor of its own: reading moves the position, and a path-only descriptor cannot be read.
+        // Reopen the directory: reading moves the file position, and an `O_PATH` descriptor cannot be read.
         let copy = try directory.open(beneath: ".", O_RDONLY | O_DIRECTORY, shown: shown)
         return try names(rewinding: copy, shown: shown)
     }
 
-    /// Names in the directory at `path`; nil when it cannot be read.
+    /// Returns the names in the directory at `path`, or nil if it cannot be read.
     package static func names(_ path: String) -> [String]? {
         guard let directory = try? FileDescriptor.open(path, O_RDONLY | O_DIRECTORY) else { return nil }
         return try? names(in: directory, shown: path).map { String(decoding: $0, as: UTF8.self) }
     }
 
-    /// The same of a descriptor that was opened for reading; its position is at the end afterwards.
+    /// Returns the raw names in a directory that is open for reading, and leaves its position at the end.
     package static func names(
         rewinding directory: FileDescriptor, shown: @autoclosure () -> String
     ) throws(SystemError) -> [[UInt8]] {
@@ -28,7 +28,7 @@ package enum DirectoryListing {
         guard lseek(directory.number, 0, SEEK_SET) >= 0 else { throw SystemError("lseek", shown(), code: errno) }
         while true {
             let count = linux_getdents(directory.number, buffer.baseAddress, bufferBytes)
-            // A directory that was removed after it was opened has no names any more.
+            // A directory that was removed after it was opened is empty.
             if count < 0, errno == ENOENT { break }
             guard count >= 0 else { throw SystemError("getdents64", shown(), code: errno) }
             if count == 0 { break }

@@ -1,14 +1,15 @@
 internal import CLinux
 internal import Glibc
 
-/// Extended attributes of what lies at a path (xattr(7)); a link at its end is not followed.
+/// Reads and writes extended attributes (xattr(7)) without following a final symbolic link.
 ///
-/// Paths and names are C strings, as neither need be UTF-8.
+/// Paths and names are C strings, because they need not be UTF-8.
 package enum ExtendedAttributes {
-    /// Nearly all fit into the first; Linux has none that exceed the last (XATTR_LIST_MAX, XATTR_SIZE_MAX).
+    /// Buffer sizes to try: the first fits nearly always, and the last is Linux's limit (XATTR_LIST_MAX,
+    /// XATTR_SIZE_MAX).
     private static let capacities = [1_024, 65_536]
 
-    /// The names of all attributes, in the file system's order; one that knows no attributes has none.
+    /// Returns all attribute names in the file system's order, or none if it does not support attributes.
     package static func names(
         at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
     ) throws(SystemError) -> [[CChar]] {
@@ -21,7 +22,7 @@ package enum ExtendedAttributes {
         }
     }
 
-    /// The value of one attribute; nil when there is none of that name any more.
+    /// Returns the value of an attribute, or nil if it does not exist.
     package static func value(
         of name: UnsafePointer<CChar>, at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
     ) throws(SystemError) -> [UInt8]? {

@@ -1,7 +1,7 @@
 internal import CLinux
 package import Glibc
 
-/// Owns an open file descriptor and closes it at its end.
+/// Owns a file descriptor and closes it on deinitialization.
 package final class FileDescriptor: Sendable {
     private static let textBytesMax = 16 << 20
 
@@ -11,7 +11,7 @@ package final class FileDescriptor: Sendable {
 
     deinit { close(number) }
 
-    /// Opens what is at a path of ours, close-on-exec; `mode` is for a file that is made.
+    /// Opens a trusted path, close-on-exec; `mode` applies if the file is created.
     package static func open(
         _ path: String, _ flags: Int32, mode: UInt32 = 0
     ) throws(SystemError) -> FileDescriptor {
@@ -20,9 +20,9 @@ package final class FileDescriptor: Sendable {
         return FileDescriptor(number)
     }
 
-    /// Opens what is at `path` below this directory, close-on-exec; no link is followed, and `..` does not lead out.
+    /// Opens `path` below this directory, close-on-exec, without following links or escaping through `..`.
     ///
-    /// `shown` is the path for messages.
+    /// `shown` is the path for error messages.
     package func open(
         beneath path: UnsafePointer<CChar>, _ flags: Int32, mode: UInt32 = 0, shown: @autoclosure () -> String
     ) throws(SystemError) -> FileDescriptor {
@@ -56,7 +56,7 @@ package final class FileDescriptor: Sendable {
         return content.map { String(decoding: $0, as: UTF8.self) }
     }
 
-    /// Takes the result of a shim: a descriptor, or a negative errno.
+    /// Wraps the result of a C shim, which is a descriptor or a negative errno.
     package static func checked(
         _ result: Int32, _ call: String, _ path: @autoclosure () -> String
     ) throws(SystemError) -> FileDescriptor {
@@ -93,18 +93,18 @@ package final class FileDescriptor: Sendable {
     /// Starts to write back dirty pages, so that syncing several files later takes a single journal commit.
     package func startWriteback() { _ = linux_start_writeback(number) }
 
-    /// A path that leads to the open file itself, whatever its name is now.
+    /// A `/proc` path that refers to the open file, even if it has been renamed.
     package var procPath: String { "/proc/self/fd/\(number)" }
 
-    /// The path of an entry of this directory for calls without an `at` form; the name need not be UTF-8.
+    /// Returns a path to an entry of this directory, for system calls without an `at` variant.
     package func procPath(of name: [CChar]) -> [CChar] { (procPath + "/").utf8.map { CChar(bitPattern: $0) } + name }
 
-    /// Where the open file is in the file system.
+    /// Returns the current absolute path of the open file.
     package func currentPath() throws(SystemError) -> String {
         String(decoding: try currentPathBytes().map { UInt8(bitPattern: $0) }, as: UTF8.self)
     }
 
-    /// Where an entry of this directory is, as system calls take it; neither path nor name need be UTF-8.
+    /// Returns the current absolute path of an entry of this directory as a C string, which need not be UTF-8.
     package func currentPath(of name: [CChar]) throws(SystemError) -> [CChar] {
         try currentPathBytes() + [CChar(bitPattern: UInt8(ascii: "/"))] + name
     }
@@ -116,9 +116,7 @@ package final class FileDescriptor: Sendable {
         return Array(buffer[..<length])
     }
 
-    /// Reads to the end; nil when there are more than `bytesMax` bytes.
-    ///
-    /// `name` is for messages.
+    /// Reads to end of file, or returns nil if there are more than `bytesMax` bytes; `name` is for error messages.
     package func readAll(bytesMax: Int, name: String) throws(SystemError) -> [UInt8]? {
         var content: [UInt8] = []
         var piece = [UInt8](repeating: 0, count: 64 << 10)
@@ -141,9 +139,7 @@ package final class FileDescriptor: Sendable {
         }
     }
 
-    /// Reads up to `buffer.count` bytes at `offset`, and leaves the cursor where it is; 0 at the end.
-    ///
-    /// `name` is for messages.
+    /// Reads up to `buffer.count` bytes at `offset` without moving the file position; returns 0 at end of file.
     package func read(
         into buffer: UnsafeMutableRawBufferPointer, at offset: Int64, name: @autoclosure () -> String
     ) throws(SystemError) -> Int {
@@ -154,7 +150,7 @@ package final class FileDescriptor: Sendable {
         }
     }
 
-    /// Writes all of `content` at the cursor; `name` is for messages.
+    /// Writes all of `content` at the file position; `name` is for error messages.
     package func writeAll(_ content: some Collection<UInt8>, name: String) throws(SystemError) {
         let bytes = Array(content)
         let written = bytes.withUnsafeBytes { buffer in
@@ -163,7 +159,7 @@ package final class FileDescriptor: Sendable {
         try written.get()
     }
 
-    /// Writes all bytes of a buffer at the cursor; `name` is for messages.
+    /// Writes the whole buffer at the file position; `name` is for error messages.
     package func writeAll(_ bytes: UnsafeRawBufferPointer, name: @autoclosure () -> String) throws(SystemError) {
         var done = 0
         while done < bytes.count {

@@ -1,48 +1,49 @@
 internal import Glibc
 
-/// Removal of whole trees: links are removed, not followed, and other mounts are not entered.
+/// Removes directory trees without following symbolic links or entering other mounts.
 ///
-/// What cannot be removed stays with the directories above it; all else goes.
+/// Removal continues after an error. Only the entries that cannot be removed remain, with their parents.
 package enum FileTree {
-    /// Levels that are emptied at once, a descriptor each.
+    /// The maximum number of directories that are open at once.
     ///
-    /// Steps can make trees of more levels than a process has descriptors: deeper directories move to the top and come later.
+    /// A step can create a tree deeper than the descriptor limit, so deeper directories are moved to the top and
+    /// removed later.
     private static let levelsMax = 100
 
-    /// An entry of a directory that is being emptied.
+    /// An entry that is waiting to be removed.
     ///
-    /// A list of them takes the place of recursion: trees may be deeper than the stack of a thread.
+    /// An explicit stack replaces recursion, because a deep tree could overflow the thread's stack.
     private struct Entry {
-        /// Nil for the current directory.
+        /// Nil for the working directory.
         let parent: FileDescriptor?
-        /// The parent's path for messages; nil for the tree itself.
+        /// The parent's path for error messages; nil for the root of the tree.
         let parentPath: String?
         let name: [CChar]
-        /// Levels below the tree itself.
+        /// The depth below the root of the tree.
         let level: Int
-        /// Whether the names in it have had their turn.
+        /// Whether the directory's entries have been queued.
         var isVisited = false
 
-        /// For messages; nil for the tree itself.
+        /// The path for error messages; nil for the root of the tree.
         var path: String? {
             let text = name.dropLast().map { UInt8(bitPattern: $0) }
             return parentPath.map { $0 + "/" + String(decoding: text, as: UTF8.self) }
         }
 
-        /// Removes a file or an empty directory; returns 0 when it is gone, `errno` otherwise.
+        /// Removes a file or an empty directory; returns 0 on success and `errno` otherwise.
         func remove() -> Int32 {
             let directory = parent?.number ?? AT_FDCWD
             if unlinkat(directory, name, 0) == 0 || errno == ENOENT { return 0 }
             let code = errno
             guard code == EISDIR || code == EPERM else { return code }
-            // A directory that something is mounted on is busy, whatever it holds.
+            // A mount point fails with EBUSY regardless of its contents, so it is never entered.
             if unlinkat(directory, name, AT_REMOVEDIR) == 0 || errno == ENOENT { return 0 }
             return errno == ENOTDIR ? code : errno
         }
 
-        /// Makes a directory an entry of `top`, another directory of the tree; nil if it stays where it is.
+        /// Moves this directory into `top`, another directory of the tree; returns nil if the move fails.
         func moved(to top: FileDescriptor, _ path: String) -> Entry? {
-            // A name that nothing there has.
+            // A random name avoids collisions.
             let name = "removed-\(UInt64.random(in: .min ... .max))"
             let moved = Entry(parent: top, parentPath: path, name: Array(name.utf8CString), level: 1)
             let directory = parent?.number ?? AT_FDCWD
@@ -59,15 +60,15 @@ package enum FileTree {
         }
     }
 
-    /// Removes the tree at `path`; returns the first failure, nil when nothing is left.
+    /// Removes the tree at `path`; returns the first error, or nil if everything was removed.
     @discardableResult
     package static func remove(_ path: String) -> SystemError? {
         remove(Entry(parent: nil, parentPath: nil, name: Array(path.utf8CString), level: 0), path)
     }
 
-    /// Removes an entry of an open directory with all below it, and throws the first failure in the end.
+    /// Recursively removes an entry of an open directory, then throws the first error, if any.
     ///
-    /// `shown` is its path for messages.
+    /// `shown` is the path for error messages.
     package static func remove(
         _ name: [CChar], in directory: FileDescriptor, shown: @autoclosure () -> String
     ) throws(SystemError) {
@@ -88,7 +89,7 @@ package enum FileTree {
                 continue
             }
             if entry.level >= levelsMax, let top, let moved = entry.moved(to: top.directory, top.path) {
-                // Behind the tree itself, which goes last.
+                // Index 0 is the root of the tree, which must be removed last.
                 pending.insert(moved, at: 1)
                 continue
             }

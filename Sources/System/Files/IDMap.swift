@@ -1,6 +1,6 @@
-/// The user or group ids of a user namespace, and the ids outside that they stand for (user_namespaces(7)).
+/// The mapping of a user namespace's user or group IDs to IDs outside it (user_namespaces(7)).
 package struct IDMap: Hashable, Sendable {
-    /// `count` ids in a row.
+    /// A range of `count` consecutive IDs.
     package struct Extent: Hashable, Sendable {
         package var inside: Int
         package var outside: Int
@@ -13,15 +13,15 @@ package struct IDMap: Hashable, Sendable {
         }
     }
 
-    /// Ids that Linux has; the next number means "none".
+    /// The number of IDs on Linux; the next value means "no ID".
     package static let idsMax = Int(UInt32.max)
 
-    /// In the order of their ids inside.
+    /// Sorted by the IDs inside the namespace.
     package let extents: [Extent]
 
     package init(_ extents: [Extent]) { self.extents = extents.sorted { $0.inside < $1.inside } }
 
-    /// Reads the lines of `/proc/PID/uid_map`; it leaves out what is not three numbers.
+    /// Parses `/proc/PID/uid_map`, ignoring lines that are not three numbers.
     package init(_ text: String) {
         self.init(
             text.split(separator: "\n").compactMap { line in
@@ -30,6 +30,6 @@ package struct IDMap: Hashable, Sendable {
             })
     }
 
-    /// How many ids there are from 0 on, without a gap.
+    /// The number of contiguous IDs starting at 0.
     package var count: Int { extents.reduce(0) { $1.inside == $0 ? $0 + $1.count : $0 } }
 }

@@ -1,8 +1,8 @@
 internal import Glibc
 
-/// A directory that lives from build to build, with what `du` and `prune` want to know of it.
+/// A directory that persists between builds, with the usage data that `du` and `prune` need.
 ///
-/// The facts are an extended attribute of the directory itself, which containers do not see: they last as long as it does.
+/// The data is stored in an extended attribute of the directory, which containers cannot see.
 package struct PersistentDirectory: Sendable {
     package struct Usage: Sendable, Hashable {
         /// Unix time in seconds.
@@ -10,7 +10,7 @@ package struct PersistentDirectory: Sendable {
         /// Unix time in seconds.
         package var lastUsed: Int64
         package var uses: Int64
-        /// What it is for, in words.
+        /// A description of the directory's purpose.
         package var text: String
     }
 
@@ -21,7 +21,7 @@ package struct PersistentDirectory: Sendable {
 
     package init(path: String) { self.path = path }
 
-    /// Notes a use at `now`, in Unix seconds; a directory on a file system without attributes has none.
+    /// Records a use at `now`, in Unix seconds; does nothing on a file system without extended attributes.
     package func recordUse(_ text: String, at now: Int64) {
         TreeDiskUsage.invalidate(path)
         let known = stored
@@ -39,9 +39,7 @@ package struct PersistentDirectory: Sendable {
         return Usage(created: created, lastUsed: lastUsed, uses: uses, text: parts.count > 3 ? parts[3] : "")
     }
 
-    /// What is known of it; the times of one that was made by an earlier version are those of its file system.
-    ///
-    /// Nil when it is not there.
+    /// The recorded usage, or the directory's file times if none was recorded; nil if it does not exist.
     package var usage: Usage? {
         if let stored { return stored }
         guard let status = stat.of(path) else { return nil }
@@ -49,9 +47,7 @@ package struct PersistentDirectory: Sendable {
         return Usage(created: min(changed, written), lastUsed: max(changed, written), uses: 0, text: "")
     }
 
-    /// Its share of the disk: files with names elsewhere count there too.
-    ///
-    /// One that nobody uses is read once after each use.
+    /// Returns the disk usage (`TreeDiskUsage`); the result is cached until the next use unless `isInUse`.
     package func bytes(isInUse: Bool) -> Int64 {
         isInUse ? TreeDiskUsage(of: path).bytes : TreeDiskUsage.cachedBytes(path)
     }

@@ -1,31 +1,30 @@
 internal import CLinux
 package import Glibc
 
-/// A directory that stands for `/`: no path, link or `..` in it leads out.
+/// A directory that acts as `/`, like a chroot: no path, symbolic link or `..` escapes it.
 ///
-/// Paths are resolved by `openat2` with RESOLVE_IN_ROOT, or component by component where the tail may be missing.
+/// Paths are resolved by `openat2` with RESOLVE_IN_ROOT, or component by component if they need not exist.
 package final class RootedTree: Sendable {
-    /// Symbolic links followed in one resolution; Linux' own bound (path_resolution(7)).
+    /// The maximum number of symbolic links in one resolution, as on Linux (path_resolution(7)).
     package static let linksMax = 40
 
-    /// The root, open for its path only (`O_PATH`).
+    /// The root, opened with `O_PATH`.
     package let directory: FileDescriptor
     package let path: String
 
-    /// Opens the directory at `path`, a path of ours.
+    /// Opens the directory at a trusted path.
     package init(_ path: String) throws(SystemError) {
         self.path = path
         directory = try FileDescriptor.open(path, linux_o_path | O_DIRECTORY)
     }
 
-    /// A path inside the tree without symbolic links, and how much of it is there.
+    /// A resolved path inside the tree, free of symbolic links, which may exist only in part.
     package struct Location: Hashable {
-        /// Component names, raw bytes; empty is the root.
+        /// The raw path components; empty for the root.
         package var components: [[UInt8]]
-        /// Leading components that exist.
+        /// The number of leading components that exist.
         package var existing: Int
 
-        /// Names a location of which the first `existing` components are there.
         package init(components: [[UInt8]], existing: Int) {
             self.components = components
             self.existing = existing
@@ -33,10 +32,10 @@ package final class RootedTree: Sendable {
 
         package var exists: Bool { existing == components.count }
         package var text: String { "/" + components.map { String(decoding: $0, as: UTF8.self) }.joined(separator: "/") }
-        /// Relative to the root, as `openat` takes it.
+        /// The path relative to the root, for `openat`.
         package var relative: [CChar] { Self.relative(components) }
 
-        /// Names as one path below the root; none is the root itself.
+        /// Joins components into a relative C path; no components yield `.`.
         package static func relative(_ components: some Collection<[UInt8]>) -> [CChar] {
             let bytes =
                 components.isEmpty ? [UInt8(ascii: ".")] : Array(components.joined(separator: [UInt8(ascii: "/")]))
@@ -46,7 +45,7 @@ package final class RootedTree: Sendable {
         /// The parent directory; the root is its own parent.
         package var parent: Location { Location(components: components.dropLast(), existing: 0) }
 
-        /// The entry of that name below this directory.
+        /// Returns the location of an entry of this directory.
         package func appending(_ name: [UInt8]) -> Location {
             Location(components: components + [name], existing: existing)
         }
@@ -58,21 +57,19 @@ package final class RootedTree: Sendable {
         return try FileDescriptor.checked(result, "open", path)
     }
 
-    /// Opens a resolved location; a link that has appeared in it since is refused.
+    /// Opens a resolved location; fails if one of its components has since become a symbolic link.
     package func open(_ location: Location, _ flags: Int32, mode: UInt32 = 0) throws(SystemError) -> FileDescriptor {
         let result = linux_open_below(
             directory.number, location.relative, flags, mode_t(mode), linux_resolve_in_root_no_links)
         return try FileDescriptor.checked(result, "open", location.text)
     }
 
-    /// Resolves a path that need not exist.
-    ///
-    /// Links are followed, the last component's only if `followsLast`.
+    /// Resolves a path that need not exist, following a link in the last component only if `followsLast`.
     package func resolve(_ path: String, followsLast: Bool = true) throws(SystemError) -> Location {
         try resolve(Array(path.utf8), followsLast: followsLast, shown: path)
     }
 
-    /// Resolves a path that need not be UTF-8; `shown` is for messages.
+    /// Resolves a path that need not be UTF-8; `shown` is for error messages.
     package func resolve(_ path: [UInt8], followsLast: Bool, shown: String) throws(SystemError) -> Location {
         var pending = Self.split(path).reversed() as [[UInt8]]
         var components: [[UInt8]] = []
@@ -104,17 +101,17 @@ package final class RootedTree: Sendable {
         return Location(components: components, existing: existing)
     }
 
-    /// Status of a location, not following a link; nil when it does not exist.
+    /// Returns the status of a location without following a link, or nil if it does not exist.
     package func status(_ location: Location) -> stat? { directory.status(of: location.relative) }
 
     private static func split(_ path: [UInt8]) -> [[UInt8]] {
         path.split(separator: UInt8(ascii: "/")).map(Array.init)
     }
 
-    /// Makes a directory with its missing parents; what exists is left as it is.
+    /// Creates a directory and its missing parents, leaving existing directories unchanged.
     ///
-    /// `time` is the modification time of what is made; nil is now.
-    /// Gives what was made, outermost first.
+    /// `time` is the modification time of the new directories; nil is the current time. Returns the new directories,
+    /// outermost first.
     @discardableResult
     package func makeDirectories(
         _ path: String, mode: UInt32, owner: (uid: UInt32, gid: UInt32), time: timespec? = nil
@@ -140,7 +137,7 @@ package final class RootedTree: Sendable {
         return made
     }
 
-    /// Sets modification times, the innermost first: call when nothing more is made in the directories.
+    /// Sets modification times, innermost first; call it after the last entry has been created in the directories.
     package func setTimes(of locations: [Location], to time: timespec) throws(SystemError) {
         for location in locations.reversed() {
             let (parent, name) = try openParent(of: location)
@@ -148,7 +145,7 @@ package final class RootedTree: Sendable {
         }
     }
 
-    /// The open parent directory of a location, and the name in it; the root itself is `.` in the root.
+    /// Opens the parent of a location and returns it with the entry's name; the root is `.` in itself.
     package func openParent(of location: Location) throws(SystemError) -> (directory: FileDescriptor, name: [CChar]) {
         let parent = location.parent
         do throws(SystemError) {
@@ -159,11 +156,10 @@ package final class RootedTree: Sendable {
         }
     }
 
-    /// Sets owner, mode, extended attributes and time, in the order in which each stays.
+    /// Sets the owner, mode, extended attributes and time of an entry; nil values are left unchanged.
     ///
-    /// A change of owner clears set-uid bits and `security.capability` (chown(2), capabilities(7)), so it comes first;
-    /// every write touches the time, so that comes last. A nil owner, mode or time stays. Attributes that the file system
-    /// does not know are left out.
+    /// The owner is set first, because chown(2) clears setuid bits and `security.capability` (capabilities(7)). The
+    /// time is set last. Attributes that the file system does not support are skipped.
     package static func setMetadata(
         _ directory: FileDescriptor, _ name: [CChar], owner: (uid: UInt32, gid: UInt32)?, mode: UInt32?,
         attributes: [(name: String, value: [UInt8])] = [], time: timespec?, shown: String

@@ -1,27 +1,26 @@
 internal import Glibc
 
-/// A system call that failed; the text ends in the C library's words, in lower case as clients of BuildKit know them.
+/// A failed system call; the message ends with strerror(3) in lower case, as BuildKit's clients expect.
 package struct SystemError: Error, Hashable, Sendable, CustomStringConvertible {
-    /// The call in words, such as `open`.
+    /// The operation, such as `open`.
     package var call: String
-    /// What it was about; empty for a call that has no path.
+    /// The affected path; empty if there is none.
     package var path: String
-    /// Its `errno`.
+    /// The `errno` value.
     package var code: Int32
 
     private static let textBytesMax = 256
 
-    /// Notes that `call` left `code` in `errno`.
     package init(_ call: String, _ path: String = "", code: Int32) {
         self.call = call
         self.path = path
         self.code = code
     }
 
-    /// Whether the file system or the quota has no room left.
+    /// Whether the file system is full or the quota is exceeded.
     package var isDiskFull: Bool { code == ENOSPC || code == EDQUOT }
 
-    /// Why the call needs a node with root; nil if it failed for another reason.
+    /// An explanation if the call failed because the node is rootless; nil otherwise.
     package var rootlessLimitation: String? { UserNamespace.current?.limitation(to: call, code: code) }
 
     package var description: String {

@@ -1,21 +1,21 @@
 internal import Glibc
 
-/// How much of a disk a tree takes.
+/// The disk space that a directory tree uses.
 ///
-/// A file that has names in other trees too counts by the share of its names that are in this one, so that the shares of all
-/// trees make up what the disk has lost. What file systems share between files of different inodes counts for each of them.
+/// A file with hard links in other trees counts in proportion to its links in this tree, so the usage of all trees adds
+/// up to the space used. Extents shared by reflinks count for every file.
 package struct TreeDiskUsage: Sendable, Hashable {
     private static let attribute = UserNamespace.attributePrefix + "bytes"
     /// The unit of `st_blocks` (stat(3type)).
     private static let blockBytes: Int64 = 512
 
     package private(set) var bytes: Int64 = 0
-    /// Whether some of its files have other names elsewhere: then the share changes with other trees.
+    /// Whether some files have hard links outside the tree, so that the usage depends on other trees.
     package private(set) var isShared = false
 
-    /// Measures the tree or file at `path`; what vanishes meanwhile does not count.
+    /// Measures the tree or file at `path`, skipping entries that disappear during the scan.
     package init(of path: String) {
-        // Names within the tree, of files that have several.
+        // For each inode with several links: its links in this tree, its link count and its size.
         var links: [UInt64: (names: Int64, count: Int64, bytes: Int64)] = [:]
         var pending = [path]
         while let next = pending.popLast() {
@@ -31,17 +31,17 @@ package struct TreeDiskUsage: Sendable, Hashable {
             }
         }
         for link in links.values {
-            // One that was made meanwhile: no share is more than the whole.
+            // Links may be created during the scan; a file never counts more than its size.
             bytes += link.names >= link.count ? link.bytes : link.bytes / link.count * link.names
             if link.names < link.count { isShared = true }
         }
     }
 
-    // MARK: Trees that do not change
+    // MARK: Cached usage
 
-    /// The bytes of a tree that does not change until somebody calls `forget`.
+    /// Returns the usage of a tree that does not change until `invalidate` is called.
     ///
-    /// It is read only once unless it shares files with others.
+    /// The result is cached in an extended attribute, unless the tree shares files with others.
     package static func cachedBytes(_ path: String) -> Int64 {
         let stored = try? ExtendedAttributes.value(of: attribute, at: path, shown: path)
         if let bytes = Int64(String(decoding: stored ?? [], as: UTF8.self)) { return bytes }
@@ -52,6 +52,6 @@ package struct TreeDiskUsage: Sendable, Hashable {
         return share.bytes
     }
 
-    /// Forgets what was noted of a tree, because it has changed or files of it have names in others now.
+    /// Drops the cached usage, after the tree has changed or its files have been linked into another tree.
     package static func invalidate(_ path: String) { try? ExtendedAttributes.remove(attribute, at: path, shown: path) }
 }

@@ -1,20 +1,20 @@
 internal import Glibc
 
-/// A user namespace whose root is not the machine's: the place of a rootless node.
+/// The user namespace of a rootless node, whose root user is not the host's.
 package struct UserNamespace: Hashable, Sendable {
     package let users: IDMap
     package let groups: IDMap
 
-    /// The one of this process; nil where it has all ids of the machine.
+    /// The namespace of this process; nil if it maps all IDs of the host.
     package static let current: UserNamespace? = {
         guard let users = FileDescriptor.text(at: "/proc/self/uid_map").map({ IDMap($0) }), users.count < IDMap.idsMax
         else { return nil }
         return UserNamespace(users: users, groups: IDMap(FileDescriptor.text(at: "/proc/self/gid_map") ?? ""))
     }()
 
-    /// The names of overlayfs' own attributes begin like this: only the machine's root can write `trusted.*`.
+    /// The prefix of overlayfs' own attributes; only the host's root can write `trusted.*`.
     package static let overlayPrefix = current == nil ? "trusted.overlay." : "user.overlay."
-    /// The names of the node's notes on directories begin like this; overlayfs hides both forms.
+    /// The prefix of the attributes that the node stores on directories; overlayfs hides both forms.
     package static let attributePrefix = current == nil ? "trusted.peerbuild." : "user.overlay.peerbuild."
 
     package init(users: IDMap, groups: IDMap) {
@@ -22,17 +22,17 @@ package struct UserNamespace: Hashable, Sendable {
         self.groups = groups
     }
 
-    /// Users and groups below this number can own files and processes.
+    /// The number of usable user and group IDs, starting at 0.
     package var idCount: Int { min(users.count, groups.count) }
 
-    /// Why higher ids do not work, with the remedy.
+    /// The error message for higher IDs, with the remedy.
     package var idLimitMessage: String {
         "a rootless node has only the user and group IDs 0 to \(idCount - 1) (add more in /etc/subuid and /etc/subgid)"
     }
 
-    /// Why a system call failed here that the machine's root could make; nil for other failures.
+    /// Explains a failure that the host's root would not have had; returns nil for other failures.
     ///
-    /// `call` is as in `SystemError`.
+    /// `call` is `SystemError.call`.
     package func limitation(to call: String, code: Int32) -> String? {
         let setsAttribute = call.hasSuffix("setxattr") || call.hasPrefix("set attribute")
         if code == EINVAL, call.hasSuffix("chown") || call == "fchownat" || setsAttribute { return idLimitMessage }
@@ -43,7 +43,7 @@ package struct UserNamespace: Hashable, Sendable {
             + "nor user.overlay.* before Linux 6.7"
     }
 
-    /// Whether the kernel has this version or a later one.
+    /// Returns whether the kernel has at least this version.
     package static func hasKernel(_ major: Int, _ minor: Int) -> Bool {
         !kernelVersion.lexicographicallyPrecedes([major, minor])
     }

@@ -1,4 +1,4 @@
-/// Why a request that failed may succeed later.
+/// The reason why a failed request may succeed later.
 package enum RetryReason: Sendable, Hashable {
     /// The server is busy or failed, or the connection broke; `retryAfter` is the delay that it asked for.
     case serverError(retryAfter: Duration?)
@@ -26,7 +26,7 @@ package struct Backoff: Sendable {
     private var waited = Duration.zero
     private var failures: [RetryReason] = []
 
-    /// A schedule whose delays add up to `limits.retry`, with at most `attemptsMax` attempts.
+    /// Creates a schedule whose delays add up to `limits.retryTimeout`, with at most `attemptsMax` attempts.
     package init(_ limits: HTTPLimits, attemptsMax: Int = .max) {
         timeout = limits.retryTimeout
         delay = limits.retryDelay
@@ -53,9 +53,9 @@ package struct Backoff: Sendable {
         return next
     }
 
-    /// Sleeps until the next attempt is due; returns false at once when the failure is final.
+    /// Sleeps until the next attempt is due; returns false immediately if the failure is final.
     ///
-    /// `notice` is told `text` around a delay of a second or more.
+    /// `notice` receives `text` before and after a delay of a second or more.
     package mutating func wait(
         after reason: RetryReason?, text: String = "", notice: HTTPRequest.Notice? = nil
     ) async throws -> Bool {

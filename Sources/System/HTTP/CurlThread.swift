@@ -5,7 +5,7 @@ internal import Synchronization
 /// A thread that runs all transfers of a client over one libcurl multi handle.
 // @unchecked: `running` is used on the thread only; libcurl allows `curl_multi_wakeup` from any thread.
 final class CurlThread: @unchecked Sendable {
-    /// How often the limits of silent transfers are looked at.
+    /// The interval between checks of the response and idle timeouts.
     private static let timeoutCheckIntervalMilliseconds: CInt = 500
     private static let idleMilliseconds: CInt = 60_000
     private static let isReady: Bool = curl_global_init(Int(CURL_GLOBAL_DEFAULT)) == CURLE_OK
@@ -44,7 +44,7 @@ final class CurlThread: @unchecked Sendable {
     func start(_ transfer: HTTPTransfer) { submit(.start(transfer)) }
     func resume(_ transfer: HTTPTransfer) { submit(.resume(transfer)) }
 
-    /// Ends a transfer that nobody waits for any more; one that is over stays as it is.
+    /// Cancels a transfer unless it has already finished.
     func end(_ transfer: HTTPTransfer) {
         guard !transfer.isOver else { return }
         transfer.fail(CancellationError())
@@ -53,7 +53,7 @@ final class CurlThread: @unchecked Sendable {
 
     func stop() {
         inbox.withLock { inbox in
-            // The thread frees the handle once it has read this.
+            // The thread frees the handle after it has seen this flag.
             guard !inbox.isStopping else { return }
             inbox.isStopping = true
             curl_multi_wakeup(handle)
@@ -112,7 +112,7 @@ final class CurlThread: @unchecked Sendable {
         }
     }
 
-    /// Ends what libcurl is done with.
+    /// Closes the transfers that libcurl has finished.
     private func closeFinished() {
         var left: CInt = 0
         while let message = curl_multi_info_read(handle, &left) {
@@ -123,7 +123,7 @@ final class CurlThread: @unchecked Sendable {
         }
     }
 
-    /// Ends transfers whose other side has said nothing for too long.
+    /// Fails transfers whose response or idle timeout has expired.
     private func checkTimeouts() {
         let now = ContinuousClock.now
         for transfer in running.values {

@@ -1,7 +1,7 @@
 internal import CCurl
 internal import Foundation
 
-/// libcurl's side of a transfer; lives on the thread of `CurlThread`.
+/// The libcurl state of one transfer; used only on the `CurlThread`.
 final class CurlTransfer {
     private static let bufferBytes = 512 << 10
     private static let httpScheme = "http,https"
@@ -51,16 +51,16 @@ final class CurlTransfer {
         notice(false)
     }
 
-    /// Tells the request that it waits, or waits no more.
+    /// Notifies the request when it starts or stops waiting for the server.
     private func notice(_ isWaiting: Bool) {
         guard isWaiting != isReportedWaiting else { return }
         isReportedWaiting = isWaiting
         transfer.request.waiting?("waiting for " + Self.host(of: transfer.request.url), !isWaiting)
     }
 
-    // MARK: The end
+    // MARK: Timeouts and errors
 
-    /// Why the transfer has to end now, as the other side keeps it waiting.
+    /// Returns an error if the transfer has waited too long for the server.
     func timeoutError(at now: ContinuousClock.Instant) -> HTTPError? {
         guard !transfer.isBlockedLocally else {
             recordActivity()
@@ -68,7 +68,7 @@ final class CurlTransfer {
         }
         let wait = now - lastActivity
         if wait >= limits.noticeDelay { notice(true) }
-        // libcurl has the limit of connecting.
+        // libcurl enforces the connect timeout.
         guard isSent else { return nil }
         let usual = hasResponse ? limits.idleTimeout : limits.responseTimeout
         let limit = transfer.request.transfersBlob && !hasBody ? max(usual, limits.blobTimeout) : usual
@@ -90,7 +90,7 @@ final class CurlTransfer {
             return .failure(HTTPError(.connect, "connection refused"))
         }
         if code == CURLE_COULDNT_RESOLVE_HOST, !isSent {
-            // Clients search for these words of Go's.
+            // Clients match Go's error message.
             let name = Self.host(of: transfer.request.url).prefix { $0 != ":" }
             return .failure(HTTPError(.connect, "dial tcp: lookup \(name): no such host", retryReason: .unknownHost))
         }
@@ -167,7 +167,7 @@ final class CurlTransfer {
         set(CURLOPT_URL, request.url)
         set(CURLOPT_PROTOCOLS_STR, Self.httpScheme)
         if request.acceptsGzip { set(CURLOPT_ACCEPT_ENCODING, "gzip") }
-        // No waiting for "100 Continue": who is sent a body has been asked before.
+        // Do not wait for "100 Continue": an earlier request has already checked the server.
         var headers = request.headers.map { $0.value.isEmpty ? "\($0.name);" : "\($0.name): \($0.value)" } + ["Expect:"]
         switch (request.method, request.body) {
         case ("GET", nil): set(CURLOPT_HTTPGET, 1)
@@ -185,7 +185,7 @@ final class CurlTransfer {
     private func setConnection() {
         set(CURLOPT_NOSIGNAL, 1)
         set(CURLOPT_BUFFERSIZE, Self.bufferBytes)
-        // Each time it is empty counts as a sign of life: small enough for slow lines.
+        // Each refill resets the idle timeout, so the buffer must be small enough for slow links.
         set(CURLOPT_UPLOAD_BUFFERSIZE, 64 << 10)
         set(CURLOPT_SUPPRESS_CONNECT_HEADERS, 1)
         // Detects a dead host in about a minute, also while the long timeout of a blob applies.
@@ -225,12 +225,12 @@ final class CurlTransfer {
         if let key = trust.key { set(CURLOPT_SSLKEY, key) }
     }
 
-    // MARK: The head
+    // MARK: Response headers
 
     private func receivedLine(_ line: UnsafeRawBufferPointer) {
         recordActivity()
         guard let head = lines.take(String(decoding: line, as: UTF8.self)) else { return }
-        // libcurl would also undo `x-gzip`, which servers write for archives that are to stay packed.
+        // libcurl would also decode `x-gzip`, which servers send for archives that must stay compressed.
         let encoding = head.headers.last { $0.name.lowercased() == "content-encoding" }?.value.lowercased()
         if encoding != "gzip" { set(CURLOPT_HTTP_CONTENT_DECODING, 0) }
         hasResponse = true
@@ -238,13 +238,13 @@ final class CurlTransfer {
     }
 }
 
-/// Joins the lines of heads, and leaves out those that are followed by another, such as `100 Continue`.
+/// Collects header lines, and skips interim responses such as `100 Continue`.
 private struct HeaderParser {
     private var status = 0
     private var reason = ""
     private var headers: [(name: String, value: String)] = []
 
-    /// The head, when `line` ends the one that counts.
+    /// Returns the status and headers if `line` ends those of the final response.
     mutating func take(_ line: String) -> HTTPTransfer.Head? {
         let line = line.trimmingCharacters(in: .whitespacesAndNewlines)
         if line.hasPrefix("HTTP/") {

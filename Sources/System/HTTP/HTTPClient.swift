@@ -1,4 +1,4 @@
-/// Sends HTTP requests, any number at once, over libcurl on one thread of its own.
+/// Sends concurrent HTTP requests with libcurl on a dedicated thread.
 package final class HTTPClient: Sendable {
     private static let pieceBytes = 512 << 10
 
@@ -11,14 +11,14 @@ package final class HTTPClient: Sendable {
 
     deinit { thread.stop() }
 
-    /// Ends all transfers and closes all connections; nothing may be sent afterwards.
+    /// Cancels all transfers and closes all connections; later requests fail.
     package func shutdown() { thread.stop() }
 
-    /// Sends a request and returns the head of its answer, after redirects.
+    /// Sends a request, follows redirects, and returns when the response headers have arrived.
     ///
-    /// - Throws: `HTTPFailure`, what reading the body threw, or `CancellationError`.
+    /// - Throws: `HTTPError`, an error from reading the request body, or `CancellationError`.
     package func send(_ request: HTTPRequest) async throws -> HTTPResponse {
-        // Not left to libcurl, because each URL needs its own choice of proxy.
+        // libcurl does not follow redirects itself, because the proxy is chosen for each URL.
         var request = request
         for _ in 0...HTTPLimits.redirectsMax {
             let response = try await sendOnce(request)
@@ -64,7 +64,7 @@ package final class HTTPClient: Sendable {
             body: HTTPResponseBody(owner: owner))
     }
 
-    /// Gives the bytes of a body as the connection takes them, until there is an answer.
+    /// Supplies the request body as the connection consumes it, until the response arrives.
     private func feed(_ transfer: HTTPTransfer, _ body: HTTPBody) async {
         while let bodyRead = await transfer.nextBodyRead() {
             do {

@@ -26,7 +26,8 @@ package struct HTTPEnvironment: Sendable {
         trustsSystem = file.isEmpty || directories.isEmpty
     }
 
-    /// Only the certificates of a file: libcurl rejects a whole bundle for one block that it cannot parse.
+    /// Returns only the certificates of a file, because libcurl rejects a whole bundle for one block that it cannot
+    /// parse.
     private static func certificates(in path: String) -> [String] {
         guard let data = FileManager.default.contents(atPath: path) else { return [] }
         let (begin, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----")

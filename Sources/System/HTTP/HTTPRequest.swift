@@ -1,22 +1,22 @@
-/// One request, with everything that its connection needs.
+/// An HTTP request with its connection options.
 package struct HTTPRequest: Sendable {
-    /// `GET`, `HEAD`, `POST`, `PUT` and their like.
+    /// The method, such as `GET`.
     package var method: String
     package var url: String
-    /// Names and values; an `Authorization` is not sent to another host that the answer redirects to.
+    /// The headers; `Authorization` is dropped on a redirect to another origin.
     package var headers: [(name: String, value: String)]
     package var body: HTTPBody?
     package var trust: HTTPTrust
-    /// Say that gzip is understood, and undo it; what is encoded otherwise comes as it is.
+    /// Whether to accept and decode gzip; other content encodings are passed through.
     package var acceptsGzip = false
     /// Whether `HTTPClient.send` follows redirects, or returns them.
     package var followsRedirects = true
-    /// Whether the server may have to fetch or store a large blob before it responds; see `HTTPLimits.blob`.
+    /// Whether the server may have to fetch or store a large blob before it responds; see `HTTPLimits.blobTimeout`.
     package var transfersBlob = false
-    /// Told when the other side keeps the request waiting, and when that is over.
+    /// Called when the request starts and stops waiting for the server.
     package var waiting: Notice?
 
-    /// `text` says for what the request waits.
+    /// A callback whose `text` describes what the request is waiting for.
     package typealias Notice = @Sendable (_ text: String, _ isOver: Bool) -> Void
 
     package init(_ method: String = "GET", url: String, body: HTTPBody? = nil) {
@@ -27,15 +27,15 @@ package struct HTTPRequest: Sendable {
         trust = HTTPTrust()
     }
 
-    /// Sets a header in place of those of the same name.
+    /// Sets a header, replacing any with the same name.
     package mutating func set(_ name: String, _ value: String) {
         headers.removeAll { $0.name.lowercased() == name.lowercased() }
         headers.append((name, value))
     }
 
-    /// The request that follows a redirect; nil when `answer` is none.
+    /// Returns the request that follows a redirect, or nil if `response` is not one.
     ///
-    /// Credentials do not go to another origin.
+    /// Credentials are not sent to another origin.
     package func redirected(by response: HTTPResponse) throws(HTTPError) -> HTTPRequest? {
         guard [301, 302, 303, 307, 308].contains(response.status), let location = response.header("Location") else {
             return nil
@@ -53,11 +53,11 @@ package struct HTTPRequest: Sendable {
     }
 }
 
-/// Bytes to send, readable from any place, as often as a request is repeated.
+/// A request body with random access, so that the request can be retried.
 package struct HTTPBody: Sendable {
     /// Length in bytes.
     package var size: Int64
-    /// At most `count` bytes at `offset`; none only at the end.
+    /// Reads at most `count` bytes at `offset`; the result is empty only at the end.
     package var read: @Sendable (_ offset: Int64, _ count: Int) throws -> [UInt8]
 
     package init(size: Int64, read: @escaping @Sendable (_ offset: Int64, _ count: Int) throws -> [UInt8]) {
@@ -65,15 +65,15 @@ package struct HTTPBody: Sendable {
         self.read = read
     }
 
-    /// Bytes in memory.
+    /// Creates a body from bytes in memory.
     package init(_ bytes: [UInt8]) {
         self.init(size: Int64(bytes.count)) { offset, count in Array(bytes.dropFirst(Int(offset)).prefix(count)) }
     }
 }
 
-/// Whom a TLS connection trusts, and as whom it shows itself.
+/// The trusted certificate authorities and the client certificate of a TLS connection.
 package struct HTTPTrust: Sendable, Hashable {
-    /// Accept any certificate.
+    /// Whether to skip the verification of the server's certificate.
     package var isInsecure = false
     /// Certificate authorities in PEM form, in addition to the system's.
     package var authorities: [UInt8] = []
@@ -86,24 +86,24 @@ package struct HTTPTrust: Sendable, Hashable {
 
 /// Timeouts, retries and other bounds of outgoing requests (`[http-client]` in the configuration file).
 package struct HTTPLimits: Sendable, Hashable {
-    /// Redirects that one request follows.
+    /// The maximum number of redirects for one request.
     package static let redirectsMax = 10
 
-    /// From the look-up of the name to the end of the TLS handshake.
+    /// The time from the DNS lookup to the end of the TLS handshake.
     package var connectTimeout: Duration
-    /// From the request to the first byte of its answer.
+    /// The time from the request to the first byte of the response.
     package var responseTimeout: Duration
-    /// Between two pieces of a body, either way.
+    /// The time without progress on a request or response body.
     package var idleTimeout: Duration
-    /// Replaces both, until the first byte of the response body, for a request that transfers a blob.
+    /// Replaces the response and idle timeouts of a blob transfer until the first byte of the response body.
     package var blobTimeout = Duration.seconds(600)
     /// The sum of the delays between the attempts of one operation; zero disables retries.
     package var retryTimeout = Duration.seconds(30)
-    /// The first of these delays; each further one doubles.
+    /// The delay before the first retry; each further delay doubles.
     package var retryDelay = Duration.milliseconds(250)
-    /// Wait after which `HTTPRequest.waiting` is told.
+    /// The wait after which `HTTPRequest.waiting` is called.
     package var noticeDelay: Duration
-    /// Connections to one host; further requests wait for one of them.
+    /// The maximum number of connections to one host; further requests are queued.
     package var connectionsPerHostMax: Int
 
     package init(
@@ -118,23 +118,23 @@ package struct HTTPLimits: Sendable, Hashable {
     }
 }
 
-/// Why a request got no answer, or not all of it.
+/// A failure to get a complete response.
 package struct HTTPError: Error, Sendable, Hashable, CustomStringConvertible {
     package enum Kind: Sendable, Hashable {
-        /// The name has no address, nobody listens, or the connection did not open in time.
+        /// The DNS lookup failed, the connection was refused, or the connect timeout expired.
         case connect
-        /// TLS could not be agreed on.
+        /// The TLS handshake failed.
         case tls
-        /// It accepted the connection and then said nothing for the time allowed.
+        /// The server accepted the connection, and then the response or idle timeout expired.
         case timedOut
-        /// The connection broke, or the answer made no sense.
+        /// The connection broke, or the response was malformed.
         case broken
-        /// The request itself cannot be sent: a malformed address, a file that cannot be read.
+        /// The request cannot be sent, for example because of a malformed URL or an unreadable body.
         case request
     }
 
     package var kind: Kind
-    /// What happened, without the address.
+    /// The error message, without the URL.
     package var description: String
     /// Nil when the same request would fail again.
     package var retryReason: RetryReason?

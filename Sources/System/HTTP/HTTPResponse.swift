@@ -1,20 +1,20 @@
 internal import CCurl
 internal import Glibc
 
-/// An answer: its head, and a body that comes while it is read.
+/// An HTTP response whose body is streamed.
 ///
-/// The transfer ends when the answer is released, whether its body was read or not.
+/// Releasing the response cancels the transfer if the body has not been read to its end.
 package struct HTTPResponse: Sendable {
-    /// The URL that answered, after redirects.
+    /// The final URL, after redirects.
     package let url: String
     package let status: Int
-    /// The server's words for the status; HTTP/2 has none.
+    /// The reason phrase; empty with HTTP/2.
     package let reason: String
-    /// In the order of the answer.
+    /// The headers in the order received.
     package let headers: [(name: String, value: String)]
     package let body: HTTPResponseBody
 
-    /// The first value of a header.
+    /// Returns the first value of a header.
     package func header(_ name: String) -> String? { values(of: name).first }
 
     package func values(of name: String) -> [String] {
@@ -22,7 +22,7 @@ package struct HTTPResponse: Sendable {
         return headers.filter { $0.name.lowercased() == name }.map(\.value)
     }
 
-    /// Why the same request may succeed later, with the delay of `Retry-After` (RFC 9110 §10.2.3); nil for a final status.
+    /// The reason to retry, with the delay of `Retry-After` (RFC 9110 §10.2.3); nil for a final status.
     package var retryReason: RetryReason? {
         guard status == 408 || status == 429 || status >= 500 && status != 501 && status != 505 else { return nil }
         guard let text = header("Retry-After") else { return .serverError(retryAfter: nil) }
@@ -38,9 +38,7 @@ package struct HTTPResponse: Sendable {
     }
 }
 
-/// A body in pieces, each once.
-///
-/// The sender waits while nobody reads.
+/// A response body that can be iterated once; the download pauses while it is not being read.
 package struct HTTPResponseBody: AsyncSequence, Sendable {
     package typealias Element = [UInt8]
     let owner: TransferOwner
@@ -53,7 +51,7 @@ package struct HTTPResponseBody: AsyncSequence, Sendable {
     package func makeAsyncIterator() -> Iterator { Iterator(owner: owner) }
 }
 
-/// Ends its transfer when nobody has the answer any more.
+/// Cancels its transfer when the response is released.
 final class TransferOwner: Sendable {
     private let transfer: HTTPTransfer
     private let thread: CurlThread

@@ -1,10 +1,10 @@
 internal import Synchronization
 
-/// One request under way: what its task and curl's thread know in common.
+/// The state of one request that its task and the `CurlThread` share.
 final class HTTPTransfer: Sendable {
-    /// Bytes of an answer that wait for their reader; the sender waits beyond it.
+    /// The maximum number of buffered response bytes; the download pauses above it.
     static let bufferedMax = 1 << 20
-    /// Pieces that come one after the other are joined up to this size.
+    /// Consecutive chunks are merged up to this size.
     private static let pieceBytesMax = 256 << 10
 
     struct Head: Sendable {
@@ -13,7 +13,7 @@ final class HTTPTransfer: Sendable {
         var headers: [(name: String, value: String)]
     }
 
-    /// A place in a body that has to be sent; the round changes when the place is left for another.
+    /// A position in the request body to read from; `round` changes with each rewind.
     struct BodyRead: Sendable, Equatable {
         var offset: Int64
         var round: Int
@@ -30,7 +30,7 @@ final class HTTPTransfer: Sendable {
 
         var outgoing: [UInt8] = []
         var outgoingStart = 0
-        /// Where the next piece to be sent begins, and whether somebody is at it.
+        /// The position of the next read of the request body.
         var bodyRead = BodyRead(offset: 0, round: 0)
         var needsBodyRead = true
         var bodyReadWaiter: CheckedContinuation<BodyRead?, Never>?
@@ -44,7 +44,7 @@ final class HTTPTransfer: Sendable {
 
     var isOver: Bool { state.withLock { $0.outcome != nil } }
 
-    // MARK: The task's side
+    // MARK: Called by the task
 
     func head() async throws -> Head {
         try await withCheckedThrowingContinuation { continuation in
@@ -58,7 +58,7 @@ final class HTTPTransfer: Sendable {
         }
     }
 
-    /// The next bytes of the answer, nil at its end; `resume` lets the sender go on after it had to wait.
+    /// Returns the next chunk of the response, or nil at its end; calls `resume` to continue a paused download.
     func nextPiece(resume: () -> Void) async throws -> [UInt8]? {
         let isDue = state.withLock { state in
             guard state.isReceivingPaused, state.buffered <= Self.bufferedMax / 2 else { return false }
@@ -85,7 +85,7 @@ final class HTTPTransfer: Sendable {
         }
     }
 
-    /// The next place of the body that has to be read; nil when no more is wanted.
+    /// Returns the next position of the request body to read, or nil if no more is needed.
     func nextBodyRead() async -> BodyRead? {
         await withCheckedContinuation { continuation in
             let known: BodyRead?? = state.withLock { state in
@@ -104,7 +104,7 @@ final class HTTPTransfer: Sendable {
     func supply(_ bytes: [UInt8], for bodyRead: BodyRead) {
         state.withLock { state in
             guard state.bodyRead == bodyRead else { return }
-            // Who asked meanwhile asked for these.
+            // These bytes also satisfy any read that was requested in the meantime.
             state.needsBodyRead = false
             state.outgoing = bytes
             state.outgoingStart = 0
@@ -112,7 +112,7 @@ final class HTTPTransfer: Sendable {
         }
     }
 
-    // MARK: The thread's side
+    // MARK: Called by the curl thread
 
     func received(_ head: Head) {
         let (reader, feeder) = state.withLock { state in
@@ -124,7 +124,7 @@ final class HTTPTransfer: Sendable {
         feeder?.resume(returning: nil)
     }
 
-    /// Takes bytes of the answer; false when the sender has to wait for the reader.
+    /// Buffers response bytes; returns false if the download must pause until the reader catches up.
     func received(_ bytes: UnsafeRawBufferPointer) -> Bool {
         state.withLock { state in
             guard state.buffered < Self.bufferedMax else {
@@ -144,7 +144,7 @@ final class HTTPTransfer: Sendable {
         }
     }
 
-    /// Hands what has come to who waits for it.
+    /// Passes a buffered chunk to the waiting reader.
     func flush() {
         let ready = state.withLock { state -> (CheckedContinuation<[UInt8]?, any Error>, [UInt8])? in
             guard !state.pieces.isEmpty, let reader = state.pieceWaiter else { return nil }
@@ -156,7 +156,7 @@ final class HTTPTransfer: Sendable {
         if let (reader, piece) = ready { reader.resume(returning: piece) }
     }
 
-    /// Fills `buffer` with the next bytes of the request's body; nil when they have yet to be read.
+    /// Fills `buffer` from the request body; returns nil if the next bytes have not been read yet.
     func take(into buffer: UnsafeMutableRawBufferPointer) -> Int? {
         let (count, feeder) = state.withLock { state -> (Int?, (CheckedContinuation<BodyRead?, Never>, BodyRead)?) in
             let count = min(buffer.count, state.outgoing.count - state.outgoingStart)
@@ -180,7 +180,7 @@ final class HTTPTransfer: Sendable {
         return count
     }
 
-    /// Sends the body from another place on: a redirect or a connection that broke wants it again.
+    /// Restarts the request body at `offset`, after a redirect or a broken connection.
     func rewind(to offset: Int64) {
         state.withLock { state in
             state.outgoing = []
@@ -189,10 +189,10 @@ final class HTTPTransfer: Sendable {
         }
     }
 
-    /// Whether it waits for its own side: for the reader of the answer, or for bytes to send.
+    /// Whether the transfer is waiting for the response's reader or for the request body, rather than for the server.
     var isBlockedLocally: Bool {
         state.withLock { state in
-            // After the answer's head nobody reads more of the body.
+            // The request body is no longer read once the response headers have arrived.
             state.isReceivingPaused
                 || state.head == nil && state.isSendingPaused && state.outgoingStart == state.outgoing.count
         }
@@ -202,9 +202,9 @@ final class HTTPTransfer: Sendable {
 
     func fail(_ error: any Error) { finish(.failure(error)) }
 
-    /// Ends it: the first word counts.
+    /// Finishes the transfer; only the first call has an effect.
     ///
-    /// What has come before a failure can still be read.
+    /// Bytes that arrived before a failure can still be read.
     func finish(_ outcome: Result<Void, any Error>) {
         let waiting = state.withLock { state -> State? in
             guard state.outcome == nil else { return nil }

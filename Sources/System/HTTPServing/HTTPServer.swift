@@ -3,29 +3,29 @@ internal import Glibc
 internal import Synchronization
 internal import Tasks
 
-/// Answers `GET` and `HEAD` requests of HTTP/1.1 on one socket, by libmicrohttpd.
+/// Serves HTTP/1.1 `GET` and `HEAD` requests on one socket, using libmicrohttpd.
 ///
-/// Each connection has a thread, which sleeps while a task makes the response. Without connections there is one thread.
+/// Each connection has a thread, which sleeps while a task produces the response. An idle server has one thread.
 package final class HTTPServer: Sendable {
-    /// Makes the response to a request.
+    /// Produces the response to a request.
     package typealias Handler = @Sendable (HTTPServerRequest) async -> HTTPServerResponse
 
-    /// Says which clients get answers.
+    /// The clients that may send requests.
     package enum Access: Sendable {
-        /// All that ask for this machine by a name of loopback.
+        /// Clients whose `Host` header is a loopback name.
         case loopback
         case everybody
-        /// TLS, and clients with a certificate that the authority signed; the values are PEM texts.
+        /// TLS clients with a certificate signed by the authority; the values are PEM texts.
         case certified(authority: String, certificate: String, key: String)
     }
 
-    /// The library has refused to start, or to load certificates.
+    /// libmicrohttpd failed to start or to load the certificates.
     package struct StartError: Error, CustomStringConvertible {
         package let description: String
     }
 
     private struct Daemon {
-        /// The library's handle as a number, which may pass between threads.
+        /// The library's handle as an integer, which is `Sendable`.
         var handle: Int
         /// PEM texts, which the library may read as long as it runs.
         var texts: [Int]
@@ -34,10 +34,9 @@ package final class HTTPServer: Sendable {
     private let responder: Responder
     private let daemon: Mutex<Daemon?>
 
-    /// Begins to serve a listening socket, which belongs to the server from now on.
+    /// Starts to serve a listening socket and takes ownership of it.
     ///
-    /// `stop` has to follow.
-    /// Everybody may ask for `openPaths`, whatever `access` says.
+    /// The caller must call `stop`. `openPaths` are served to all clients, regardless of `access`.
     package init(
         listening socket: Int32, access: Access, openPaths: Set<String> = [], limits: HTTPServerLimits = HTTPServerLimits(),
         handler: @escaping Handler
@@ -47,7 +46,7 @@ package final class HTTPServer: Sendable {
         if case .certified(let authority, let certificate, let key) = access {
             texts = [strdup(authority), strdup(certificate), strdup(key)]
         }
-        // The library's own limit leaves room for evicted connections whose threads have not ended yet.
+        // The library's limit is higher, because the threads of evicted connections may not have exited yet.
         let handle = peerbuild_http_start(
             socket, Responder.callback, Responder.connectionCallback, Unmanaged.passUnretained(responder).toOpaque(),
             UInt32(3 * limits.connectionsMax), limits.headBytesMax, UInt32(limits.idleSeconds), texts[0], texts[1],

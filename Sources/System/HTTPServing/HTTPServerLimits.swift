@@ -1,24 +1,23 @@
 internal import Admission
 
-/// The bounds of an `HTTPServer`: whoever looks at a node cannot make it grow.
+/// The limits of an `HTTPServer`, which bound the resources that clients can consume.
 package struct HTTPServerLimits: Sendable {
-    /// Each has a thread; for one more, a connection that is not being answered is evicted (`EvictionQueue`).
+    /// The maximum number of connections, each with a thread; beyond it, an idle one is evicted (`EvictionQueue`).
     package var connectionsMax = DescriptorLimit.share(256, atMostOneIn: 16)
-    /// Responses that are streams; more get status 503.
+    /// The maximum number of streaming responses; further ones get status 503.
     ///
-    /// Fewer than the connections, so that probes and scrapes get through.
+    /// It is below the connection limit, so that health probes and metric scrapes get through.
     package var streamsMax = DescriptorLimit.share(64, atMostOneIn: 64)
-    /// Request line and headers; more gets status 431 or 414.
+    /// The maximum size of the request line and headers; larger requests get status 431 or 414.
     ///
     /// Browsers send the cookies of all programs on `localhost`.
     package var headBytesMax = 32 << 10
-    /// A connection is closed when its client sends nothing for so long, or takes none of the bytes that wait for it.
+    /// The idle timeout: a connection is closed if its client neither sends nor accepts bytes for this long.
     package var idleSeconds = 30
-    /// A handler that has no response by then is cancelled, and the client gets status 503.
+    /// The time after which a handler is cancelled and the client gets status 503.
     package var responseTimeoutSeconds = 30
-    /// The writer of a stream waits while so many bytes have not gone to the socket.
+    /// The maximum number of bytes that a stream buffers before its writer waits.
     package var unsentBytesMax = 64 << 10
 
-    /// The defaults.
     package init() {}
 }

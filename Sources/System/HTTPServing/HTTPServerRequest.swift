@@ -1,13 +1,11 @@
-/// The head of a client's request.
-///
-/// The server takes `GET` and `HEAD` only, so there is no body.
+/// A request to an `HTTPServer`; it has no body, because only `GET` and `HEAD` are served.
 package struct HTTPServerRequest: Sendable {
     package var method: String
-    /// Begins with a slash; percent escapes are decoded.
+    /// The percent-decoded path, starting with a slash.
     package var path: String
-    /// Decoded; of several values with one name the last counts.
+    /// The decoded query parameters; the last of several values wins.
     package var query: [String: String]
-    /// By lower-case name.
+    /// The headers, by lower-case name.
     package var headers: [String: String]
 
     package init(method: String = "GET", path: String, query: [String: String] = [:], headers: [String: String] = [:]) {
@@ -17,10 +15,10 @@ package struct HTTPServerRequest: Sendable {
         self.headers = headers
     }
 
-    /// Whether the client has asked for this machine by a name that nobody else can give out.
+    /// Whether the `Host` header is `localhost` or a loopback address.
     ///
-    /// A web site can point its own name at 127.0.0.1 (DNS rebinding); the browser then sends that name. The port does not
-    /// count, because tunnels change it.
+    /// This check prevents DNS rebinding: a web site can point its own name at 127.0.0.1, but the browser then sends
+    /// that name. The port is ignored, because tunnels change it.
     package var hasLoopbackHost: Bool {
         guard let host = headers["host"]?.lowercased() else { return true }  // Browsers always send one.
         if host == "[::1]" || host.hasPrefix("[::1]:") { return true }

@@ -1,14 +1,14 @@
-/// The answer to a request.
+/// A response of an `HTTPServer`.
 package struct HTTPServerResponse: Sendable {
-    /// The bytes behind the head.
     package enum Body: Sendable {
         case bytes([UInt8])
-        /// Written bit by bit; the body ends when the closure does. Its task is cancelled when the client goes.
+        /// A streamed body that ends when the closure returns; its task is cancelled if the client disconnects.
         case stream(@Sendable (ResponseStream) async throws -> Void)
     }
 
     package var status: Int
-    /// The server adds the length, `X-Content-Type-Options: nosniff` and, if there is none, `Cache-Control: no-store`.
+    /// The headers; the server adds the length, `X-Content-Type-Options: nosniff` and a default `Cache-Control:
+    /// no-store`.
     package var headers: [String: String]
     package var body: Body
 
@@ -20,7 +20,7 @@ package struct HTTPServerResponse: Sendable {
         self.body = body
     }
 
-    /// One line of plain text.
+    /// Returns a response with one line of plain text.
     package static func text(_ line: String, status: Int = 200) -> HTTPServerResponse {
         HTTPServerResponse(status: status, type: "text/plain; charset=utf-8", body: .bytes(Array((line + "\n").utf8)))
     }

@@ -1,9 +1,9 @@
 internal import CMicroHTTPD
 internal import Synchronization
 
-/// The part of a server that runs on the threads of its connections.
+/// The part of an `HTTPServer` that runs on the connection threads.
 final class Responder: Sendable {
-    /// The library asks a stream for so many bytes at once.
+    /// The number of bytes that libmicrohttpd reads from a stream at once.
     private static let blockBytes = 16 << 10
 
     private let access: HTTPServer.Access
@@ -23,14 +23,14 @@ final class Responder: Sendable {
         connections = HTTPServerConnections(limit: limits.connectionsMax)
     }
 
-    /// The library calls it before a connection's thread starts, and before it closes the socket.
+    /// Called by libmicrohttpd before a connection's thread starts, and before it closes the socket.
     static let connectionCallback: MHD_NotifyConnectionCallback = { context, connection, _, event in
         guard let context, let connection else { return }
         let connections = Unmanaged<Responder>.fromOpaque(context).takeUnretainedValue().connections
         if event == peerbuild_http_started { connections.opened(connection) } else { connections.closed(connection) }
     }
 
-    /// The library calls it with the head of a request, with each part of its body, and at its end.
+    /// Called by libmicrohttpd with a request's headers, with each part of its body, and at its end.
     static let callback: MHD_AccessHandlerCallback = { context, connection, path, method, _, _, bodyBytes, requestContext in
         guard let context, let connection, let path, let method, let requestContext, bodyBytes?.pointee == 0 else {
             return peerbuild_http_no
@@ -41,7 +41,7 @@ final class Responder: Sendable {
             query: Responder.values(peerbuild_http_query, of: connection),
             headers: Responder.values(peerbuild_http_header, of: connection))
         guard requestContext.pointee == nil else { return responder.handle(request, on: connection) }
-        // A response at the first call ends the connection, and no body is read.
+        // Responding in the first call closes the connection without reading a body.
         if let rejection = responder.rejection(of: request, on: connection) {
             return responder.send(rejection, on: connection)
         }
@@ -136,9 +136,9 @@ final class Responder: Sendable {
     }
 }
 
-/// One request at its connection's thread.
+/// One request on its connection's thread.
 ///
-/// Its task is cancelled when the library lets go of it. Until then its connection is not evicted.
+/// Its task is cancelled when libmicrohttpd releases it. Until then, the connection cannot be evicted.
 private final class Exchange {
     private let stream: ResponseStream
     private let task: Task<Void, Never>
@@ -166,7 +166,7 @@ private final class Exchange {
 
     func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(idleSeconds)) }
 
-    /// A response of unknown length that reads the stream, and keeps this exchange.
+    /// Creates a response of unknown length that reads the stream and retains this exchange.
     func response(blockBytes: Int) -> OpaquePointer? {
         let kept = Unmanaged.passRetained(self)
         let response = MHD_create_response_from_callback(

@@ -2,7 +2,7 @@ internal import CLinux
 internal import Glibc
 internal import Synchronization
 
-/// Carries a response from the task that makes it to the thread of its connection.
+/// Passes a response from the task that produces it to the connection's thread.
 package final class ResponseStream: Sendable {
     /// The outcome of a wait for bytes.
     enum Reading {
@@ -14,7 +14,7 @@ package final class ResponseStream: Sendable {
     private struct State {
         var head: HTTPServerResponse?
         var unsent: [UInt8] = []
-        /// Whether the writer has ended well; nil while it is at work.
+        /// Whether the writer finished without an error; nil while it is running.
         var succeeded: Bool?
         var isClosed = false
         var writers: [CheckedContinuation<Void, Never>] = []
@@ -25,7 +25,7 @@ package final class ResponseStream: Sendable {
     /// An eventfd that wakes the thread.
     private let wakeup: Int32
 
-    /// Nil when the process has no descriptor left.
+    /// Fails if the process is out of file descriptors.
     init?(unsentBytesMax: Int) {
         let wakeup = eventfd(0, Int32(EFD_CLOEXEC | EFD_NONBLOCK))
         guard wakeup >= 0 else { return nil }
@@ -35,13 +35,13 @@ package final class ResponseStream: Sendable {
 
     deinit { _ = Glibc.close(wakeup) }
 
-    // MARK: The task's side
+    // MARK: Called by the task
 
-    /// Sends bytes, in one piece; waits first while the client is behind.
+    /// Appends bytes atomically, waiting first if the buffer is full.
     ///
-    /// Several tasks may write.
+    /// Several tasks may write concurrently.
     ///
-    /// - Throws: `CancellationError` when the client has gone, or the task is cancelled.
+    /// - Throws: `CancellationError` if the client has disconnected or the task is cancelled.
     package func write(_ bytes: [UInt8]) async throws {
         while true {
             try Task.checkCancellation()
@@ -94,20 +94,20 @@ package final class ResponseStream: Sendable {
         for writer in writers { writer.resume() }
     }
 
-    // MARK: The thread's side
+    // MARK: Called by the connection's thread
 
-    /// Blocks until the handler has answered; nil after the time, or when the socket is shut down.
+    /// Blocks until the handler has responded; returns nil on timeout or if the socket is shut down.
     func head(socket: Int32, seconds: Int) -> HTTPServerResponse? {
         let deadline = ContinuousClock.now + .seconds(seconds)
         while true {
             if let head = state.withLock({ $0.head.take() }) { return head }
             let left = Int32((deadline - .now) / .milliseconds(1))
-            // A client may close its sending half and still wait for the answer.
+            // A client may half-close the connection and still wait for the response.
             guard left > 0, wait(socket: socket, for: 0, milliseconds: left) else { return nil }
         }
     }
 
-    /// Blocks until there are bytes, the writer has ended or the client has gone.
+    /// Blocks until bytes are available, the writer has finished or the client has disconnected.
     func read(into buffer: UnsafeMutableRawBufferPointer, socket: Int32) -> Reading {
         while true {
             let (count, succeeded) = state.withLock { state in
@@ -125,7 +125,7 @@ package final class ResponseStream: Sendable {
         }
     }
 
-    /// Nobody reads any more.
+    /// Marks the reader as gone, which fails all writers.
     func close() {
         state.withLock { $0.isClosed = true }
         wakeWriters()
@@ -134,7 +134,7 @@ package final class ResponseStream: Sendable {
     /// `POLLRDHUP`, which Swift's module of the C library lacks.
     private static let peerHasClosed: Int16 = 0x2000
 
-    /// False when the socket has one of the events, or has failed.
+    /// Waits for a wakeup; returns false if the socket has one of the events or has failed.
     private func wait(socket: Int32, for events: Int16, milliseconds: Int32) -> Bool {
         var watched = [
             pollfd(fd: socket, events: events, revents: 0), pollfd(fd: wakeup, events: Int16(POLLIN), revents: 0),

@@ -2,7 +2,7 @@ internal import CLinux
 package import Files
 internal import Synchronization
 
-/// What a step may do with device nodes of a kind.
+/// A rule of the device cgroup that allows access to device nodes.
 ///
 /// Sources: OCI runtime spec, "Allowed Device list"; kernel documentation, cgroup-v1/devices and `linux/bpf.h`.
 package struct DeviceRule: Equatable, Sendable {
@@ -12,13 +12,13 @@ package struct DeviceRule: Equatable, Sendable {
     }
 
     package var type: NodeType
-    /// Nil is any.
+    /// Nil matches any number.
     package var major: Int64?
     package var minor: Int64?
-    /// Of `r`, `w` and `m` for making the node.
+    /// A combination of `r` (read), `w` (write) and `m` (mknod).
     package var access = "rwm"
 
-    /// Making any node is allowed, opening only the harmless ones.
+    /// The default rules: a step may create any device node, but open only harmless ones.
     ///
     /// These are null, zero, full, random, urandom, tty, console, ptmx and pseudo terminals.
     package static let ofSteps: [DeviceRule] =
@@ -27,13 +27,13 @@ package struct DeviceRule: Equatable, Sendable {
         + [0, 1, 2].map { DeviceRule(type: .character, major: 5, minor: $0) }
         + [DeviceRule(type: .character, major: 136)]
 
-    /// As `devices.allow` of a v1 group takes it.
+    /// The rule in the format of `devices.allow` of cgroup v1.
     package var line: String {
         let numbers = [major, minor].map { $0.map(String.init) ?? "*" }
         return "\(type.rawValue) \(numbers[0]):\(numbers[1]) \(access)"
     }
 
-    /// As the program of a v2 group takes it.
+    /// The rule as input for the eBPF program of cgroup v2.
     private var raw: linux_device_rule {
         var bits: UInt32 = 0
         for (letter, bit) in [("m", 1), ("r", 2), ("w", 4)] as [(Character, UInt32)] where access.contains(letter) {

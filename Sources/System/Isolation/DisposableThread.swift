@@ -2,9 +2,9 @@ internal import Files
 internal import Glibc
 internal import Tasks
 
-/// Threads for work that changes them for good.
+/// Runs work that changes its thread permanently, such as entering a namespace.
 package enum DisposableThread {
-    /// Runs `body` on a new thread that does nothing afterwards, and waits for it.
+    /// Runs `body` on a new thread that exits afterwards, and waits for it.
     package static func run<Value: Sendable>(_ body: @escaping @Sendable () throws -> Value) throws -> Value {
         let caller = pthread_self()
         return try BlockingThread.begin {

@@ -2,23 +2,23 @@ internal import CLinux
 package import Files
 internal import Glibc
 
-/// A network namespace without a name: it lives as long as this object, or as processes that run in it.
+/// An anonymous network namespace, which exists as long as this object or a process in it.
 ///
-/// So nothing of it outlives a node that is killed, and neither do the links that lead out of it.
+/// If the node is killed, the kernel therefore removes the namespace and its veth links.
 package final class NetworkNamespace: Sendable {
     package let descriptor: FileDescriptor
 
     private init(_ descriptor: FileDescriptor) { self.descriptor = descriptor }
 
-    /// Where programs find it while this process runs.
+    /// The path at which other programs can open the namespace while this process runs.
     package var path: String { "/proc/\(getpid())/fd/\(descriptor.number)" }
 
-    /// The one in which this process runs.
+    /// Returns the namespace of this process.
     package static func ofThisProcess() throws(SystemError) -> NetworkNamespace { try open("/proc/self/ns/net") }
 
-    /// A new one, with a loopback interface that is down.
+    /// Creates a namespace whose loopback interface is down.
     package static func make() throws -> NetworkNamespace {
-        // A thread of a rootless node cannot return to the machine's network.
+        // A thread of a rootless node cannot return to the host's network namespace.
         try DisposableThread.run {
             let code = linux_leave_network()
             guard code == 0 else { throw SystemError("unshare the network", code: -code) }
@@ -26,7 +26,7 @@ package final class NetworkNamespace: Sendable {
         }
     }
 
-    /// Runs `body` on a thread in this namespace: its sockets, its files in `/proc` and its child processes belong here.
+    /// Runs `body` on a thread in this namespace, which then applies to its sockets, `/proc` files and child processes.
     package func run<Value: Sendable>(_ body: @escaping @Sendable () throws -> Value) throws -> Value {
         try DisposableThread.run { [self] in
             let code = linux_enter_network(descriptor.number)

@@ -18,12 +18,12 @@ package final class Pipe: Sendable {
         if !blocksReads { _ = fcntl(ends[0], F_SETFL, O_NONBLOCK) }
     }
 
-    /// The writing end, for a child; `closeWriting` lets go of ours.
+    /// The write end, for a child process; must not be used after `closeWriting`.
     package var writing: FileDescriptor {
         guard let writer = writer.withLock({ $0 }) else { preconditionFailure("the pipe's writing end is closed") }
         return writer
     }
 
-    /// Closes our writing end: the reader sees the end when children have closed theirs.
+    /// Closes this process's write end; the reader sees end of file once all children have closed theirs.
     package func closeWriting() { writer.withLock { $0 = nil } }
 }

@@ -1,17 +1,17 @@
 package import Files
 internal import Glibc
 
-/// A program that is run to its end, and stopped when it takes too long, hangs or says too much.
+/// Runs a program to completion, and kills it on a timeout or if its output is too large.
 package struct SupervisedProgram: Sendable {
-    /// How it ended.
+    /// The outcome of a run.
     package enum End: Sendable, Hashable {
         /// The exit code, or 128 + signal.
         case exited(Int32)
-        /// It ran longer than `Limits.total`.
+        /// The program ran longer than `Limits.timeout`.
         case timedOut
-        /// It said nothing for `Limits.silence`.
+        /// The program wrote nothing for `Limits.idleTimeout`.
         case idleTimedOut
-        /// Its output is longer than `Limits.outputBytesMax`.
+        /// The standard output exceeded `Limits.outputBytesMax`.
         case outputTooLarge
         case cancelled
     }
@@ -43,9 +43,9 @@ package struct SupervisedProgram: Sendable {
         self.limits = limits
     }
 
-    /// Blocks until the program and all that it started have ended; `heard` gets its standard error piece by piece.
+    /// Runs the program, blocks until it has exited, and kills its process group.
     ///
-    /// It reads `input`, or nothing.
+    /// Standard input is `input` or `/dev/null`. `onErrorOutput` receives standard error in chunks.
     package func run(
         input: FileDescriptor? = nil, cancellation: CancellationSignal, onErrorOutput: (ArraySlice<UInt8>) -> Void
     ) throws(SystemError) -> (end: End, output: [UInt8]) {
@@ -61,13 +61,13 @@ package struct SupervisedProgram: Sendable {
             if stream == 0 { printed += piece } else { onErrorOutput(piece) }
             return printed.count <= limits.outputBytesMax
         }
-        // Also what it left behind: nobody else would end it.
+        // Also kill background processes, which nothing else would stop.
         process.killGroup()
         let code = process.wait()
         return (early ?? .exited(code), printed)
     }
 
-    /// Reads both streams until the program has ended; says why it must not go on, if that comes first.
+    /// Reads both streams until the program exits; returns a reason if it must be killed first.
     private func follow(
         _ process: ChildProcess, _ streams: [FileDescriptor], _ cancellation: CancellationSignal,
         _ take: (Int, ArraySlice<UInt8>) -> Bool
@@ -95,7 +95,7 @@ package struct SupervisedProgram: Sendable {
                     requests[index].fd = -1
                 }
             }
-            // It has ended, and what it wrote before is read: nothing is waited for that it left behind.
+            // The program has exited and its output is drained; do not wait for its background processes.
             if requests[2].revents != 0, requests[0].revents == 0, requests[1].revents == 0 { return nil }
         }
     }

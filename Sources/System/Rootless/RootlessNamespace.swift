@@ -3,23 +3,23 @@ internal import Files
 internal import Glibc
 internal import Processes
 
-/// Why a node cannot run without root on this machine; the text is the whole message, with the remedy.
+/// A failure to start a rootless node; the description is the complete message, with the remedy.
 package struct RootlessError: Error, CustomStringConvertible {
     package let description: String
 
     init(_ text: String) { description = "cannot run a node without root: \(text). Or run the command as root." }
 }
 
-/// Makes this process the root of a user namespace of its own, where it can mount layers and run containers.
+/// Makes this process the root of a new user namespace, in which it can mount overlays and run containers.
 ///
-/// The program starts again in the same process. So its parent, its signals, its exit code and the descriptors and
-/// variables that systemd passes all stay what they are.
+/// The program re-executes itself in the same process. Its parent, signals and exit code, and the descriptors and
+/// variables from systemd, are therefore unaffected.
 package enum RootlessNamespace {
-    /// Fewer ids than the system accounts of a Debian image have are of no use.
+    /// The minimum number of IDs, which covers the system accounts of a Debian image.
     private static let idsMin = 1_000
     private static let messageBytesMax = 64 << 10
 
-    /// Whether `enter` has something to do: the process is neither the machine's root nor in its namespace already.
+    /// Whether the process is neither the host's root nor already in its user namespace.
     package static var isNeeded: Bool { outcome?.code != 0 && (geteuid() != 0 || UserNamespace.current != nil) }
 
     private static var outcome: SystemError? {
@@ -28,9 +28,9 @@ package enum RootlessNamespace {
         return code < 0 ? nil : SystemError(call.map { String(cString: $0) } ?? "", code: code)
     }
 
-    /// Starts the command again from its beginning, in the namespace; returns only where that is not needed.
+    /// Re-executes the command in the namespace; returns only if that is not needed.
     ///
-    /// Call it before the command reads input or leaves anything behind.
+    /// Call it before the command reads input or has any side effect.
     package static func enter() throws(RootlessError) {
         guard isNeeded else { return }
         if let outcome { throw namespaceError(outcome) }
@@ -39,13 +39,13 @@ package enum RootlessNamespace {
         }
         let namespace = try make()
         let arguments = CommandLine.arguments.map { strdup($0) } + [nil]
-        // By its real name, which `ps` shows; a program that was replaced meanwhile has none.
+        // Use the real path, which `ps` shows; an executable that has been replaced has none.
         let program = realpath("/proc/self/exe", nil).map { String(cString: $0) } ?? "/proc/self/exe"
         let code = withExtendedLifetime(namespace) { linux_restart_in_user_namespace($0.number, program, arguments) }
         throw RootlessError("\(SystemError("execve", program, code: code))")
     }
 
-    /// A new user namespace with its ids.
+    /// Creates a user namespace and maps its IDs.
     private static func make() throws(RootlessError) -> FileDescriptor {
         var release: Int32 = -1
         let holder = linux_hold_user_namespace(&release)
@@ -62,7 +62,7 @@ package enum RootlessNamespace {
         do { return try FileDescriptor.open("/proc/\(holder)/ns/user", O_RDONLY) } catch { throw namespaceError(error) }
     }
 
-    /// Gives a namespace all ids of the one around it, whose root we are.
+    /// Maps all IDs of the enclosing namespace, in which this process is root.
     private static func pass(_ outer: UserNamespace, to holder: pid_t) throws(RootlessError) {
         guard outer.idCount >= idsMin else {
             throw RootlessError(
@@ -129,7 +129,7 @@ package enum RootlessNamespace {
                     + "container the ranges of /etc/subuid and /etc/subgid must be within the container's IDs")
     }
 
-    /// Names the setting that keeps user namespaces from this process.
+    /// Returns an error that names the setting which disables user namespaces, if there is one.
     private static func namespaceError(_ error: SystemError) -> RootlessError {
         let settings = [
             (name: "user.max_user_namespaces", bad: "0", good: "15000"),

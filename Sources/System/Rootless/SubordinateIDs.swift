@@ -1,15 +1,15 @@
 package import Files
 
-/// The further ids that `/etc/subuid` or `/etc/subgid` gives to users (subuid(5)).
+/// The subordinate IDs that `/etc/subuid` or `/etc/subgid` assigns to users (subuid(5)).
 package struct SubordinateIDs {
-    /// Linux takes 340 extents, but only a page of text.
+    /// Linux accepts 340 extents, but only one page of text.
     private static let extentsMax = 100
-    /// The size and the lowest start of the ranges that `useradd` gives.
+    /// The size and the lowest start of the ranges that `useradd` assigns.
     private static let usual = (count: 65_536, first: 100_000)
 
     private let entries: [(owner: Substring, ids: Range<Int>)]
 
-    /// Reads the lines `OWNER:FIRST:COUNT` and leaves all others out.
+    /// Parses lines of the form `OWNER:FIRST:COUNT` and ignores all others.
     package init(_ text: String) {
         entries = text.split(whereSeparator: \.isNewline).compactMap { line in
             let fields = line.split(separator: ":")
@@ -20,9 +20,10 @@ package struct SubordinateIDs {
         }
     }
 
-    /// Makes `own` the root, and gives the ids from 1 on to the ranges of a user, whom the file knows by one of `names`.
+    /// Maps root to `own`, and the IDs from 1 upwards to the ranges of the user with one of `names`.
     ///
-    /// The order is the file's, so that a new line changes no owner. A range that overlaps an earlier one is left out.
+    /// Ranges keep the file's order, so appending a line changes no file owner. A range that overlaps an earlier one is
+    /// skipped.
     package func map(own: Int, names: [String]) -> IDMap {
         var extents = [IDMap.Extent(inside: 0, outside: own, count: 1)]
         var next = 1
@@ -34,7 +35,7 @@ package struct SubordinateIDs {
         return IDMap(extents)
     }
 
-    /// A range that nobody has, as `usermod` takes it: `FIRST-LAST`.
+    /// An unassigned range in the format of `usermod`: `FIRST-LAST`.
     package var freeRange: String {
         let first = max(Self.usual.first, entries.map(\.ids.upperBound).max() ?? 0)
         return "\(first)-\(first + Self.usual.count - 1)"

@@ -4,13 +4,13 @@ internal import Glibc
 internal import Processes
 internal import Tasks
 
-/// A signature beside what it signs, and the public keys that it may be made with.
+/// A detached OpenPGP or SSH signature, with the public keys that may have created it.
 ///
-/// Debian's gpgv checks those of OpenPGP and ssh-keygen those of SSH: both trust exactly the keys that they are given.
+/// OpenPGP signatures are verified by gpgv and SSH signatures by ssh-keygen. Both trust only the given keys.
 package struct DetachedSignature: Sendable, Hashable {
-    /// Why a signature does not count.
+    /// A failed verification.
     package struct Failure: Error, CustomStringConvertible {
-        /// The verifier's own words, or what is missing.
+        /// The verifier's error message, or a description of what is missing.
         package var description: String
 
         package init(description: String) { self.description = description }
@@ -22,14 +22,14 @@ package struct DetachedSignature: Sendable, Hashable {
         timeout: .seconds(60), idleTimeout: .seconds(60), outputBytesMax: 64 << 10)
     private static let errorOutputBytesMax = 4 << 10
 
-    /// Whether a key that has expired since does not count.
+    /// Whether to reject a signature whose key has expired since it was made.
     package var rejectsExpiredKeys = false
     private var kind: Kind
     private var signature: [UInt8]
-    /// As the verifier reads them: OpenPGP's without armor, SSH's as a list of allowed signers.
+    /// The keys in the verifier's format: binary for OpenPGP, an allowed signers file for SSH.
     private var keys: [UInt8]
 
-    /// Takes both as text, in armor; nil when `keys` holds no key of the signature's kind.
+    /// Parses an ASCII-armored signature and keys; fails if `keys` has no key of the signature's type.
     package init?(_ signature: String, keys: String) {
         kind = signature.contains("-----BEGIN SSH SIGNATURE-----") ? .ssh : .openPGP
         self.signature = Array(signature.utf8)
@@ -44,7 +44,7 @@ package struct DetachedSignature: Sendable, Hashable {
         if self.keys.isEmpty { return nil }
     }
 
-    /// The bytes of all armored blocks (RFC 9580 §6).
+    /// Decodes all armored blocks (RFC 9580 §6).
     private static func unarmored(_ text: String) -> [UInt8] {
         var bytes: [UInt8] = []
         var body: String?
@@ -65,7 +65,7 @@ package struct DetachedSignature: Sendable, Hashable {
         return bytes
     }
 
-    /// Checks bytes that are at hand.
+    /// Verifies bytes in memory.
     ///
     /// - Throws: `Failure`.
     package func verify(_ content: [UInt8]) async throws {
@@ -75,7 +75,7 @@ package struct DetachedSignature: Sendable, Hashable {
         }
     }
 
-    /// Checks the file at `path`.
+    /// Verifies the file at `path`.
     ///
     /// - Throws: `Failure`.
     package func verify(file path: String) async throws {
@@ -116,7 +116,7 @@ package struct DetachedSignature: Sendable, Hashable {
         guard kind == .ssh || !status.contains("[GNUPG:] REVKEYSIG ") else {
             throw Failure(description: "the key of the signature has been revoked")
         }
-        // gpgv says GOODSIG only of keys and signatures that have not expired.
+        // gpgv reports GOODSIG only if neither the key nor the signature has expired.
         let isGood = kind == .ssh || status.contains("[GNUPG:] GOODSIG ")
         guard isGood || !rejectsExpiredKeys else {
             throw Failure(description: "the signature or its key has expired")

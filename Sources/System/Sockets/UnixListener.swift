@@ -9,13 +9,13 @@ package struct UnixListener: Sendable {
 
     private static let backlog: Int32 = 16
 
-    /// Listens at `name`, which must be free.
+    /// Listens at `name` in `directory`; the name must not exist.
     package init(directory: String, name: String) throws(SystemError) {
         path = "\(directory)/\(name)"
         let number = socket(AF_UNIX, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue | SOCK_NONBLOCK.rawValue), 0)
         guard number >= 0 else { throw SystemError("socket", code: errno) }
         listener = FileDescriptor(number)
-        // By descriptor: sun_path takes 107 bytes only, which a long root would exceed.
+        // Bind through the directory's descriptor: sun_path holds only 107 bytes, which a long root would exceed.
         let holder = try FileDescriptor.open(directory, O_RDONLY | O_DIRECTORY)
         var address = sockaddr_un()
         address.sun_family = sa_family_t(AF_UNIX)

@@ -2,21 +2,18 @@ internal import Dispatch
 internal import Glibc
 internal import Synchronization
 
-/// Runs blocking work on another thread, so that it holds up none of the few threads that run tasks.
+/// Runs blocking work outside Swift's cooperative thread pool.
 ///
-/// Work that waits for a process, a socket or another task gets a thread of its own (`run`, `begin`, `detach`): if such work
-/// shared a few threads, all of them could wait, and nothing would be left to run what they wait for. A node runs as many
-/// operations at once as it has slots, so there are never too many. Work that only computes, reads and writes shares
-/// threads (`runPooled`): transfers have hundreds of such pieces at once, more than there are processors for them.
+/// Work that waits for a process, a socket or a task gets a dedicated thread (`run`, `begin`, `detach`), because a
+/// shared pool could deadlock. The node's slots bound the number of such threads. Work that only computes or does file
+/// I/O shares a pool (`runPooled`), because transfers have hundreds of such jobs at once, more than there are CPUs.
 package enum BlockingThread {
     private final class Job {
         let body: () -> Void
         init(_ body: @escaping () -> Void) { self.body = body }
     }
 
-    /// Runs `body` on a thread of its own and returns what it returns, or throws what it throws.
-    ///
-    /// Cancellation does not interrupt it.
+    /// Runs `body` on a dedicated thread and returns its result; cancellation does not interrupt it.
     package static func run<Value: Sendable>(_ body: @escaping @Sendable () throws -> Value) async throws -> Value {
         try await withCheckedThrowingContinuation { continuation in
             let thread = start { continuation.resume(with: Result(catching: body)) }
@@ -24,9 +21,9 @@ package enum BlockingThread {
         }
     }
 
-    /// Runs `body` on one of Dispatch's threads, of which there are few; it must end without anybody's help.
+    /// Runs `body` on Dispatch's small thread pool; cancellation does not interrupt it.
     ///
-    /// Cancellation does not interrupt it.
+    /// `body` must not wait for other work.
     package static func runPooled<Value: Sendable>(
         _ body: @escaping @Sendable () throws -> Value
     ) async throws -> Value {
@@ -35,27 +32,27 @@ package enum BlockingThread {
         }
     }
 
-    /// Starts `body` on another thread, for what this one need not wait for yet.
+    /// Starts `body` on another thread and returns a handle to wait for its result.
     package static func begin<Value: Sendable>(_ body: @escaping @Sendable () -> Value) -> Pending<Value> {
         let pending = Pending<Value>()
         pending.thread.withLock { $0 = start { pending.value.withLock { $0 = body() } } }
         return pending
     }
 
-    /// Starts `body` on another thread that nobody waits for.
+    /// Starts `body` on a detached thread.
     package static func detach(_ body: @escaping @Sendable () -> Void) {
         if let thread = start(body) { pthread_detach(thread) }
     }
 
-    /// What a thread is making.
+    /// The future result of a thread.
     package final class Pending<Value: Sendable>: Sendable {
         fileprivate let value = Mutex<Value?>(nil)
-        /// Nil once it is over.
+        /// Nil once the thread has been joined.
         fileprivate let thread = Mutex<pthread_t?>(nil)
 
         fileprivate init() {}
 
-        /// Blocks until it is made.
+        /// Blocks until the result is available.
         package func wait() -> Value {
             thread.withLock { thread in
                 if let running = thread { pthread_join(running, nil) }
@@ -66,7 +63,7 @@ package enum BlockingThread {
         }
     }
 
-    /// Nil when no thread is to be had: `body` has run on this one then, slower for the others, but still right.
+    /// Starts a thread; if that fails, runs `body` on the calling thread and returns nil.
     private static func start(_ body: @escaping () -> Void) -> pthread_t? {
         let job = Unmanaged.passRetained(Job(body))
         var thread = pthread_t()

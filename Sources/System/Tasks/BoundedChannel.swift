@@ -1,6 +1,6 @@
 internal import Synchronization
 
-/// A bounded queue between one task that sends and one that receives; a sender waits while it is full.
+/// A bounded queue between one sending and one receiving task; the sender waits while it is full.
 package final class BoundedChannel<Element: Sendable>: Sendable {
     private struct State {
         var buffer: [Element] = []
@@ -9,7 +9,7 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
         var sender: CheckedContinuation<Void, Never>?
         var watcher: CheckedContinuation<Void, Never>?
 
-        /// Not by key path: the runtime builds that of a generic type anew at each use.
+        /// Avoids key paths, which the runtime instantiates on every use for a generic type.
         subscript(role: Role) -> CheckedContinuation<Void, Never>? {
             get {
                 switch role {
@@ -33,13 +33,13 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
     private let capacity: Int
     private let state = Mutex(State())
 
-    /// - Parameter capacity: How many elements may wait; at least 1.
+    /// Creates a channel that buffers `capacity` elements, at least 1.
     package init(capacity: Int) {
         precondition(capacity > 0, "the capacity of a channel must be positive, not \(capacity)")
         self.capacity = capacity
     }
 
-    /// Adds an element, after waiting for room; false when it was dropped, since either side has said that this is the end.
+    /// Waits for capacity and adds an element; returns false and drops it if the channel has finished.
     ///
     /// - Throws: `CancellationError`.
     @discardableResult
@@ -58,7 +58,7 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
         }
     }
 
-    /// Says that nothing more comes, with the error that `next` throws once the buffer is empty.
+    /// Finishes the channel; `next` throws `error` once the buffer is empty.
     package func finish(throwing error: (any Error)? = nil) {
         let waiters = state.withLock { state -> [CheckedContinuation<Void, Never>?] in
             if state.end == nil { state.end = error.map { .failure($0) } ?? .success(()) }
@@ -67,14 +67,14 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
         for waiter in waiters { waiter?.resume() }
     }
 
-    /// The next element; nil at the end.
+    /// Returns the next element, or nil after the channel has finished.
     ///
-    /// - Throws: What `finish` was given, `CancellationError`.
+    /// - Throws: The error passed to `finish`, or `CancellationError`.
     package func next() async throws -> Element? {
         try await take { buffer in buffer.removeFirst() }
     }
 
-    /// All elements that wait, at least one; nil at the end.
+    /// Returns all buffered elements, waiting for at least one, or nil after the channel has finished.
     package func takeAll() async throws -> [Element]? {
         try await take { buffer in
             defer { buffer.removeAll() }
@@ -82,7 +82,7 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
         }
     }
 
-    /// Lets the receiver wait until `finish` is called, without taking an element.
+    /// Waits until `finish` is called, without taking an element.
     ///
     /// - Throws: `CancellationError`.
     package func waitForEnd() async throws {
@@ -137,6 +137,6 @@ extension BoundedChannel: AsyncSequence {
         package mutating func next() async throws -> Element? { try await channel.next() }
     }
 
-    /// Iterates over what `next` gives: an element goes to one iterator only.
+    /// Returns an iterator over `next`; each element goes to only one iterator.
     package func makeAsyncIterator() -> AsyncIterator { AsyncIterator(channel: self) }
 }

@@ -1,4 +1,4 @@
-/// Runs `operation` for at most `limit`; nil when the time was over first, and the operation was cancelled.
+/// Runs `operation`; cancels it and returns nil if `limit` expires first.
 package func withTimeout<Value: Sendable>(
     _ limit: Duration, _ operation: @escaping @Sendable () async throws -> Value
 ) async throws -> Value? {
@@ -13,7 +13,7 @@ package func withTimeout<Value: Sendable>(
     }
 }
 
-/// Runs `operation` for at most `limit`; throws `timeout` when the time was over first, and the operation was cancelled.
+/// Runs `operation`; cancels it and throws `timeout` if `limit` expires first.
 package func withTimeout<Value: Sendable>(
     _ limit: Duration, orThrow timeout: any Error, _ operation: @escaping @Sendable () async throws -> Value
 ) async throws -> Value {

@@ -1,15 +1,14 @@
 /// Counts durations in buckets.
 package struct Histogram: Sendable {
-    /// Upper bounds in seconds, from a wait that nobody feels to a build of an hour.
+    /// The upper bounds of the buckets in seconds, from an imperceptible wait to a one-hour build.
     package static let bounds: [Double] = [0.01, 0.1, 0.5, 1, 2.5, 5, 10, 30, 60, 120, 300, 600, 1_200, 3_600]
 
-    /// For each bound, the durations up to it.
+    /// The cumulative count for each bound.
     package private(set) var counts = [UInt64](repeating: 0, count: bounds.count)
-    /// All durations, and their sum in seconds.
+    /// The total number of durations; `sum` is in seconds.
     package private(set) var count: UInt64 = 0
     package private(set) var sum = 0.0
 
-    /// Begins empty.
     package init() {}
 
     /// Counts one duration.

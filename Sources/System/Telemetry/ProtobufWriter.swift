@@ -1,4 +1,4 @@
-/// Writes the few messages of OTLP that spans need; generated code for them would take longer to compile than all of tracing.
+/// Encodes the few OTLP messages that spans need; generated code would take longer to compile than all of tracing.
 struct ProtobufWriter {
     private(set) var bytes: [UInt8] = []
 
@@ -26,7 +26,7 @@ struct ProtobufWriter {
         add(field, inner.bytes)
     }
 
-    /// A repeated `opentelemetry.proto.common.v1.KeyValue` with strings.
+    /// Adds a repeated `opentelemetry.proto.common.v1.KeyValue` with string values.
     mutating func add(_ field: UInt64, attributes: [String: String]) {
         for (key, value) in attributes.sorted(by: { $0.key < $1.key }) {
             add(field) { pair in

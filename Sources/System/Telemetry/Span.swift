@@ -1,15 +1,15 @@
 internal import Glibc
 
-/// A piece of work in a trace, from its beginning until `end`.
+/// An OpenTelemetry span, from its creation until `end`.
 package struct Span: Sendable {
-    /// OpenTelemetry's kinds, by their numbers in OTLP.
+    /// The span kinds, with their OTLP numbers.
     package enum Kind: UInt64, Sendable {
         case inner = 1
         case server = 2
         case client = 3
     }
 
-    /// Names, values and errors are cut to this length: a step's name may be a whole script.
+    /// Names, values and errors are truncated to this length, because a step's name can be a whole script.
     private static let textBytesMax = 1_024
 
     package let context: SpanContext
@@ -20,7 +20,7 @@ package struct Span: Sendable {
     private let started = Span.now
     private let queue: SpanQueue
 
-    /// Begins a span below `parent`, or a trace; the queue's sampler says whether it is recorded.
+    /// Starts a child of `parent`, or a new trace; the queue's sampler decides whether it is recorded.
     package init(
         _ name: String, kind: Kind, below parent: SpanContext?, _ attributes: [String: String] = [:],
         in queue: SpanQueue
@@ -35,7 +35,7 @@ package struct Span: Sendable {
         self.queue = queue
     }
 
-    /// Begins a span below that of the task; nil, at next to no cost, when nobody would record it.
+    /// Starts a child of the task's span; returns nil cheaply if it would not be recorded.
     package static func begin(
         _ name: @autoclosure () -> String, _ attributes: @autoclosure () -> [String: String] = [:]
     ) -> Span? {
@@ -44,7 +44,7 @@ package struct Span: Sendable {
         return span.context.isSampled ? span : nil
     }
 
-    /// Runs `body` in a span, which has the spans of `body` below it and its error.
+    /// Runs `body` in a new span, which records its error and is the parent of its spans.
     package static func around<Value>(
         _ name: @autoclosure () -> String, _ attributes: @autoclosure () -> [String: String] = [:],
         isolation: isolated (any Actor)? = #isolation, _ body: () async throws -> Value
@@ -69,7 +69,7 @@ package struct Span: Sendable {
         return try await BuildScope.$current.withValue(scope) { try await body() }
     }
 
-    /// Gives the span to its queue; `error` says why the work failed.
+    /// Ends the span and queues it for export; `error` marks it as failed.
     package func end(error: String? = nil) {
         guard context.isSampled else { return }
         // opentelemetry.proto.trace.v1.Span

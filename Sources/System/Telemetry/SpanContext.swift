@@ -1,13 +1,13 @@
-/// Names a span and its trace, as W3C Trace Context passes them from process to process.
+/// The identity of a span and its trace, as W3C Trace Context propagates it between processes.
 package struct SpanContext: Sendable, Hashable {
     /// 16 bytes, not all zero.
     package var trace: [UInt8]
     /// 8 bytes, not all zero.
     package var span: [UInt8]
-    /// Whether the maker of the span records it.
+    /// Whether the span's creator records it.
     package var isSampled: Bool
 
-    /// A new span in the trace of `parent`, or in a new trace.
+    /// Creates a span ID in the trace of `parent`, or in a new trace.
     package init(below parent: SpanContext?) {
         func random(_ count: Int) -> [UInt8] { [.random(in: 1...255)] + (1..<count).map { _ in .random(in: 0...255) } }
         trace = parent?.trace ?? random(16)
@@ -15,7 +15,7 @@ package struct SpanContext: Sendable, Hashable {
         isSampled = parent?.isSampled ?? true
     }
 
-    /// Reads a `traceparent` header; nil for one that is not valid, which the standard says to ignore.
+    /// Parses a `traceparent` header; fails for an invalid one, which the standard says to ignore.
     package init?(traceparent: String) {
         let parts = traceparent.utf8.split(separator: UInt8(ascii: "-"), maxSplits: 4, omittingEmptySubsequences: false)
         guard parts.prefix(4).map(\.count) == [2, 32, 16, 2] else { return nil }
@@ -27,10 +27,10 @@ package struct SpanContext: Sendable, Hashable {
         (trace, span, isSampled) = (fields[1], fields[2], fields[3][0] & 1 == 1)
     }
 
-    /// The value of the header.
+    /// The value of the `traceparent` header.
     package var traceparent: String { "00-\(traceID)-\(Self.hex(span))-\(isSampled ? "01" : "00")" }
 
-    /// As viewers of traces show it.
+    /// The trace ID in hexadecimal.
     package var traceID: String { Self.hex(trace) }
 
     private static let digits = Array("0123456789abcdef".utf8)

@@ -1,17 +1,15 @@
 internal import Synchronization
 
-/// Spans that wait for a collector.
-///
-/// Nobody waits for the queue: spans that do not fit are dropped and counted.
+/// A bounded queue of spans to export; it never blocks, and counts the spans that it drops.
 package final class SpanQueue: Sendable {
-    /// The service and the method of OTLP over gRPC, which collectors and BuildKit's API both have.
+    /// The OTLP gRPC service and method, which collectors and BuildKit's API both implement.
     package static let grpcService = "opentelemetry.proto.collector.trace.v1.TraceService"
     package static let grpcMethod = "Export"
-    /// Some 15,000 spans; also the largest message that collectors take by default.
+    /// About 15,000 spans; also the default message size limit of collectors.
     package static let bytesMax = 4 << 20
-    /// A request with the node's own spans ends beyond this size.
+    /// The size at which a request with the node's own spans is split.
     private static let requestBytes = 1 << 20
-    /// Each message of a client is one request to the collector.
+    /// The maximum number of queued client messages, each of which is one request to the collector.
     private static let forwardedMax = 256
 
     private struct State {
@@ -22,7 +20,7 @@ package final class SpanQueue: Sendable {
     }
 
     package let sampler: Sampler
-    /// Has an element when something was added; for one reader.
+    /// Yields when spans have been added; supports one reader.
     package let arrivals: AsyncStream<Void>
     private let arrived: AsyncStream<Void>.Continuation
     private let resource: [String: String]
@@ -35,17 +33,16 @@ package final class SpanQueue: Sendable {
         (arrivals, arrived) = AsyncStream.makeStream(bufferingPolicy: .bufferingNewest(1))
     }
 
-    /// Bytes of spans that no collector got.
+    /// The size of the spans that were not delivered.
     package var droppedBytes: UInt64 { state.withLock { $0.dropped } }
 
-    /// Counts a request that was taken and could not be delivered.
+    /// Records that a dequeued request could not be delivered.
     package func recordDropped(_ request: [UInt8]) { state.withLock { $0.dropped += UInt64(request.count) } }
 
     func add(span: [UInt8]) { add(span, isForwarded: false) }
 
-    /// Takes a client's `ExportTraceServiceRequest`.
-    ///
-    /// It stays a request of its own, so a bad one spoils no other spans.
+    /// Queues a client's `ExportTraceServiceRequest` as a separate request, so that a malformed one affects no other
+    /// spans.
     package func forward(_ request: [UInt8]) { add(request, isForwarded: true) }
 
     private func add(_ bytes: [UInt8], isForwarded: Bool) {
@@ -58,7 +55,7 @@ package final class SpanQueue: Sendable {
         arrived.yield()
     }
 
-    /// Takes all that waits, as `ExportTraceServiceRequest`s.
+    /// Removes all queued spans and returns them as `ExportTraceServiceRequest`s.
     package func takeRequests() -> [[UInt8]] {
         let (own, forwarded) = state.withLock { state in
             defer { state = State(dropped: state.dropped) }

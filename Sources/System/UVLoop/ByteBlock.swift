@@ -1,7 +1,5 @@
-/// A piece of memory that bytes pass through on their way between a socket and a message.
-///
-/// It has one owner at a time and is handed on whole: socket, cipher, multiplexer.
-// @unchecked: only the present owner touches the bytes; handing on happens through the loop's queue or libuv's.
+/// A buffer that passes between the socket, the cipher and the multiplexer, with one owner at a time.
+// @unchecked: only the current owner accesses the bytes; ownership moves through the loop's queue or libuv's.
 package final class ByteBlock: @unchecked Sendable {
     package let start: UnsafeMutablePointer<UInt8>
     package let capacity: Int
@@ -13,22 +11,20 @@ package final class ByteBlock: @unchecked Sendable {
 
     deinit { start.deallocate() }
 
-    /// A part of the block.
+    /// Returns a range of the block.
     package func bytes(_ range: Range<Int>) -> UnsafeRawBufferPointer {
         precondition(range.upperBound <= capacity, "bytes \(range) of a block of \(capacity)")
         return UnsafeRawBufferPointer(start: start + range.lowerBound, count: range.count)
     }
 }
 
-/// Memory that the next read may fill.
-///
-/// It belongs to whoever lends it and is written until the read's callback.
-// @unchecked: lent and filled on the loop's thread.
+/// Caller-owned memory for the next read; libuv may write to it until the read callback.
+// @unchecked: provided and filled on the loop's thread.
 package struct ReadBuffer: @unchecked Sendable {
     package let start: UnsafeMutablePointer<UInt8>
     package let count: Int
 
-    /// The free end of a block, from `offset`; not empty.
+    /// Uses the rest of a block from `offset`, which must not be empty.
     package init(_ block: ByteBlock, from offset: Int) {
         precondition(offset < block.capacity, "no space in a block of \(block.capacity) from \(offset)")
         start = block.start + offset

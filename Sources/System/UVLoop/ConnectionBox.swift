@@ -1,9 +1,9 @@
 internal import CUV
 
-/// The libuv side of a `TCPConnection`.
+/// The libuv state of a `TCPConnection`.
 final class ConnectionBox: HandleBox, @unchecked Sendable {
     private var receive: (@Sendable (TCPConnection.ReadEvent) -> Void)?
-    /// Lends memory for a read; nil reads into the loop's buffer.
+    /// Provides the memory for each read; nil uses the loop's shared buffer.
     private var provideBuffer: (@Sendable () -> ReadBuffer)?
 
     static func make(loop: LoopThread) throws(UVError) -> ConnectionBox {
@@ -98,8 +98,7 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
         try Self.queueWrite(block, 0..<rest.count, to: stream, completed: completed)
     }
 
-    /// Writes `block[..<count]`, which must not change until then; true when the kernel took all of it at once, and
-    /// `completed` is not called.
+    /// Writes the first `count` bytes of `block`; see `TCPConnection.write`.
     func write(
         _ block: ByteBlock, count: Int, completed: @escaping @Sendable (UVError?) -> Void
     ) throws(UVError) -> Bool {
@@ -127,7 +126,7 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
     /// Writes what the kernel accepts immediately; returns the byte count, which is 0 if earlier writes are queued.
     private static func tryWrite(_ bytes: UnsafeRawBufferPointer, _ stream: UnsafeMutablePointer<uv_stream_t>) -> Int {
         var part = buffer(bytes)
-        return max(0, Int(uv_try_write(stream, &part, 1)))  // A failure shows again in uv_write.
+        return max(0, Int(uv_try_write(stream, &part, 1)))  // uv_write reports the error again.
     }
 
     private static func buffer(_ bytes: UnsafeRawBufferPointer) -> uv_buf_t {

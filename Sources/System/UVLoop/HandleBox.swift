@@ -2,9 +2,9 @@ internal import CUV
 
 /// The memory of one libuv handle, kept until libuv's close callback has run.
 ///
-/// libuv's `data` field holds a reference to the box while the handle is open. Owners close it; the shutdown of the loop
-/// closes what is left. Both may come, in any order.
-// @unchecked: every member is touched on the loop's thread only; `release()` is the way in from other threads.
+/// The handle's `data` field retains the box while it is open. Both the owner and the loop's shutdown may close it, in
+/// any order.
+// @unchecked: all members are used only on the loop's thread, except `release()`.
 class HandleBox: @unchecked Sendable {
     let loop: LoopThread
     private var memory: UnsafeMutableRawPointer?
@@ -16,13 +16,13 @@ class HandleBox: @unchecked Sendable {
 
     deinit { memory?.deallocate() }
 
-    /// The handle as `Handle`; nil once closed.
+    /// Returns the handle, or nil once it is closed.
     func pointer<Handle>(as type: Handle.Type) -> UnsafeMutablePointer<Handle>? {
         guard let memory, uv_is_closing(Self.handle(memory)) == 0 else { return nil }
         return memory.assumingMemoryBound(to: type)
     }
 
-    /// Starts the handle's life: `initialize` is the `uv_…_init` call.
+    /// Initializes the handle; `initialize` is the `uv_…_init` call.
     func open<Handle>(
         as type: Handle.Type, call: String,
         _ initialize: (UnsafeMutablePointer<uv_loop_t>, UnsafeMutablePointer<Handle>) -> Int32
@@ -35,9 +35,7 @@ class HandleBox: @unchecked Sendable {
         loop.handleOpened()
     }
 
-    /// Closes the handle; the loop's thread only.
-    ///
-    /// Harmless when closed.
+    /// Closes the handle if it is open; must be called on the loop's thread.
     final func close() {
         guard let memory, uv_is_closing(Self.handle(memory)) == 0, Self.handle(memory).pointee.data != nil else {
             return
@@ -52,10 +50,10 @@ class HandleBox: @unchecked Sendable {
         }
     }
 
-    /// Called once the handle is closed: drops callbacks, which may hold their owner.
+    /// Called after the handle has closed, to release callbacks that may retain the owner.
     func closed() {}
 
-    /// Closes from any thread.
+    /// Closes the handle from any thread.
     final func release() {
         if loop.isCurrent {
             close()
@@ -64,7 +62,7 @@ class HandleBox: @unchecked Sendable {
         }
     }
 
-    /// The box of a handle in a callback.
+    /// Returns the box for a handle's `data` field.
     static func of<Box: HandleBox>(_ data: UnsafeMutableRawPointer?, as type: Box.Type) -> Box? {
         guard let data else { return nil }
         return Unmanaged<HandleBox>.fromOpaque(data).takeUnretainedValue() as? Box

@@ -1,9 +1,9 @@
 internal import CUV
 internal import Glibc
 
-/// A socket address as the kernel writes it: compared and used without its text form, for each datagram.
+/// A socket address in binary form, which avoids formatting and parsing text for each datagram.
 package struct KernelAddress: Hashable, Sendable {
-    /// An IPv6 address in the kernel's order of bytes; an IPv4 address is mapped (RFC 4291, section 2.5.5.2).
+    /// An IPv6 address in network byte order; an IPv4 address is mapped (RFC 4291, section 2.5.5.2).
     private var high: UInt64
     private var low: UInt64
     private var port: UInt16
@@ -41,7 +41,7 @@ package struct KernelAddress: Hashable, Sendable {
 
     private var isIPv4: Bool { high == 0 && UInt32(truncatingIfNeeded: low) == Self.mappedWord }
 
-    /// Lends the form that a socket takes: an IPv6 socket wants IPv4 addresses mapped.
+    /// Calls `body` with a `sockaddr`; IPv6 sockets need IPv4 addresses `mapped`.
     func withKernelForm<Result>(mapped: Bool, _ body: (UnsafePointer<sockaddr>) -> Result) -> Result {
         if isIPv4, !mapped {
             var v4 = sockaddr_in()

@@ -1,11 +1,11 @@
 internal import CUV
 internal import Glibc
 
-/// State that several threads change, under a lock.
+/// State protected by a pthread mutex.
 ///
-/// A pthread mutex, not `Synchronization.Mutex`: thread sanitizer sees only the former, and the loop's queue is what orders
-/// everything that crosses threads here.
-// @unchecked: `state` is touched under the lock only.
+/// Thread Sanitizer does not recognize `Synchronization.Mutex`, and the loop's queue orders all cross-thread accesses
+/// here.
+// @unchecked: `state` is accessed only under the lock.
 final class LoopLock<State>: @unchecked Sendable {
     private let mutex = UnsafeMutablePointer<pthread_mutex_t>.allocate(capacity: 1)
     private var state: State

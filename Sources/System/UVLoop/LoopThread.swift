@@ -2,12 +2,13 @@ internal import CUV
 internal import Glibc
 internal import Synchronization
 
-/// A thread that runs one libuv loop and serves as the executor of actors that live beside it.
+/// A thread that runs one libuv loop and is the executor of the actors that use it.
 ///
-/// A libuv callback on this thread is already inside such an actor (`assumeIsolated`). The thread runs until `shutDown()`.
+/// libuv callbacks on this thread are already isolated to those actors (`assumeIsolated`). The thread runs until
+/// `shutDown()`.
 // @unchecked: `loop` and `readBuffer` are used on the thread only; the rest is behind `state` or atomic.
 package final class LoopThread: SerialExecutor, @unchecked Sendable {
-    /// Bytes that one read takes at most; one buffer serves all sockets, as libuv reads and calls back in one go.
+    /// The size of the read buffer; all sockets share it, because libuv calls back immediately after each read.
     static let readBytesMax = 256 << 10
 
     private enum Work {
@@ -32,7 +33,7 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
     private let wakeUp: UnsafeMutablePointer<uv_async_t>
     private let thread = UnsafeMutablePointer<uv_thread_t>.allocate(capacity: 1)
     private let state = LoopLock(State())
-    /// The thread that runs jobs now; 0 when none does.
+    /// The thread that is currently running jobs, or 0.
     private let runner = Atomic<UInt>(0)
     private let joined = Atomic<Bool>(false)
     private let openHandles = Atomic<Int>(0)
@@ -76,7 +77,7 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
     /// Whether the caller runs on the loop's thread.
     package var isCurrent: Bool { runner.load(ordering: .acquiring) == UInt(uv_thread_self()) }
 
-    /// Handles that are open: what a leak test counts.
+    /// The number of open handles, for leak tests.
     package var handleCount: Int { openHandles.load(ordering: .relaxed) }
 
     var isStopping: Bool { state.withLock { $0.phase != .running } }
@@ -125,10 +126,10 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
         }
     }
 
-    /// Runs `work` on one of libuv's pool threads, and then `done` on the loop's thread.
+    /// Runs `work` on libuv's thread pool, and then `done` on the loop's thread.
     ///
-    /// To be called on the loop's thread. The loop does not end before `done` has run. What is asked for while it
-    /// stops is done here and at once.
+    /// Must be called on the loop's thread. The loop does not exit before `done` has run. During shutdown, both run
+    /// immediately on the calling thread.
     package func offload(_ work: @escaping @Sendable () -> Void, then done: @escaping @Sendable () -> Void) {
         precondition(isCurrent, "uv_queue_work outside the loop's thread")
         let request = OffloadedWork(work: work, done: done)
@@ -139,10 +140,10 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
         }
     }
 
-    // MARK: Life
+    // MARK: Lifecycle
 
     private func run() {
-        // Signals are for the main thread; and a write to a closed socket must give EPIPE, not SIGPIPE.
+        // The main thread handles signals, and a write to a closed socket must fail with EPIPE instead of SIGPIPE.
         var all = sigset_t()
         sigfillset(&all)
         pthread_sigmask(SIG_SETMASK, &all, nil)
@@ -152,13 +153,13 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
         for continuation in waiting { continuation.resume() }
     }
 
-    /// Runs what came while the last handles closed, then takes no more.
+    /// Runs the jobs that arrived while the last handles closed, then closes the loop.
     private func end() -> [CheckedContinuation<Void, Never>] {
         while true {
             drain()
             let finished = state.withLock { state -> Bool in
                 guard state.work.isEmpty else { return false }
-                // From here on a late thread may run jobs; this one only closes the loop.
+                // From here on `runLate` runs jobs; this thread only closes the loop.
                 runner.store(0, ordering: .releasing)
                 state.phase = .ended
                 return true
@@ -175,11 +176,9 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
         }
     }
 
-    /// Closes every handle, ends the loop and joins its thread.
+    /// Closes all handles, stops the loop and joins its thread; further calls wait for the first.
     ///
-    /// Later calls wait for the first.
-    ///
-    /// Must not be awaited from a job that the loop itself has to finish synchronously.
+    /// Must not be awaited from a job that the loop has to finish synchronously.
     package func shutDown() async {
         await withCheckedContinuation { continuation in
             let isOver = state.withLock { state -> Bool in
@@ -212,8 +211,8 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
         uv_unref(UnsafeMutableRawPointer(wakeUp).assumingMemoryBound(to: uv_handle_t.self))
     }
 
-    /// After the end an actor may still have jobs, for example to return from its own `stop()`: a thread of their own,
-    /// one at a time, runs them.
+    /// Runs jobs that arrive after shutdown, such as an actor's return from its `stop()`, serially on a temporary
+    /// thread.
     private func runLate() {
         var late = uv_thread_t()
         let status = uv_thread_create(

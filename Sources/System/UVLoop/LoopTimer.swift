@@ -1,19 +1,17 @@
 internal import CUV
 
-/// A timer of the loop; stops and closes when its owner lets go of it.
+/// A libuv timer that stops and closes when it is destroyed.
 package struct LoopTimer: ~Copyable {
     private let box: TimerBox
 
-    /// Makes a stopped timer; on the loop's thread.
+    /// Creates a stopped timer; must be called on the loop's thread.
     package init(loop: LoopThread, fire: @escaping @Sendable () -> Void) throws(UVError) {
         box = try TimerBox.make(loop: loop, fire: fire)
     }
 
     deinit { box.release() }
 
-    /// Fires after `delay`, and then each `interval` unless that is zero.
-    ///
-    /// Replaces what was set before.
+    /// Fires after `delay`, and then every `interval` unless that is zero, replacing any earlier schedule.
     package func start(after delay: Duration, every interval: Duration = .zero) throws(UVError) {
         guard let timer = box.pointer(as: uv_timer_t.self) else { throw .stopping("uv_timer_start") }
         let status = uv_timer_start(
@@ -22,7 +20,7 @@ package struct LoopTimer: ~Copyable {
         try UVError.check(status, "uv_timer_start")
     }
 
-    /// Stops without closing.
+    /// Stops the timer; it can be started again.
     package func stop() {
         guard let timer = box.pointer(as: uv_timer_t.self) else { return }
         uv_timer_stop(timer)

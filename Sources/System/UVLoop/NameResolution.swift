@@ -2,7 +2,7 @@ internal import CUV
 internal import Glibc
 
 extension LoopThread {
-    /// Addresses of `host`, which may be a DNS name or an address, each with `port`, in the resolver's order.
+    /// Resolves a DNS name or IP address; returns the addresses with `port`, in the resolver's order.
     package func resolve(host: String, port: UInt16) async throws(UVError) -> [SocketAddress] {
         let result = await withCheckedContinuation { (continuation: CheckedContinuation<Answer, Never>) in
             perform { self.startResolving(host: host, port: port) { continuation.resume(returning: $0) } }

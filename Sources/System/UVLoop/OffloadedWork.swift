@@ -1,7 +1,7 @@
 internal import CUV
 
-/// One piece of work for libuv's thread pool: lives until it is done.
-// @unchecked: made on the loop's thread, then touched by the pool's thread, then by the loop's again; libuv orders them.
+/// A job for libuv's thread pool, which retains itself until it is done.
+// @unchecked: libuv orders the accesses by the loop's thread and the pool's thread.
 final class OffloadedWork: @unchecked Sendable {
     private let pointer = UnsafeMutablePointer<uv_work_t>.allocate(capacity: 1)
     private let work: @Sendable () -> Void
@@ -14,7 +14,7 @@ final class OffloadedWork: @unchecked Sendable {
 
     deinit { pointer.deallocate() }
 
-    /// Hands it to the pool; false when that failed, and nothing will be called.
+    /// Queues the job; returns false if that failed, in which case neither closure is called.
     func queue(on loop: UnsafeMutablePointer<uv_loop_t>) -> Bool {
         pointer.pointee.data = Unmanaged.passRetained(self).toOpaque()
         let status = uv_queue_work(

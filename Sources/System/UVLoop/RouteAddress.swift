@@ -2,9 +2,9 @@ internal import CUV
 internal import Glibc
 
 extension SocketAddress {
-    /// The address that this machine's packets to `target` carry; nil without a route.
+    /// Returns the source address of packets to `target`, or nil if there is no route.
     ///
-    /// Asks the kernel by connecting a datagram socket, which sends nothing.
+    /// It connects a UDP socket, which sends nothing.
     package static func ofRoute(to target: SocketAddress) -> SocketAddress? {
         let family = target.isIPv6 ? AF_INET6 : AF_INET
         let socket = Glibc.socket(family, Int32(SOCK_DGRAM.rawValue) | Int32(SOCK_CLOEXEC.rawValue), 0)
@@ -22,23 +22,23 @@ extension SocketAddress {
         return own
     }
 
-    /// Whether it stands for all addresses of the machine.
+    /// Whether this is the unspecified address, which binds to all interfaces.
     package var isWildcard: Bool { host == "0.0.0.0" || host == "::" }
 
-    /// Reachable on its own link only (RFC 3927, RFC 4291 section 2.5.6).
+    /// Whether the address is link-local (RFC 3927, RFC 4291 section 2.5.6).
     package var isLinkLocal: Bool {
         host.hasPrefix("169.254.") || host.lowercased().hasPrefix("fe8") || host.lowercased().hasPrefix("fe9")
             || host.lowercased().hasPrefix("fea") || host.lowercased().hasPrefix("feb")
     }
 }
 
-/// An interface of this machine, by one of its addresses.
+/// A network interface with one of its addresses.
 package struct NetworkInterface: Hashable, Sendable {
     package let name: String
-    /// Without a port.
+    /// The address, with port 0.
     package let address: SocketAddress
 
-    /// Those that are up, without loopback; one for each address.
+    /// One entry for each address of each interface that is up, except loopback.
     package static var all: [NetworkInterface] {
         var list: UnsafeMutablePointer<uv_interface_address_t>?
         var count: Int32 = 0
@@ -56,6 +56,6 @@ package struct NetworkInterface: Hashable, Sendable {
         }
     }
 
-    /// How libuv names the interface for a group: by its address, or by its name with IPv6.
+    /// Returns libuv's identifier of the interface for a multicast group: its address, or its name for IPv6.
     func address(ofGroup group: SocketAddress) -> String { group.isIPv6 ? "::%\(name)" : address.host }
 }

@@ -1,6 +1,6 @@
 internal import CLinux
 
-/// One SRV record (RFC 2782): where a service is offered.
+/// A DNS SRV record (RFC 2782).
 package struct ServiceRecord: Sendable, Hashable {
     package let priority: UInt16
     package let weight: UInt16
@@ -9,23 +9,23 @@ package struct ServiceRecord: Sendable, Hashable {
     package let target: String
 }
 
-/// Why the resolver gave no SRV records, in its own words.
+/// A failed SRV lookup, with the resolver's message.
 package struct ServiceLookupError: Error, Hashable, Sendable, CustomStringConvertible {
     package let name: String
     package let reason: String
-    /// The name or its SRV records do not exist, which is an answer; otherwise the resolver failed.
+    /// True if the name or its SRV records do not exist; false if the resolver failed.
     package let isAnswer: Bool
 
     package var description: String { "SRV \(name): \(reason)" }
 }
 
 extension LoopThread {
-    /// Records of one answer that are looked at.
+    /// The maximum number of records that are read from one response.
     static var serviceRecordsMax: Int32 { 64 }
 
-    /// SRV records of `name`, best priority first.
+    /// Returns the SRV records of `name`, highest priority first.
     ///
-    /// The system's resolver is asked on a thread of libuv's pool, as it blocks.
+    /// The system's resolver blocks, so it runs on libuv's thread pool.
     package func serviceRecords(of name: String) async throws(ServiceLookupError) -> [ServiceRecord] {
         let answer = await withCheckedContinuation {
             (continuation: CheckedContinuation<Result<[ServiceRecord], ServiceLookupError>, Never>) in

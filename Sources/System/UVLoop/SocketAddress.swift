@@ -18,7 +18,7 @@ package struct SocketAddress: Hashable, Sendable, CustomStringConvertible {
 
     private static let mappedPrefix = "::ffff:"
 
-    /// Reads a socket address of the kernel; nil for other families.
+    /// Converts a `sockaddr`; fails for families other than IPv4 and IPv6.
     init?(_ address: UnsafePointer<sockaddr>) {
         var text = [CChar](repeating: 0, count: Int(INET6_ADDRSTRLEN) + 1)
         let raw = UnsafeRawPointer(address)
@@ -38,13 +38,13 @@ package struct SocketAddress: Hashable, Sendable, CustomStringConvertible {
         host = isMapped ? String(name.dropFirst(Self.mappedPrefix.count)) : name
     }
 
-    /// The text form of an address of the kernel; nil when the kernel has no text for it.
+    /// Formats a binary address; fails if it has no text form.
     package init?(_ address: KernelAddress) {
         guard let text = address.withKernelForm(mapped: false, { SocketAddress($0) }) else { return nil }
         self = text
     }
 
-    /// Lends the kernel's form; an IPv4 address is mapped when `mapped`, as IPv6 sockets want it.
+    /// Calls `body` with a `sockaddr`; IPv6 sockets need IPv4 addresses `mapped`.
     func withKernelForm<Result>(
         mapped: Bool = false, _ body: (UnsafePointer<sockaddr>) -> Result
     ) throws(UVError) -> Result {

@@ -2,14 +2,12 @@ internal import CLinux
 internal import CUV
 internal import Glibc
 
-/// One TCP connection; closes when its owner lets go of it.
-///
-/// All members are for the loop's thread.
+/// A TCP connection that closes when it is destroyed; all members must be used on the loop's thread.
 package struct TCPConnection: ~Copyable {
-    /// What reading brings.
+    /// The result of a read.
     package enum ReadEvent: Sendable {
         case bytes([UInt8])
-        /// So many bytes were read into the room that was lent.
+        /// The number of bytes that were read into the provided buffer.
         case filled(Int)
         case end
         case failed(UVError)
@@ -17,7 +15,7 @@ package struct TCPConnection: ~Copyable {
 
     private let box: ConnectionBox
 
-    /// An unconnected socket.
+    /// Creates an unconnected socket.
     package init(loop: LoopThread) throws(UVError) {
         box = try ConnectionBox.make(loop: loop)
     }
@@ -35,54 +33,53 @@ package struct TCPConnection: ~Copyable {
         return number
     }
 
-    /// Connects; `completed` gets nil or the failure, exactly once, also when the connection is closed before.
+    /// Connects; `completed` is called exactly once with nil or the error, even if the connection is closed first.
     package func connect(to address: SocketAddress, completed: @escaping @Sendable (UVError?) -> Void) throws(UVError) {
         try box.connect(to: address, completed: completed)
     }
 
-    /// Starts reading into `receive`, until `stopReading`, the end or a failure.
+    /// Passes read events to `receive` until `stopReading`, end of file or an error.
     package func startReading(_ receive: @escaping @Sendable (ReadEvent) -> Void) throws(UVError) {
         try box.startReading(into: nil, receive)
     }
 
-    /// Starts reading into memory that `lend` lends for each read, without a copy; `receive` gets `.filled` instead of
-    /// `.bytes`.
+    /// Reads directly into buffers from `provideBuffer`; `receive` gets `.filled` instead of `.bytes`.
     package func startReading(
         into provideBuffer: @escaping @Sendable () -> ReadBuffer, _ receive: @escaping @Sendable (ReadEvent) -> Void
     ) throws(UVError) {
         try box.startReading(into: provideBuffer, receive)
     }
 
-    /// Stops reading: the kernel's buffers fill and the peer has to wait.
+    /// Stops reading, which applies backpressure to the peer once the kernel's buffers are full.
     package func stopReading() { box.stopReading() }
 
-    /// Writes all of `bytes` in order; `completed` gets nil or the failure once the kernel has taken them.
+    /// Writes all of `bytes` in order; `completed` gets nil once the kernel has accepted them, or the error.
     package func write(_ bytes: [UInt8], completed: @escaping @Sendable (UVError?) -> Void) throws(UVError) {
         try box.write(bytes, completed: completed)
     }
 
-    /// Writes the first `count` bytes of `block` in order and without a copy: nobody may change them until then.
+    /// Writes the first `count` bytes of `block` without copying; they must not change until the write completes.
     ///
-    /// - Returns: true when the kernel took all at once, and `completed` is not called; false when the rest waits.
+    /// - Returns: True if the kernel accepted all bytes immediately, in which case `completed` is not called.
     package func write(
         _ block: ByteBlock, count: Int, completed: @escaping @Sendable (UVError?) -> Void
     ) throws(UVError) -> Bool {
         try box.write(block, count: count, completed: completed)
     }
 
-    /// Bytes that wait in libuv for the kernel.
+    /// The number of bytes in libuv's write queue.
     package var pendingWriteBytes: Int {
         box.stream.map { Int(uv_stream_get_write_queue_size($0)) } ?? 0
     }
 
-    /// The other end's address.
+    /// Returns the peer's address.
     package func remoteAddress() throws(UVError) -> SocketAddress {
         guard let socket = box.pointer(as: uv_tcp_t.self) else { throw .stopping("uv_tcp_getpeername") }
         return try localName("uv_tcp_getpeername") { uv_tcp_getpeername(socket, $0, $1) }
     }
 
-    /// Sends small writes at once, and lets the kernel hold at most `bytes` that were not sent yet, so that what is
-    /// written later need not wait behind megabytes.
+    /// Disables Nagle's algorithm and limits the kernel's unsent data, so that later writes do not queue behind
+    /// megabytes.
     package func preferLatency(unsentBytesMax bytes: Int32) {
         guard let socket = box.pointer(as: uv_tcp_t.self) else { return }
         uv_tcp_nodelay(socket, 1)
@@ -91,9 +88,9 @@ package struct TCPConnection: ~Copyable {
         setsockopt(descriptor, Int32(IPPROTO_TCP), TCP_NOTSENT_LOWAT, &limit, socklen_t(MemoryLayout<Int32>.size))
     }
 
-    /// Bytes a second that the network last carried towards the other end, as acknowledgements tell the kernel.
+    /// The kernel's latest estimate of the delivery rate to the peer; nil before the first measurement.
     ///
-    /// A lower bound when there was too little to send. Nil before anything was measured.
+    /// It is a lower bound if the sender had too little to send.
     package var deliveryRate: (bytesPerSecond: Double, isLowerBound: Bool)? {
         guard let descriptor else { return nil }
         var isLowerBound: Int32 = 0
@@ -107,17 +104,13 @@ package struct TCPConnection: ~Copyable {
         return Int(max(0, linux_retransmissions(descriptor)))
     }
 
-    /// Makes the close send a reset.
-    ///
-    /// An ordinary close would wait behind data that does not get through.
+    /// Makes `close` send a TCP reset, because a normal close would wait behind undeliverable data.
     package func resetOnClose() {
         guard let descriptor else { return }
         var option = linger(l_onoff: 1, l_linger: 0)
         setsockopt(descriptor, SOL_SOCKET, SO_LINGER, &option, socklen_t(MemoryLayout<linger>.size))
     }
 
-    /// Closes at once; harmless when closed.
-    ///
-    /// Pending completions get `ECANCELED`.
+    /// Closes the connection if it is open; pending completions get `ECANCELED`.
     package func close() { box.close() }
 }

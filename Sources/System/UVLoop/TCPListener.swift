@@ -1,15 +1,13 @@
 internal import CUV
 
-/// A listening TCP socket; closes when its owner lets go of it.
+/// A listening TCP socket that closes when it is destroyed.
 package struct TCPListener: ~Copyable {
-    /// Connections that the kernel keeps until they are accepted.
+    /// The maximum number of connections that the kernel queues for `accept`.
     package static let backlog: Int32 = 128
 
     private let box: ListenerBox
 
-    /// Binds and listens; on the loop's thread.
-    ///
-    /// `accept` gets each connection, on the loop's thread.
+    /// Binds and listens; must be called on the loop's thread, where `accept` receives each connection.
     package init(
         loop: LoopThread, address: SocketAddress, accept: @escaping @Sendable (consuming TCPConnection) -> Void
     ) throws(UVError) {
@@ -18,7 +16,7 @@ package struct TCPListener: ~Copyable {
 
     deinit { box.release() }
 
-    /// The address it is bound to, with the actual port.
+    /// Returns the bound address, with the actual port.
     package func localAddress() throws(UVError) -> SocketAddress {
         guard let socket = box.pointer(as: uv_tcp_t.self) else { throw .stopping("uv_tcp_getsockname") }
         return try localName("uv_tcp_getsockname") { uv_tcp_getsockname(socket, $0, $1) }
@@ -58,7 +56,7 @@ private final class ListenerBox: HandleBox, @unchecked Sendable {
     }
 
     private func take(from server: UnsafeMutablePointer<uv_stream_t>) {
-        // Out of descriptors: libuv itself drops the connection then; a failure here only means that it is gone.
+        // libuv drops the connection itself when descriptors run out; a failure here only means that it is gone.
         guard let connection = try? TCPConnection(loop: loop, acceptedFrom: server) else { return }
         accept?(connection)
     }

@@ -1,8 +1,7 @@
 internal import CUV
 internal import Glibc
 
-/// A datagram in the loop's read buffer: there for the time of the callback only, so that what is dropped at a glance is
-/// never copied.
+/// A datagram in the loop's read buffer, valid only during the callback, so that rejected datagrams are never copied.
 // @unchecked: the pointers are libuv's, valid and unshared on the loop's thread until the callback returns; it must not
 // keep the value.
 package struct IncomingDatagram: @unchecked Sendable {
@@ -14,14 +13,14 @@ package struct IncomingDatagram: @unchecked Sendable {
         self.kernelForm = kernelForm
     }
 
-    /// Where it came from; nil when that is neither IPv4 nor IPv6.
+    /// The sender's address; nil if it is neither IPv4 nor IPv6.
     package var kernelSource: KernelAddress? { KernelAddress(kernelForm) }
 
-    /// The same in text form.
+    /// The sender's address in text form.
     package var source: SocketAddress? { SocketAddress(kernelForm) }
 }
 
-/// A bound UDP socket, IPv4 or IPv6 (which then takes IPv4 too); closes when its owner lets go of it.
+/// A bound UDP socket that closes when it is destroyed; an IPv6 socket also receives IPv4.
 package struct UDPSocket: ~Copyable {
     /// Called on the loop's thread with each datagram.
     package typealias Receive = @Sendable (IncomingDatagram) -> Void
@@ -33,7 +32,7 @@ package struct UDPSocket: ~Copyable {
         box = try UDPBox.make(loop: loop, address: address, receive: receive)
     }
 
-    /// Binds to the port of `group` on all addresses, beside other programs that do the same, for `join`.
+    /// Binds to the port of a multicast group on all addresses, sharing it with other programs; see `join`.
     package init(loop: LoopThread, group: SocketAddress, receive: @escaping Receive) throws(UVError) {
         let all = SocketAddress(host: group.isIPv6 ? "::" : "0.0.0.0", port: group.port)
         box = try UDPBox.make(loop: loop, address: all, isShared: true, receive: receive)
@@ -41,7 +40,7 @@ package struct UDPSocket: ~Copyable {
 
     deinit { box.release() }
 
-    /// Takes part in a group on the link of an interface; harmless when it does already.
+    /// Joins a multicast group on an interface; does nothing if it has already joined.
     package func join(_ group: SocketAddress, on interface: NetworkInterface) throws(UVError) {
         guard let socket = box.pointer(as: uv_udp_t.self) else { throw .stopping("uv_udp_set_membership") }
         let status = uv_udp_set_membership(socket, group.host, interface.address(ofGroup: group), UV_JOIN_GROUP)
@@ -49,7 +48,7 @@ package struct UDPSocket: ~Copyable {
         try UVError.check(status, "uv_udp_set_membership", "\(group) on \(interface.name)")
     }
 
-    /// Sends to a group on the link of an interface, for that link only: routers do not pass it on.
+    /// Sends to a link-local multicast group on an interface.
     package func send(
         _ bytes: [UInt8], toGroup group: SocketAddress, on interface: NetworkInterface
     ) throws(UVError) {
@@ -61,18 +60,18 @@ package struct UDPSocket: ~Copyable {
         try send(bytes, to: group)
     }
 
-    /// The address it is bound to, with the actual port.
+    /// Returns the bound address, with the actual port.
     package func localAddress() throws(UVError) -> SocketAddress {
         guard let socket = box.pointer(as: uv_udp_t.self) else { throw .stopping("uv_udp_getsockname") }
         return try localName("uv_udp_getsockname") { uv_udp_getsockname(socket, $0, $1) }
     }
 
-    /// As below, with an address in text form.
+    /// Sends a datagram to an address in text form.
     package func send(_ bytes: [UInt8], to address: SocketAddress) throws(UVError) {
         try send(bytes, to: try KernelAddress(address))
     }
 
-    /// Hands one datagram to the kernel now, or throws (`EAGAIN` when its buffer is full): UDP may lose it anyway.
+    /// Sends a datagram without queuing; throws `EAGAIN` if the kernel's buffer is full.
     package func send(_ bytes: [UInt8], to address: KernelAddress) throws(UVError) {
         guard let socket = box.pointer(as: uv_udp_t.self) else { throw .stopping("uv_udp_try_send") }
         let status = address.withKernelForm(mapped: box.isIPv6) { target in
@@ -129,7 +128,7 @@ private final class UDPBox: HandleBox, @unchecked Sendable {
         guard let socket = pointer(as: uv_udp_t.self) else { throw .stopping("uv_udp_bind") }
         var flags: UInt32 = 0
         if isShared { flags |= UV_UDP_REUSEADDR.rawValue }
-        // Beside an IPv4 socket on the same port.
+        // An IPv4 socket uses the same port.
         if isShared, address.isIPv6 { flags |= UV_UDP_IPV6ONLY.rawValue }
         try UVError.check(
             try address.withKernelForm { uv_udp_bind(socket, $0, flags) }, "uv_udp_bind", address.description)
@@ -142,7 +141,7 @@ private final class UDPBox: HandleBox, @unchecked Sendable {
                     shared.baseAddress?.assumingMemoryBound(to: CChar.self), UInt32(shared.count))
             },
             { handle, count, buffer, source, flags in
-                // No source: libuv says that nothing is left to read. Errors (ICMP) are the sender's affair.
+                // A nil source means that nothing is left to read. ICMP errors are ignored.
                 guard count >= 0, let source, let buffer, flags & UInt32(UV_UDP_PARTIAL.rawValue) == 0,
                     let box = HandleBox.of(handle?.pointee.data, as: UDPBox.self)
                 else { return }

@@ -6,7 +6,7 @@ package struct UVError: Error, Hashable, Sendable, CustomStringConvertible {
     package let call: String
     /// libuv's code: a negative errno or one of its own.
     package let code: Int32
-    /// What the call was about, for example an address; empty when there is nothing to add.
+    /// The subject of the call, such as an address; may be empty.
     package let subject: String
 
     package init(call: String, code: Int32, subject: String = "") {
@@ -18,7 +18,7 @@ package struct UVError: Error, Hashable, Sendable, CustomStringConvertible {
     /// libuv's short name of the code, for example `EADDRINUSE`.
     package var name: String { String(cString: uv_err_name(code)) }
 
-    /// What went wrong without the call, for example `address already in use (EADDRINUSE)`.
+    /// The error without the call, for example `address already in use (EADDRINUSE)`.
     package var reason: String { "\(String(cString: uv_strerror(code))) (\(name))" }
 
     package var description: String {
@@ -35,6 +35,6 @@ package struct UVError: Error, Hashable, Sendable, CustomStringConvertible {
         throw UVError(call: call, code: status, subject: subject)
     }
 
-    /// The loop is shutting down.
+    /// Returns the error for a call during the loop's shutdown.
     static func stopping(_ call: String) -> UVError { UVError(call: call, code: UV_ECANCELED.rawValue) }
 }

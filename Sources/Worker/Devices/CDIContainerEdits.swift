@@ -1,20 +1,20 @@
 internal import Files
 internal import Glibc
 
-/// What a device changes in the containers that have it (CDI's `containerEdits`).
+/// The changes that a CDI device makes to a container (`containerEdits`).
 struct CDIContainerEdits: Hashable, Sendable {
     struct Node: Hashable, Sendable {
-        /// Where it is in the container; on the machine it is at `source`.
+        /// The path in the container; `source` is the path on the host.
         var path: String
         var source: String
-        /// `c`, `b`, `u` or `p`; what is missing here is as on the machine.
+        /// `c`, `b`, `u` or `p`; missing fields are taken from the host's device node.
         var type: String?
         var major: Int64?
         var minor: Int64?
         var mode: Int64?
         var uid: Int64?
         var gid: Int64?
-        /// Of `r`, `w` and `m`.
+        /// A combination of `r`, `w` and `m`.
         var access = "rwm"
     }
 
@@ -25,9 +25,9 @@ struct CDIContainerEdits: Hashable, Sendable {
         var options: [String]
     }
 
-    /// A program that the runtime runs at some time of the container's life.
+    /// An OCI hook: a program that the runtime runs at a point in the container's lifecycle.
     struct Hook: Hashable, Sendable {
-        /// As the runtime's configuration names it, such as `createContainer`.
+        /// The hook name in the runtime spec, such as `createContainer`.
         var time: String
         var path: String
         var arguments: [String]
@@ -53,7 +53,7 @@ struct CDIContainerEdits: Hashable, Sendable {
         groups += other.groups
     }
 
-    /// These variables after a step's own, which they replace.
+    /// Returns the step's variables with these added, replacing those of the same name.
     func environment(over own: [String]) -> [String] {
         environment.reduce(into: own) { variables, variable in
             let name = variable.prefix { $0 != "=" }
@@ -62,9 +62,9 @@ struct CDIContainerEdits: Hashable, Sendable {
         }
     }
 
-    /// The device nodes with what the machine knows of them.
+    /// Returns the device nodes, completed from the host's.
     ///
-    /// - Throws: `deviceMissing` when one is named and not there.
+    /// - Throws: `deviceMissing` if a node does not exist on the host.
     func hostDevices(uid: UInt32, gid: UInt32) throws(OperationError) -> [(device: HostDevice, access: String)] {
         var result: [(device: HostDevice, access: String)] = []
         for node in nodes {

@@ -2,9 +2,9 @@ internal import Files
 internal import Glibc
 internal import Synchronization
 
-/// The devices of this machine for clients that ask again and again: specifications are read when one has changed.
+/// Caches the host's CDI devices for clients that poll them; the specs are reread only when a file changes.
 package final class CDIDeviceCache: Sendable {
-    /// What a file was when it was read.
+    /// Identifies the version of a file that was read.
     private struct Stamp: Hashable {
         var path: String
         var inode: UInt64 = 0
@@ -30,9 +30,9 @@ package final class CDIDeviceCache: Sendable {
 
     package init(_ settings: CDISettings) { self.settings = settings }
 
-    /// The devices there are now, sorted by name.
+    /// The current devices, sorted by name.
     package var devices: [CDIRegistry.Device] {
-        // Taken before the files are read: what changes meanwhile is seen the next time.
+        // Taken before the files are read, so that a concurrent change is detected next time.
         let stamps = settings.paths.joined().map(Stamp.init)
         return last.withLock { last in
             if let last, last.stamps == stamps { return last.devices }

@@ -2,17 +2,17 @@ internal import ClusterModel
 internal import GoFormats
 internal import LLB
 
-/// The devices that specifications on this machine name, and which of them a step gets.
+/// The devices in the host's CDI specs; resolves and authorizes the devices that a step requests.
 package struct CDIRegistry: Sendable {
     private static let classAnnotation = "org.mobyproject.buildkit.device.class"
     private static let allowAnnotation = "org.mobyproject.buildkit.device.autoallow"
 
-    /// A device as clients list it.
+    /// A device as it is reported to clients.
     package struct Device: Sendable, Hashable {
         /// `VENDOR/CLASS=NAME`.
         package var name: String
         package var annotations: [String: String]
-        /// Whether builds may use it without asking for that.
+        /// Whether builds may use the device without an entitlement.
         package var isAllowed: Bool
         fileprivate var edits: CDIContainerEdits
         fileprivate var file: Int
@@ -24,9 +24,9 @@ package struct CDIRegistry: Sendable {
     package let devices: [Device]
     private let files: [CDISpec]
 
-    /// Files of later directories take precedence; a name that two files of one directory have is nobody's.
+    /// Merges specs; later directories take precedence, and a name that is defined twice in one directory is dropped.
     ///
-    /// `allowed` are names and kinds of devices that every build may use.
+    /// `allowed` lists the device names and kinds that every build may use.
     init(_ directories: [[CDISpec]], allowed: Set<String>) {
         files = directories.flatMap(\.self)
         var found: [String: Device] = [:]
@@ -49,11 +49,11 @@ package struct CDIRegistry: Sendable {
         devices = found.values.sorted { $0.name < $1.name }
     }
 
-    /// What the devices of a step change in its container.
+    /// Returns the container edits for a step's devices.
     ///
-    /// Optional devices that are named in `required` have to be here too, because another node may have them.
+    /// Optional devices in `required` must exist here too, because another node may have them.
     ///
-    /// - Throws: `deviceMissing` for one that this machine does not have, `invalid` for one that the build may not use.
+    /// - Throws: `deviceMissing` if the host lacks a device, or `invalid` if the build may not use it.
     func edits(
         for requests: [Pb_CDIDevice], entitlements: Set<Entitlement>, required: [String] = []
     ) throws(OperationError) -> CDIContainerEdits {
@@ -86,7 +86,7 @@ package struct CDIRegistry: Sendable {
         return edits
     }
 
-    /// The devices that a name stands for: one, all (`KIND=*`) or the first (`KIND`) of a kind, or those of a class.
+    /// Returns the devices that match a name: one device, all (`KIND=*`) or the first (`KIND`) of a kind, or a class.
     private func find(_ name: String) -> [Device] {
         let parts = name.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
         let ofKind = name.contains("/") ? devices.filter { $0.kind == parts[0] } : []
@@ -100,11 +100,11 @@ package struct CDIRegistry: Sendable {
     }
 }
 
-/// The devices that a client allows its build: `device`, `device=NAME` or `device=NAME,alias=OTHER`.
+/// The device entitlements of a build: `device`, `device=NAME` or `device=NAME,alias=OTHER`.
 struct DeviceGrants {
     var hasAll = false
     var names: [String] = []
-    /// What a build means by a name that the client gave to a device.
+    /// Device names by the alias that the client assigned.
     var aliases: [String: String] = [:]
 
     init(_ entitlements: Set<Entitlement>) throws(OperationError) {

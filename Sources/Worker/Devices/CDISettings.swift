@@ -1,13 +1,13 @@
 internal import Files
 internal import Glibc
 
-/// Where specifications of devices are (Container Device Interface), and which devices every build may use.
+/// The directories of Container Device Interface (CDI) specs, and the devices that every build may use.
 package struct CDISettings: Sendable, Hashable {
-    /// Most files that are read, and the bytes of the largest one.
+    /// The maximum number of spec files, and the maximum size of each.
     private static let filesMax = 256
     private static let fileBytesMax = 1 << 20
 
-    /// None for a node that gives no devices to steps; later ones take precedence.
+    /// The spec directories in ascending precedence; empty disables devices.
     package var directories: [String]
     /// Names or kinds, such as `vendor.com/class=name`.
     package var allowed: Set<String>
@@ -19,7 +19,7 @@ package struct CDISettings: Sendable, Hashable {
         self.allowed = allowed
     }
 
-    /// The files with specifications, by directory.
+    /// The spec files of each directory.
     var paths: [[String]] {
         directories.map { directory in
             let names = (DirectoryListing.names(directory) ?? []).sorted()
@@ -27,9 +27,9 @@ package struct CDISettings: Sendable, Hashable {
         }
     }
 
-    /// The devices there are now: drivers write their specifications while the node runs.
+    /// Reads the current specs, which drivers may write while the node runs.
     ///
-    /// What cannot be read is told to `warn` with its place, and left out.
+    /// Invalid files are reported to `warn` and skipped.
     package func catalog(warn: (String) -> Void = { _ in }) -> CDIRegistry {
         var count = 0
         let files = paths.map { paths -> [CDISpec] in

@@ -1,18 +1,18 @@
-/// One file of the Container Device Interface: devices of a vendor's class, and what they change in containers.
+/// A Container Device Interface spec file: the devices of one vendor and class, with their container edits.
 struct CDISpec: Hashable, Sendable {
     struct Device: Hashable, Sendable {
         /// `VENDOR/CLASS=NAME`.
         var name: String
-        /// Its own over those of the file.
+        /// The device's annotations merged over those of the spec.
         var annotations: [String: String]
         var edits: CDIContainerEdits
     }
 
     var devices: [Device] = []
-    /// Changes for containers with any of the devices, made once.
+    /// Edits that are applied once to a container with any of the devices.
     var edits = CDIContainerEdits()
 
-    /// Reads a specification, which is YAML or JSON.
+    /// Parses a spec in YAML or JSON.
     init(parsing text: String) throws(CDISpecError) {
         let root: YAMLValue
         do { root = try YAMLValue(parsing: text) } catch { throw CDISpecError("\(error)") }
@@ -91,7 +91,7 @@ struct CDISpec: Hashable, Sendable {
         return node
     }
 
-    // MARK: Members
+    // MARK: Fields
 
     private static func optionalText(_ value: YAMLValue, _ key: String) throws(CDISpecError) -> String? {
         switch value[key] {
@@ -150,7 +150,7 @@ struct CDISpec: Hashable, Sendable {
     }
 }
 
-/// Why a specification of devices is not used.
+/// An invalid or unsupported CDI spec.
 struct CDISpecError: Error, CustomStringConvertible {
     var description: String
 

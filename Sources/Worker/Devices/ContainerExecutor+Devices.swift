@@ -3,18 +3,18 @@ package import LLB
 internal import Interfaces
 
 extension ContainerExecutor {
-    /// Finds out whether a step gets its devices here, before anything is brought here for it.
+    /// Checks that this node has a step's devices, before the step's inputs are fetched.
     ///
-    /// `required` are the devices of its placement constraints.
+    /// `required` lists the devices of its placement constraints.
     ///
-    /// - Throws: `OperationError.deviceMissing` where another node is to be tried.
+    /// - Throws: `OperationError.deviceMissing` if another node should be tried.
     package func checkDevices(of op: Pb_ExecOp, entitlements: Set<Entitlement>, required: [String]) throws(OperationError) {
         guard !op.cdiDevices.isEmpty else { return }
         _ = try configuration.devices.catalog().edits(
             for: op.cdiDevices, entitlements: entitlements, required: required)
     }
 
-    /// What the devices that a step asks for change in its container.
+    /// Returns the container edits for the devices that a step requests.
     func devices(of op: Pb_ExecOp, _ context: OperationContext) throws(OperationError) -> CDIContainerEdits {
         guard !op.cdiDevices.isEmpty else { return CDIContainerEdits() }
         let catalog = configuration.devices.catalog { context.log(2, Array("warning: \($0)\n".utf8)) }
@@ -23,7 +23,7 @@ extension ContainerExecutor {
 }
 
 extension CDIContainerEdits {
-    /// A container that has the devices, too; their mounts are made with the others.
+    /// Returns the spec with the devices added; their mounts are added with the step's other mounts.
     func applied(to specification: OCIRuntimeSpec) throws(OperationError) -> OCIRuntimeSpec {
         guard self != CDIContainerEdits() else { return specification }
         var specification = specification

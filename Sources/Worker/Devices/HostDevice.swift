@@ -1,7 +1,7 @@
 internal import Files
 internal import Glibc
 
-/// The device nodes of this machine, for steps with `security.insecure`.
+/// A device node of the host, for CDI devices and for steps with `security.insecure`.
 struct HostDevice {
     var path: String
     /// `c` or `b`.
@@ -12,11 +12,11 @@ struct HostDevice {
     var uid: Int64
     var gid: Int64
 
-    /// What the runtime mounts or makes itself.
+    /// Entries of `/dev` that the runtime mounts or creates itself.
     private static let excluded: Set = ["console", "fd", "mqueue", "pts", "shm"]
     private static let depthMax = 8
 
-    /// Every node below `/dev`, in the order of their names.
+    /// Returns all device nodes below `/dev`, sorted by name.
     static func all(below directory: String = "/dev", depth: Int = 0) -> [HostDevice] {
         (DirectoryListing.names(directory) ?? []).sorted().flatMap { name -> [HostDevice] in
             let path = "\(directory)/\(name)"
@@ -30,7 +30,7 @@ struct HostDevice {
         }
     }
 
-    /// A node that need not be on the machine; it belongs to root.
+    /// Describes a root-owned device node that need not exist on the host.
     init(path: String, type: String, major: Int64, minor: Int64, mode: Int64) {
         self.path = path
         self.type = type
@@ -40,7 +40,7 @@ struct HostDevice {
         (uid, gid) = (0, 0)
     }
 
-    /// The node at a path; nil when there is none.
+    /// Reads the device node at a path; fails if there is none.
     init?(at path: String) {
         guard let status = stat.of(path, followingLinks: true) else { return nil }
         switch status.fileType {

@@ -13,10 +13,10 @@ struct ArchiveUnpacker {
     let quota: WriteQuota
 
     private static let searchPath = ["/usr/bin", "/bin", "/usr/local/bin"]
-    /// As many as `ArchiveCompression` looks at.
+    /// The number of bytes that `ArchiveCompression` inspects.
     private static let signatureBytes = 6
 
-    /// Unpacks into the directory `target` if the file is an archive; false, and nothing done, if it is none.
+    /// Unpacks the file into the directory `target`; returns false without changes if it is not an archive.
     func unpack(_ source: RootedTree, _ location: RootedTree.Location, into target: String) throws -> Bool {
         let file = try source.open(location, O_RDONLY | O_NONBLOCK)
         var head = [UInt8](repeating: 0, count: Self.signatureBytes)
@@ -32,16 +32,16 @@ struct ArchiveUnpacker {
         }
     }
 
-    /// Unpacks a stream that begins as an archive does; false, and nothing done, for any other.
+    /// Unpacks a stream; returns false without changes if it does not start with a tar header.
     private func extract(_ stream: ArchiveStream, into target: String) throws -> Bool {
-        // Only what is a tar inside is unpacked; a lone compressed file, also a damaged one, is copied as it is.
+        // Only tar archives are unpacked; any other compressed file, even a corrupt one, is copied unchanged.
         do {
             guard TarReader.isHeader(try stream.start(TarReader.blockBytes)) else { return false }
         } catch is ArchiveError {
             return false
         }
         try tree.makeDirectories(target, mode: 0o755, owner: owner ?? (0, 0))
-        // For the archive the directory is all there is: its links cannot lead to the rest of the tree.
+        // The target is the archive's root, so its links cannot reach the rest of the tree.
         let directory = try tree.open(target, O_RDONLY | O_DIRECTORY)
         var extractor = TarExtractor(tree: try RootedTree(directory.procPath), owner: owner, quota: quota)
         try extractor.extract(stream)
@@ -49,7 +49,7 @@ struct ArchiveUnpacker {
         return true
     }
 
-    /// The same for a file that the program `name` decompresses.
+    /// Unpacks a file that the external program `name` decompresses.
     private func extract(
         _ file: FileDescriptor, by name: String, _ shown: String, into target: String
     ) throws -> Bool {
@@ -70,7 +70,7 @@ struct ArchiveUnpacker {
         return true
     }
 
-    /// Starts a program that decompresses `file`, and gives the end of the pipe that it writes to.
+    /// Starts a program that decompresses `file`, and returns it with the read end of its output.
     private func startDecompressor(
         _ name: String, _ file: FileDescriptor
     ) throws -> (process: ChildProcess, output: FileDescriptor) {

@@ -1,14 +1,14 @@
 internal import Files
 
-/// The extended attributes that a copy of a file takes over.
+/// Selects the extended attributes that are copied with a file.
 enum CopiedAttributes {
-    /// Marks that overlayfs and security modules put on files of their own.
+    /// Attributes that overlayfs and security modules manage themselves.
     private static let skipped = ["trusted.overlay.", "security.selinux", "user.overlay."]
 
-    /// Whether an attribute belongs to the file and not to where it lies.
+    /// Returns whether an attribute belongs to the file rather than to its file system.
     static func isCopied(_ name: String) -> Bool { !skipped.contains(where: name.hasPrefix) }
 
-    /// The attributes of the entry itself at `path`; one that vanishes meanwhile is left out.
+    /// Returns the attributes to copy from `path`, skipping any that are removed concurrently.
     static func of(_ path: [CChar], shown: String) -> [(name: String, value: [UInt8])] {
         let names = (try? ExtendedAttributes.names(at: path, shown: shown)) ?? []
         return names.compactMap { raw in

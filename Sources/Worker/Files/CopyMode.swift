@@ -1,21 +1,21 @@
 internal import Glibc
 
-/// Which permission bits copied entries get.
+/// The permission bits of copied entries.
 enum CopyMode: Equatable {
-    /// Those of the source.
+    /// The bits of the source.
     case keep
     case bits(UInt32)
     /// Symbolic changes as chmod(1) takes them, such as `u=rwX,go-w`.
     case symbolic([Change])
 
     struct Change: Equatable {
-        /// Permission bits of the classes that it concerns, all three of each: 0o700, 0o070, 0o007.
+        /// The mask of the affected classes: a combination of 0o700, 0o070 and 0o007.
         var classes: UInt32
         var operation: Character
         var permissions: String
     }
 
-    /// Reads a symbolic mode.
+    /// Parses a symbolic mode.
     init(symbolic text: String) throws(OperationError) {
         var changes: [Change] = []
         for clause in text.split(separator: ",", omittingEmptySubsequences: false) {
@@ -34,7 +34,7 @@ enum CopyMode: Equatable {
         self = .symbolic(changes)
     }
 
-    /// The mode bits that an entry of mode `mode` gets.
+    /// Returns the permission bits for an entry whose source has `mode`.
     func apply(to mode: UInt32, isDirectory: Bool) -> UInt32 {
         switch self {
         case .keep: mode & 0o7777
@@ -44,7 +44,7 @@ enum CopyMode: Equatable {
         }
     }
 
-    /// `executes` says whether `X` counts: for directories, and for files that somebody could execute before.
+    /// Applies one clause; `executes` enables `X`, for directories and files that were already executable.
     private static func apply(_ change: Change, to mode: UInt32, executes: Bool) -> UInt32 {
         let special: UInt32 = (change.classes & 0o700 != 0 ? 0o4000 : 0) | (change.classes & 0o070 != 0 ? 0o2000 : 0)
         var bits: UInt32 = 0
@@ -56,7 +56,7 @@ enum CopyMode: Equatable {
             case "X" where executes: bits |= 0o111 & change.classes
             case "s": bits |= special
             case "t": bits |= change.classes & 0o770 != 0 ? 0o1000 : 0
-            // What another class may do.
+            // Copy the permissions of another class.
             case "u": bits |= (mode >> 6 & 7) * 0o111 & change.classes
             case "g": bits |= (mode >> 3 & 7) * 0o111 & change.classes
             case "o": bits |= (mode & 7) * 0o111 & change.classes

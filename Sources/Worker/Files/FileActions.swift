@@ -4,9 +4,7 @@ internal import LLB
 internal import PathPatterns
 internal import Snapshots
 
-/// What one action of a file op does to a mounted tree.
-///
-/// Blocks its thread.
+/// Applies the actions of a file op to a mounted snapshot; blocks its thread.
 struct FileActions {
     typealias Owner = (uid: UInt32, gid: UInt32)
 
@@ -73,7 +71,7 @@ struct FileActions {
         }
     }
 
-    /// Returns the regular files that it has made; nil when it has unpacked an archive, whose files it does not know.
+    /// Copies files; returns the regular files created, or nil if an archive was unpacked, whose files are not tracked.
     func copy(
         _ action: Pb_FileActionCopy, from source: RootedTree, owner: Owner?, _ writes: PendingWrites
     ) throws -> [CopiedContents.Copy]? {
@@ -88,7 +86,7 @@ struct FileActions {
         for path in paths {
             let location = try source.resolve(path, followsLast: action.followSymlink)
             guard location.exists, let status = source.status(location) else { throw OperationError.notFound(path: path) }
-            // From the root of the source tree, whatever part of it is copied (BuildKit's `COPY --parents`).
+            // Required paths are relative to the source root, whichever part is copied (BuildKit's `COPY --parents`).
             for required in action.requiredPaths where try source.resolve(required).exists == false {
                 throw OperationError.notFound(path: required.hasPrefix("/") ? required : "/\(required)")
             }
@@ -102,12 +100,12 @@ struct FileActions {
             let target = try prepareTarget(action, name: path, isDirectory: isDirectory, owner: owner, made: &made)
             try copier.copy(source, location, to: tree, target, overwritesMetadata: false)
         }
-        // Again, as copying into them changed it.
+        // Set the times again, because copying into the directories changed them.
         if let time = Self.time(action.timestamp) { try tree.setTimes(of: made, to: time) }
         return hasUnpacked ? nil : copier.copies
     }
 
-    /// Decides where one source goes, and makes the directories that lead there.
+    /// Returns the destination of one source, and creates its parent directories.
     private func prepareTarget(
         _ action: Pb_FileActionCopy, name: String, isDirectory: Bool, owner: Owner?,
         made: inout [RootedTree.Location]
@@ -126,7 +124,7 @@ struct FileActions {
         }
         let location = try tree.resolve(path, followsLast: isDirectory)
         let parent = copiesContents ? location : location.parent
-        // A mode in figures is that of the directories that lead there too.
+        // A numeric mode also applies to the new parent directories.
         let mode = action.modeStr.isEmpty && action.mode >= 0 ? UInt32(action.mode) & 0o777 : 0o755
         made += try tree.makeDirectories(parent.text, mode: mode, owner: owner ?? Self.root)
         return location
@@ -146,7 +144,7 @@ struct FileActions {
         return options
     }
 
-    /// Nanoseconds since 1970; -1 has no fixed time.
+    /// Converts nanoseconds since 1970; -1 means no fixed time.
     private static func time(_ nanoseconds: Int64) -> timespec? {
         guard nanoseconds != -1 else { return nil }
         var seconds = nanoseconds / 1_000_000_000

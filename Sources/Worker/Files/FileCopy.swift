@@ -1,15 +1,15 @@
 internal import Files
 internal import Glibc
 
-/// Copies the content of one regular file: by reference where the file system can, else all but the holes.
+/// Copies the contents of a regular file, as a reflink if possible and otherwise without its holes.
 ///
-/// Never by a hard link: steps see the count of links, and programs such as gzip refuse a file that has two.
+/// Hard links are never used: steps can see the link count, and programs such as gzip reject a file with two links.
 enum FileCopy {
     /// An entry of an open directory.
     struct DirectoryEntry {
         let directory: FileDescriptor
         let name: [CChar]
-        /// From the tree's root, without a leading slash.
+        /// The path from the tree's root, without a leading slash.
         let path: [UInt8]
 
         /// The entry at a resolved location.
@@ -25,16 +25,16 @@ enum FileCopy {
             path = parent.path.isEmpty ? name : parent.path + [UInt8(ascii: "/")] + name
         }
 
-        /// For messages only.
+        /// The path for error messages.
         var shown: String { "/" + String(decoding: path, as: UTF8.self) }
 
         var status: stat? { directory.status(of: name) }
     }
 
-    /// A file up to this size is read and written at once: asking for holes or a clone would cost as much.
+    /// Files up to this size are copied with one read and write, which costs no more than seeking holes or cloning.
     private static let smallBytes = 32 << 10
 
-    /// Makes `target`, which is not there, for its owner only, and returns both files; `status` is the source's.
+    /// Creates `target` with mode 0600, copies the contents, and returns both open files; `status` is the source's.
     static func make(
         of source: DirectoryEntry, _ status: stat, at target: DirectoryEntry
     ) throws(SystemError) -> (source: FileDescriptor, target: FileDescriptor) {

@@ -6,12 +6,12 @@ internal import Snapshots
 
 /// One execution of a file op.
 ///
-/// A result that only the next action in line changes stays mounted between the two.
+/// An intermediate result that only one later action modifies stays mounted in between.
 final class FileOperationRun {
     private enum Result {
         case work(ActiveSnapshot)
         case chain(LayerChain)
-        /// Taken over by the only action that wanted it.
+        /// Reused in place by the only action that refers to it.
         case consumed
     }
 
@@ -19,13 +19,13 @@ final class FileOperationRun {
     private let inputs: [LayerChain]
     private let snapshots: SnapshotStore
     private let quota: WriteQuota
-    /// By action; how often each result is used, an output counts too.
+    /// The result of each action; `uses` counts the references to it, including outputs.
     private var results: [Result] = []
     private var uses: [Int]
     private var open: [ActiveSnapshot] = []
-    /// By open snapshot; an action takes it out and puts it back only if it is still true.
+    /// The known file contents of each open snapshot; an action drops the entry unless it keeps it accurate.
     private var copied: [ObjectIdentifier: CopiedContents] = [:]
-    /// The action under way, and the tree that it changes.
+    /// The index of the running action; `current` is the snapshot that it modifies.
     private(set) var position = 0
     private var current: ActiveSnapshot?
 
@@ -53,7 +53,7 @@ final class FileOperationRun {
         }
     }
 
-    /// The indexes that an action refers to.
+    /// Returns the input indexes that an action refers to.
     private static func references(_ action: Pb_FileAction) -> [Int64] {
         var indexes = [action.input]
         let owner: Pb_ChownOpt
@@ -88,7 +88,7 @@ final class FileOperationRun {
         return outputs
     }
 
-    /// Commits what the actions made before one failed, and what that one began: a tree for each, nil where there is none.
+    /// Commits the results of all actions up to and including a failed one; nil marks an action without a result.
     func commitPartialResults() -> [LayerChain?] {
         if let current { results.append(.work(current)) }
         current = nil
@@ -99,7 +99,7 @@ final class FileOperationRun {
         }
     }
 
-    /// Throws away what is still mounted.
+    /// Discards all snapshots that are still mounted.
     func release() {
         for work in open { snapshots.discard(work) }
         open = []
@@ -127,7 +127,7 @@ final class FileOperationRun {
         }
     }
 
-    /// A mounted tree that an action may change.
+    /// Returns a mounted snapshot that an action may modify.
     private func writable(_ index: Int64) throws -> ActiveSnapshot {
         if index >= Int64(inputs.count) {
             let number = Int(index) - inputs.count
@@ -141,7 +141,7 @@ final class FileOperationRun {
         return work
     }
 
-    /// An input, or the committed result of an earlier action.
+    /// Returns an input, or the committed result of an earlier action.
     private func chain(_ index: Int64) throws -> LayerChain {
         guard index >= 0 else { return .scratch }
         guard index >= Int64(inputs.count) else { return inputs[Int(index)] }
@@ -154,7 +154,7 @@ final class FileOperationRun {
         case .consumed: preconditionFailure("the result of file action \(number) was taken over but is used again")
         case .work(let work):
             open.removeAll { $0 === work }
-            // It is gone also when this fails.
+            // The snapshot is consumed even if the commit fails.
             results[number] = .consumed
             let contents = copied.removeValue(forKey: ObjectIdentifier(work)) ?? CopiedContents()
             let chain = work.chain.appending(try snapshots.commit(work, knowing: contents) ?? snapshots.emptyLayer())
@@ -169,9 +169,9 @@ final class FileOperationRun {
         return try body(try RootedTree(view.path))
     }
 
-    /// Resolves who owns what is made: names by the accounts of the input that the op gives.
+    /// Resolves the owner of new files; names are looked up in the input that the op specifies.
     ///
-    /// A name that the tree does not know leaves the file to root, as BuildKit has it; images rely on it.
+    /// An unknown name falls back to root, as in BuildKit; existing images rely on that.
     private func owner(_ option: Pb_ChownOpt?, _ work: ActiveSnapshot) throws -> FileActions.Owner? {
         guard let option, option.hasUser || option.hasGroup else { return nil }
         var owner: FileActions.Owner = (0, 0)

@@ -5,13 +5,14 @@ package import Interfaces
 package import Snapshots
 internal import Tasks
 
-/// Runs file ops (LLB): copies, new files and directories, removals, links.
+/// Runs LLB file ops: copy, mkfile, mkdir, rm and symlink.
 package final class FileOperations: Sendable {
     private let snapshots: SnapshotStore
 
     package init(snapshots: SnapshotStore) { self.snapshots = snapshots }
 
-    /// Runs the op's actions in order and commits one layer per output: results by output index, nil where there is none.
+    /// Runs the actions in order and commits one layer per output; the results are indexed by output, with nil for
+    /// gaps.
     package func execute(
         _ op: Pb_FileOp, inputs: [LayerChain], context: OperationContext
     ) async throws -> [LayerChain?] {

@@ -3,9 +3,7 @@ internal import Glibc
 internal import PathPatterns
 
 extension RootedTree {
-    /// Locations that a path with Go wildcards names, in byte order.
-    ///
-    /// Links on the way are followed inside the tree.
+    /// Returns the paths that match a pattern with Go wildcards, in byte order; links are followed inside the tree.
     func expand(_ pattern: String) throws -> [String] {
         var found = [""]
         for component in pattern.split(separator: "/").map(String.init) where component != "." {

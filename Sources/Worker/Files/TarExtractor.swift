@@ -3,23 +3,21 @@ internal import Files
 internal import Glibc
 internal import Transfer
 
-/// Makes the entries of an archive in a directory.
-///
-/// Paths and links of the archive never lead out of it.
+/// Extracts a tar archive into a directory; no path or link in the archive can escape it.
 struct TarExtractor {
-    /// The directory.
+    /// The destination directory.
     let tree: RootedTree
-    /// Owner of everything; nil keeps the archive's.
+    /// The owner of all entries; nil keeps the archive's owners.
     let owner: FileActions.Owner?
     let quota: WriteQuota
 
     var directoryTimes: [(location: RootedTree.Location, time: timespec)] = []
 
-    /// Makes all members; `ArchiveError` says why an archive is refused.
+    /// Extracts all entries; throws `ArchiveError` for an invalid archive.
     mutating func extract(_ stream: ArchiveStream) throws {
         var reader = TarReader(stream)
         while let entry = try reader.next() { try make(entry, &reader) }
-        // Last: making entries changes their directories' times.
+        // Set directory times last, because creating entries changes them.
         for (location, time) in directoryTimes.reversed() { try tree.setTimes(of: [location], to: time) }
     }
 
@@ -36,7 +34,7 @@ struct TarExtractor {
         switch entry.kind {
         case .file: try makeFile(parent, name, entry, &reader, shown)
         case .hardlink:
-            // Owner, mode and time are the file's.
+            // A hard link shares the owner, mode and time of its target.
             return try makeHardLink(entry, parent, name, shown)
         case .symlink:
             guard symlinkat(entry.linkName.cString, parent.number, name) == 0 else {
@@ -51,7 +49,7 @@ struct TarExtractor {
     }
 
     private func finish(_ entry: TarEntry, _ parent: FileDescriptor, _ name: [CChar], _ shown: String) throws {
-        // Linux has user attributes on files and directories only (xattr(7)); BuildKit passes over the others.
+        // Linux supports user attributes only on files and directories (xattr(7)); BuildKit skips the others.
         let hasUserAttributes = entry.kind == .file || entry.kind == .directory
         let attributes = entry.attributes.map { (name: String(decoding: $0.name, as: UTF8.self), value: $0.value) }
         try RootedTree.setMetadata(
@@ -106,9 +104,9 @@ struct TarExtractor {
         timespec(tv_sec: Int(entry.modified.seconds), tv_nsec: Int(entry.modified.nanoseconds))
     }
 
-    /// Where a path of the archive is in the tree; its last component is not followed.
+    /// Resolves a path of the archive in the tree, without following its last component.
     private func locate(_ path: [UInt8], _ shown: String) throws -> RootedTree.Location {
-        // `..` ends at the archive's root.
+        // `..` stops at the archive's root.
         var components: [ArraySlice<UInt8>] = []
         for component in path.split(separator: UInt8(ascii: "/")) where component != [UInt8(ascii: ".")] {
             if Array(component) == Array("..".utf8) { _ = components.popLast() } else { components.append(component) }

@@ -5,20 +5,19 @@ internal import PathPatterns
 internal import Snapshots
 internal import Synchronization
 
-/// Copies files and trees with everything that belongs to them: owner, mode, times, extended attributes, hard links,
-/// devices, holes.
+/// Copies files and trees, preserving owners, modes, times, extended attributes, hard links, devices and holes.
 ///
 /// Blocks its thread.
 struct TreeCopier {
     private typealias DirectoryEntry = FileCopy.DirectoryEntry
 
     struct Options {
-        /// Owner of what is copied; nil keeps each entry's own.
+        /// The owner of the copies; nil keeps each entry's owner.
         var owner: (uid: UInt32, gid: UInt32)?
         var mode: CopyMode = .keep
-        /// Modification time of what is copied; nil keeps each entry's own.
+        /// The modification time of the copies; nil keeps each entry's time.
         var time: timespec?
-        /// Only what it selects is copied, with the directories that lead there; nil is everything.
+        /// Selects the entries to copy, with their parent directories; nil copies everything.
         var filter: CopyFilter?
         /// Replaces an entry of another type instead of failing.
         var replacesExisting = false
@@ -35,48 +34,47 @@ struct TreeCopier {
         let status: stat
     }
 
-    /// A directory whose entries are all made or waiting.
+    /// A directory whose entries have all been copied or queued.
     private struct Listed {
         let entry: Entry
-        /// It is new and was only made for what it might lead to.
+        /// Whether the directory was created only in case the filter selects something below it.
         let isRemovedIfEmpty: Bool
         let takesMetadata: Bool
     }
 
     private static let depthMax = 4096
-    /// Files that wait to be copied side by side, at most; a directory that waits holds up to four descriptors.
+    /// The maximum number of files queued for parallel copying; each queued directory holds up to four descriptors.
     private static let waitingFilesMax = 2_048
     private static let waitingDirectoriesMax = 16
-    /// Threads that make files in one directory wait for its lock, so each takes a run of neighbours of about this weight.
+    /// The approximate size of one thread's batch of adjacent files; threads in the same directory contend for its
+    /// lock.
     private static let runBytes: off_t = 4 << 20
-    /// Making a file takes about as long as writing so many bytes.
+    /// Creating a file takes about as long as writing this many bytes.
     private static let fileBytes: off_t = 32 << 10
 
-    /// The regular files that were made, in order.
+    /// The regular files that were created, in order.
     private(set) var copies: [CopiedContents.Copy] = []
 
     private let options: Options
     private let writes: PendingWrites?
     private let quota: WriteQuota?
-    /// Where the first name of each file with several went.
+    /// The first copy of each file with several hard links.
     private var links: [Inode: (directory: [CChar], name: [CChar])] = [:]
-    /// The target directory of the last such file, and its path.
+    /// The target directory of the most recent such file, and its path.
     private var lastDirectory: (directory: FileDescriptor, path: [CChar])?
-    /// Regular files that have room in the target and are not copied yet.
+    /// Regular files that are queued for copying; their target names are free.
     private var waiting: [Entry] = []
-    /// Directories that get their metadata after those files, children first.
+    /// Directories whose metadata is set after the queued files are copied, children first.
     private var listed: [Listed] = []
 
-    /// Tells `writes` how much it has written.
+    /// Creates a copier that reports the bytes it writes to `writes`.
     init(_ options: Options, writes: PendingWrites? = nil, quota: WriteQuota? = nil) {
         self.options = options
         self.writes = writes
         self.quota = quota
     }
 
-    /// Copies what is in one directory into another, with the directory's own metadata.
-    ///
-    /// Both are paths of ours.
+    /// Copies the contents and metadata of one directory into another; both paths must be trusted.
     func copyContents(of source: String, into target: String) throws {
         var copier = self
         let from = try RootedTree(source)
@@ -85,11 +83,9 @@ struct TreeCopier {
         try copier.copy(from, location, to: to, location, overwritesMetadata: true)
     }
 
-    /// Copies one entry.
+    /// Copies one entry, whose parent must exist in the target.
     ///
-    /// Its parent must exist in the target.
-    ///
-    /// `overwritesMetadata` says whether an existing directory takes the source's owner, mode and time.
+    /// `overwritesMetadata` makes an existing directory take the source's owner, mode and time.
     mutating func copy(
         _ from: RootedTree, _ source: RootedTree.Location, to: RootedTree, _ target: RootedTree.Location,
         overwritesMetadata: Bool
@@ -101,12 +97,12 @@ struct TreeCopier {
         lastDirectory = nil
     }
 
-    /// The target `isFree` in a directory that this copy has made.
+    /// Copies an entry; `isFree` means that this copy created the target's parent, so the name cannot exist.
     private mutating func copyEntry(
         _ source: DirectoryEntry, _ target: DirectoryEntry, relative: String, overwritesMetadata: Bool, isFree: Bool, depth: Int
     ) throws {
         guard let status = source.status else { throw OperationError.notFound(path: source.shown) }
-        // Deletion marks of a layer are no content.
+        // Skip whiteouts.
         if status.fileType == S_IFCHR, status.st_rdev == 0 { return }
         let entry = Entry(source: source, target: target, status: status)
         guard !status.isDirectory else {
@@ -134,7 +130,8 @@ struct TreeCopier {
         if waiting.count >= Self.waitingFilesMax { try finishWaiting() }
     }
 
-    /// Where a directory is, with a slash at the end; all files of a context have several names, so it is remembered.
+    /// Returns a directory's path with a trailing slash; it is cached, because all files of a build context are hard
+    /// links.
     private mutating func path(of directory: FileDescriptor) throws(SystemError) -> [CChar] {
         if let lastDirectory, lastDirectory.directory === directory { return lastDirectory.path }
         let path = try directory.currentPath(of: [])
@@ -175,23 +172,23 @@ struct TreeCopier {
         let target = directory.entry.target
         if directory.isRemovedIfEmpty, unlinkat(target.directory.number, target.name, Int32(AT_REMOVEDIR)) == 0 { return }
         guard !directory.takesMetadata else { return try copyMetadata(directory.entry) }
-        // A directory that was there keeps what it has but takes the time of what was copied into it.
+        // An existing directory keeps its metadata, except for the modification time.
         try RootedTree.setMetadata(
             target.directory, target.name, owner: nil, mode: nil, time: options.time ?? directory.entry.status.st_mtim,
             shown: target.shown)
     }
 
-    /// Whether patterns let the entry itself through.
+    /// Returns whether the filter selects the entry itself.
     private func isWanted(_ path: String) -> Bool { options.filter?.selects(path) ?? true }
 
-    /// Makes room for an entry; false when a directory is there that the entry is merged with.
+    /// Removes an existing target; returns false if it is a directory into which the source is merged.
     @discardableResult
     private func clear(_ target: DirectoryEntry, isDirectory: Bool) throws -> Bool {
         guard let existing = target.status else { return true }
         let isExistingDirectory = existing.isDirectory
         if isDirectory, isExistingDirectory { return false }
         if isDirectory != isExistingDirectory, !options.replacesExisting {
-            // A link or file is simply replaced by a file; types that differ in being a directory are not.
+            // A file may replace a file or link, but directories and other types cannot replace each other.
             guard !isDirectory else { throw OperationError.invalid("cannot copy to non-directory: \(target.shown)") }
             throw OperationError.invalid("cannot replace to directory \(target.shown) with file")
         }
@@ -199,7 +196,7 @@ struct TreeCopier {
         return true
     }
 
-    /// Links to the copy of another name of the same file, if that was copied.
+    /// Creates a hard link if another name of the same file has been copied; returns whether it did.
     private mutating func linked(_ status: stat, _ target: DirectoryEntry) throws -> Bool {
         guard status.st_nlink > 1, let first = links[Inode(device: status.st_dev, number: status.st_ino)] else {
             return false
@@ -218,7 +215,7 @@ struct TreeCopier {
         }
     }
 
-    /// Copies the files that wait, on several threads if they are enough, and finishes their directories.
+    /// Copies the queued files, in parallel if there are enough, and finishes their directories.
     private mutating func finishWaiting() throws {
         let (files, directories) = (exchange(&waiting, with: []), exchange(&listed, with: []))
         let runs = Self.runs(of: files)
@@ -239,7 +236,7 @@ struct TreeCopier {
         for directory in directories { try finish(directory) }
     }
 
-    /// Divides files into runs; a run ends with its directory unless it is still short.
+    /// Splits files into batches; a batch ends with its directory unless it is still small.
     private static func runs(of files: [Entry]) -> [Range<Int>] {
         var runs: [Range<Int>] = []
         var (start, weight) = (0, off_t(0))
@@ -259,7 +256,7 @@ struct TreeCopier {
         let (source, target) = try FileCopy.make(of: file.source, file.status, at: file.target)
         writes?.add(Int64(file.status.st_blocks) * 512)
         guard ExtendedAttributes.exist(on: source) != true else { return try copyMetadata(file) }
-        // As `RootedTree.setMetadata`, without looking the name up three more times.
+        // Like `RootedTree.setMetadata`, but avoids three more name lookups.
         let owner = options.owner ?? (file.status.st_uid, file.status.st_gid)
         let mode = options.mode.apply(to: file.status.st_mode, isDirectory: false)
         let time = options.time ?? file.status.st_mtim

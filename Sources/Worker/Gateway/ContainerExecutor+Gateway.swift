@@ -5,11 +5,12 @@ package import Interfaces
 internal import Processes
 internal import Tasks
 
-/// Containers whose processes a client starts by hand.
+/// Gateway containers, in which a client starts processes through BuildKit's gateway API.
 extension ContainerExecutor {
-    /// Mounts what a client wants to see, each mount over the tree of the same place in `trees`.
+    /// Creates a gateway container; each mount uses the snapshot at the same index in `trees`.
     ///
-    /// The caller runs `serveAgents` of the container beside it, and releases it; `released` is told when that is done.
+    /// The caller must run the container's `serveAgents` concurrently and release it. `released` is called after the
+    /// release.
     package func openContainer(
         _ wanted: ContainerRequest, trees: [LayerChain?], context: OperationContext,
         released: @escaping @Sendable (GatewayContainer) -> Void = { _ in }
@@ -23,7 +24,7 @@ extension ContainerExecutor {
         for (mount, tree) in zip(wanted.mounts, trees) {
             var mount = mount.mount
             mount.input = tree == nil ? -1 : Int64(inputs.count)
-            // What is written goes with the container.
+            // Writes are discarded with the container.
             mount.output = -1
             if let tree { inputs.append(tree) }
             op.mounts.append(mount)
@@ -39,7 +40,7 @@ extension ContainerExecutor {
         }
     }
 
-    /// Runs on a thread of its own.
+    /// Blocks its thread.
     private func open(
         _ request: Request, platform: Pb_Platform?, _ released: @escaping @Sendable (GatewayContainer) -> Void
     ) throws -> GatewayContainer {
@@ -62,7 +63,7 @@ extension ContainerExecutor {
         }
     }
 
-    /// Makes everything for the first process of a container that was opened.
+    /// Prepares the cgroup, network and runtime spec for a container's first process.
     func prepareRun(
         _ request: Request, _ root: RootedTree, _ mounts: StepMounts, id: String, hasTerminal: Bool,
         _ cleanup: inout StepCleanup
@@ -70,7 +71,7 @@ extension ContainerExecutor {
         try request.op.check(entitlements: request.context.entitlements)
         let runtime = try ContainerRuntime(configured: configuration.runtimePath)
         let (cgroup, bundle) = (cleanup.cgroup, cleanup.bundle)
-        // A start that failed may have left its own.
+        // Release the network of an earlier start that failed.
         cleanup.network?.end()
         let placement = BlockingThread.begin { [self] in makeCgroup(request, runtime, cgroup) }
         cleanup.placement = placement
@@ -85,7 +86,7 @@ extension ContainerExecutor {
         return (run, specification)
     }
 
-    /// Says what a further process of a container is.
+    /// Fills in the spec for an additional process in a running container.
     func describe(
         _ meta: Pb_Meta, secrets: [(name: String, value: String)], in root: RootedTree, _ mounts: StepMounts,
         _ specification: inout OCIRuntimeSpec

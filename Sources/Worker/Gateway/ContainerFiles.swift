@@ -3,11 +3,11 @@ internal import Glibc
 internal import PathPatterns
 internal import Interfaces
 
-/// Reads files of a container's mount while its processes may change them; no path or link in it leads out.
+/// Reads a mount of a gateway container while its processes may modify it; no path or link escapes the mount.
 struct ContainerFiles {
-    /// Longest file that is read for a client: a gRPC message is at most 16 MiB.
+    /// The maximum size of one read, because a gRPC message is limited to 16 MiB.
     static let fileBytesMax: Int64 = 15 << 20
-    /// Entries of a directory that are listed.
+    /// The maximum number of entries in a directory listing.
     static let entriesMax = 64 << 10
 
     let tree: RootedTree
@@ -30,14 +30,14 @@ struct ContainerFiles {
                 try file.read(
                     into: UnsafeMutableRawBufferPointer(rebasing: buffer[done...]), at: start + Int64(done), name: path)
             }
-            // Somebody has cut it meanwhile.
+            // The file was truncated concurrently.
             guard count > 0 else { break }
             done += count
         }
         return Array(bytes.prefix(done))
     }
 
-    /// A link is followed as far as it leads to something in this mount; another one is shown itself.
+    /// Returns the status of a path; a link is followed if its target exists in this mount.
     func stat(_ path: String) throws -> FileStat {
         for followsLast in [true, false] {
             guard let location = try? tree.resolve(path, followsLast: followsLast), location.exists else { continue }

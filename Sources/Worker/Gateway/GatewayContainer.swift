@@ -7,21 +7,21 @@ internal import Sockets
 internal import Synchronization
 internal import Tasks
 
-/// A container of a step's kind whose processes a client starts by hand.
+/// A container, isolated like a step, in which a client starts processes through the gateway API.
 ///
-/// Its mounts are there from the beginning, so that they can be read; what is written in them is thrown away. It ends with
-/// its first process.
+/// Its mounts exist from creation, so they can be read before a process runs. Writes are discarded. The container exits
+/// with its first process.
 package final class GatewayContainer: BuildContainer {
-    /// Processes that may run at once.
+    /// The maximum number of concurrent processes.
     private static let processesMax = 64
 
-    /// What there is on this machine for the container.
+    /// The container's resources on this node.
     struct Parts {
         let request: ContainerExecutor.Request
         let mounts: StepMounts
         let root: RootedTree
         var cleanup: StepCleanup
-        /// Of the first process; nil before it was started.
+        /// The run and spec of the first process; nil before it starts.
         var running: (run: ContainerRun, specification: OCIRuntimeSpec)?
         var processes: [InteractiveProcess] = []
         var count = 0
@@ -34,7 +34,7 @@ package final class GatewayContainer: BuildContainer {
     private let context: OperationContext
     private let parts: Mutex<Parts>
     private let cancellation: CancellationSignal
-    /// What every process lives with; nil before it was started.
+    /// The first process, whose exit ends all others; nil before it starts.
     private let first = Mutex<InteractiveProcess?>(nil)
     /// The limit for which the container was killed.
     private let violation = Mutex<LimitViolation?>(nil)
@@ -57,7 +57,7 @@ package final class GatewayContainer: BuildContainer {
         (connections, accepted) = AsyncStream.makeStream()
     }
 
-    /// Carries what processes say to SSH agents of the client, until the container is released.
+    /// Forwards connections to the client's SSH agents until the container is released.
     package func serveAgents() async {
         guard let session = context.session else { return }
         await SSHForwarder.serve(connections, session: session)
@@ -67,7 +67,7 @@ package final class GatewayContainer: BuildContainer {
 
     package func start(_ request: ProcessRequest) async throws -> any ContainerProcess {
         let secrets = try await steps.variables(of: request.secrets, context)
-        // Others can join the container once that runs.
+        // Additional processes can join only after the first is running.
         await first.withLock(\.self)?.waitUntilStarted()
         let process = try await BlockingThread.run { [self] in
             try OperationError.ofOperation { try launch(request, secrets) }
@@ -121,7 +121,7 @@ package final class GatewayContainer: BuildContainer {
         }
     }
 
-    /// Starts the runtime for one process and carries its bytes from then on.
+    /// Starts the runtime for one process, and a thread that relays its I/O.
     private func begin(
         _ process: InteractiveProcess, _ request: ProcessRequest, run: ContainerRun, command: [String], name: String,
         sockets: [SSHSocket], monitoring subject: ResourceMonitor.Subject? = nil
@@ -129,7 +129,7 @@ package final class GatewayContainer: BuildContainer {
         let (pidPath, log) = ("\(run.bundle)/\(name).pid", "\(run.bundle)/\(name).log")
         var options = ["--pid-file", pidPath]
         let ends = try ProcessStreams(request, in: run.bundle, name: name)
-        // Relative to the runtime's directory: sun_path takes 107 bytes only.
+        // The path is relative to the runtime's working directory, because sun_path holds only 107 bytes.
         if ends.own.console != nil { options += ["--console-socket", ProcessStreams.consoleName(name)] }
         let runtime = try run.launch(
             command + options + [id], log: log, input: ends.input, output: ends.output, errors: ends.errors)
@@ -191,7 +191,7 @@ package final class GatewayContainer: BuildContainer {
         }
     }
 
-    // MARK: The end
+    // MARK: Release
 
     package func release() async throws {
         let isFirst = isReleasing.withLock { isReleasing in
@@ -215,10 +215,10 @@ package final class GatewayContainer: BuildContainer {
         }
     }
 
-    /// Waits for the processes, which are being killed, and takes everything away; gives the end of the first one.
+    /// Waits for the killed processes, frees all resources, and returns the outcome of the first process.
     ///
-    /// On a thread, so that a cancelled caller waits too. A start under way has the lock, and its process is in the list
-    /// afterwards.
+    /// It runs on a thread so that a cancelled caller also waits. A concurrent start holds the lock, so its process is
+    /// in the list afterwards.
     private func tearDown() async -> ProcessEnd? {
         try? await BlockingThread.run { [self] in
             parts.withLock { parts in

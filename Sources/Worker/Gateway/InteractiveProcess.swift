@@ -3,7 +3,7 @@ internal import Interfaces
 internal import Synchronization
 internal import Tasks
 
-/// A process in a container that a client talks to.
+/// A process in a gateway container.
 final class InteractiveProcess: ContainerProcess {
     private let channel: ProcessChannel
     private let started = Promise<Void>()
@@ -12,7 +12,7 @@ final class InteractiveProcess: ContainerProcess {
 
     init() throws(SystemError) { channel = try ProcessChannel() }
 
-    /// Carries its bytes on a thread of its own; `meaning` says what the runtime's exit code tells of its end.
+    /// Relays the process's I/O on a dedicated thread; `meaning` converts the runtime's exit code into the outcome.
     func run(
         _ pump: @escaping @Sendable (ProcessChannel, _ started: @escaping @Sendable () -> Void) -> Int32,
         meaning: @escaping @Sendable (Int32) -> ProcessEnd
@@ -26,19 +26,19 @@ final class InteractiveProcess: ContainerProcess {
         thread.withLock { $0 = pending }
     }
 
-    /// Blocks until it has ended and its thread is gone.
+    /// Blocks until the process and its thread have exited.
     func join() { thread.withLock(\.self)?.wait() }
 
-    /// How it ended; nil while it runs.
+    /// The outcome; nil while the process runs.
     var knownEnd: ProcessEnd? { try? ended.outcome?.get() }
     var hasEnded: Bool { knownEnd != nil }
 
-    /// Waits until it runs or has ended.
+    /// Waits until the process has started or failed.
     func waitUntilStarted() async { try? await started.value }
 
     func nextOutput() async -> ProcessOutput? { await channel.nextOutput() }
 
-    /// A caller that is cancelled hears of a release.
+    /// Waits for the outcome; a cancelled caller gets `.released`.
     func end() async -> ProcessEnd { (try? await ended.value) ?? .released }
 
     func write(_ bytes: [UInt8]) async { await channel.write(bytes) }

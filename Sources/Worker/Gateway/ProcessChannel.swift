@@ -4,11 +4,11 @@ internal import Interfaces
 internal import Processes
 internal import Synchronization
 
-/// What the client of a process and the thread that carries its bytes tell each other; all that waits here is bounded.
+/// Bounded queues between the client of a process and the thread that relays its I/O.
 final class ProcessChannel: Sendable {
-    /// Bytes that may wait for a process which does not read, and for a client which does not.
+    /// The maximum number of buffered bytes in each direction.
     static let waitingBytesMax = 256 << 10
-    /// Signals that may wait for a process that does not run yet; more are dropped.
+    /// The maximum number of signals queued before the process starts; further ones are dropped.
     static let signalsMax = 64
 
     struct TerminalSize: Hashable {
@@ -21,10 +21,10 @@ final class ProcessChannel: Sendable {
         var isInputOver = false
         var signals: [Int32] = []
         var size: TerminalSize?
-        /// Given to the client's stream and not yet taken from it.
+        /// The number of output bytes that the client has not read yet.
         var outputBytes = 0
         var hasEnded = false
-        /// There while the client waits for room in `input`.
+        /// Set while the client waits for space in `input`.
         var capacityAvailable: Promise<Void>?
         var isWoken = false
     }
@@ -39,7 +39,7 @@ final class ProcessChannel: Sendable {
         (output, outputs) = AsyncStream.makeStream()
     }
 
-    // MARK: The client's side
+    // MARK: Called by the client
 
     func write(_ bytes: [UInt8]) async {
         var rest = bytes[...]
@@ -82,7 +82,7 @@ final class ProcessChannel: Sendable {
         wake()
     }
 
-    /// Makes `descriptor` readable; a bell that rings already is left alone, so that this never blocks.
+    /// Makes `descriptor` readable; it writes only if no wakeup is pending, so it never blocks.
     private func wake() {
         let isFirst = state.withLock { state in
             defer { state.isWoken = true }
@@ -91,26 +91,26 @@ final class ProcessChannel: Sendable {
         if isFirst { try? wakeup.writing.writeAll([0], name: "bell") }
     }
 
-    // MARK: The thread's side
+    // MARK: Called by the relay thread
 
-    /// Readable when the client has said something.
+    /// Readable when the client has changed the state.
     var descriptor: Int32 { wakeup.reading.number }
 
-    /// What the process is to be told now.
+    /// The pending requests of the client.
     struct Commands {
         var signals: [Int32]
         var size: TerminalSize?
         var hasInput: Bool
-        /// All input was taken, and no more comes.
+        /// Whether the client has closed the input and all of it has been written.
         var isInputOver: Bool
-        /// Whether the client's stream takes more output.
+        /// Whether the output buffer has space.
         var takesOutput: Bool
     }
 
-    /// Silences the bell and gives what waits; signals stay unless `takesSignals`.
+    /// Clears the wakeup and returns the pending requests; signals stay queued unless `takesSignals`.
     func commands(takesSignals: Bool) -> Commands {
         var byte: UInt8 = 0
-        // One byte at most is in the pipe.
+        // The pipe holds at most one byte.
         if read(descriptor, &byte, 1) > 0 { state.withLock { $0.isWoken = false } }
         return state.withLock { state in
             defer {
@@ -123,7 +123,8 @@ final class ProcessChannel: Sendable {
         }
     }
 
-    /// Lets `body` write what waits; it says how many bytes it got rid of, nil when the process reads no more.
+    /// Passes the buffered input to `body`, which returns the number of bytes written, or nil if the process closed its
+    /// input.
     func passInput(_ body: ([UInt8]) -> Int?) {
         let capacityAvailable = state.withLock { state -> Promise<Void>? in
             if let count = body(state.input) {
@@ -143,7 +144,7 @@ final class ProcessChannel: Sendable {
         if case .terminated = outputs.yield(piece) { state.withLock { $0.outputBytes -= piece.bytes.count } }
     }
 
-    /// Nothing more is carried.
+    /// Closes the channel in both directions.
     func end() {
         let capacityAvailable = state.withLock { state in
             state.hasEnded = true

@@ -4,19 +4,19 @@ internal import Interfaces
 internal import Processes
 internal import Sockets
 
-/// Carries bytes, signals and sizes between a process in a container and its client until its runtime has ended.
+/// Relays I/O, signals and terminal sizes between a gateway process and its client until the runtime exits.
 ///
 /// Blocks its thread.
 struct ProcessPump {
-    /// Where the process reads and writes.
+    /// The node's ends of the process's standard streams.
     struct Streams {
         var input: InputEnd?
         var outputs: [(stream: Int, source: FileDescriptor)] = []
-        /// Where the runtime gives the terminal, which then takes the place of the others.
+        /// The socket on which the runtime sends the terminal, which then replaces the other streams.
         var console: UnixListener?
     }
 
-    /// What may become ready.
+    /// A descriptor that is polled.
     private enum Source {
         case runtime
         case wakeup
@@ -28,7 +28,7 @@ struct ProcessPump {
     }
 
     let runtime: ChildProcess
-    /// Written by the runtime when the process is there.
+    /// The file to which the runtime writes the process's PID.
     let pidPath: String
     let channel: ProcessChannel
     let cancellation: CancellationSignal
@@ -43,7 +43,7 @@ struct ProcessPump {
 
     var streams: Streams
     var hasStarted = false
-    /// The process itself; nil before it runs, and when it had ended before anybody looked.
+    /// The process in the container; nil before it starts, or if it exited before it could be opened.
     var target: ChildProcess.Grandchild?
     var size: ProcessChannel.TerminalSize?
     var hasTerminal = false
@@ -51,17 +51,17 @@ struct ProcessPump {
     var killAttempts = 0
 
     private static let pieceBytes = 32 << 10
-    /// What is read of each stream after the end, when somebody who was left behind still writes.
+    /// The maximum number of bytes drained from each stream after the exit, in case a background process keeps writing.
     private static let restBytesMax = 1 << 20
-    /// Between two looks for the pid, and between two attempts to kill, in milliseconds.
+    /// The intervals between checks for the PID file and between kill attempts.
     private static let startIntervalMilliseconds: Int32 = 2
     private static let killIntervalMilliseconds: Int32 = 10
-    /// Attempts after which the runtime itself is killed.
+    /// The number of attempts after which the runtime itself is killed.
     private static let killAttemptsMax = 300
 
-    /// Gives the exit code of the runtime, which is the process's own if that ran.
+    /// Returns the runtime's exit code, which is that of the process if it started.
     mutating func run() -> Int32 {
-        // A process that has closed its input gives EPIPE, whatever this program does with signals.
+        // Writing to a closed input must fail with EPIPE, however this program handles signals.
         var signals = sigset_t()
         sigemptyset(&signals)
         sigaddset(&signals, SIGPIPE)
@@ -72,7 +72,7 @@ struct ProcessPump {
         return runtime.wait()
     }
 
-    /// Waits for something and deals with it; true once the runtime has ended.
+    /// Waits for events and handles them; returns true once the runtime has exited.
     private mutating func step() -> Bool {
         detectStart()
         let commands = channel.commands(takesSignals: hasStarted)
@@ -121,7 +121,7 @@ struct ProcessPump {
     private mutating func apply(_ commands: ProcessChannel.Commands) {
         if let target { for signal in commands.signals { target.send(signal: signal) } }
         guard streams.console == nil else { return }
-        // A terminal has no end of input: its other side ends it with the process.
+        // A terminal has no end of input; it closes when the process exits.
         if commands.isInputOver, !hasTerminal { closeInput() }
         if let wanted = commands.size, wanted != size, let terminal = streams.input?.descriptor {
             try? terminal.resizeTerminal(rows: wanted.rows, columns: wanted.columns)
@@ -136,7 +136,7 @@ struct ProcessPump {
         hasTerminal = true
     }
 
-    /// Opens the process once the runtime has named it: its number may mean another one later.
+    /// Opens a pidfd as soon as the runtime has written the PID, which could be reused later.
     private mutating func detectStart() {
         guard !hasStarted, let text = FileDescriptor.text(at: pidPath),
             let pid = Int32(text.filter { !$0.isWhitespace })
@@ -170,19 +170,19 @@ struct ProcessPump {
         streams.input = nil
     }
 
-    /// Passes one piece on and gives its size; nil at the end of the stream.
+    /// Forwards one chunk and returns its size, or nil at end of file.
     private func forward(_ index: Int) -> Int? {
         let output = streams.outputs[index]
         var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
         let count = read(output.source.number, &piece, piece.count)
-        // A terminal whose other side is closed gives EIO.
+        // A terminal fails with EIO once its other side is closed.
         if count < 0 { return errno == EINTR || errno == EAGAIN ? 0 : nil }
         guard count > 0 else { return nil }
         channel.add(ProcessOutput(stream: output.stream, bytes: Array(piece[..<count])))
         return count
     }
 
-    /// What the process wrote last is still in its streams.
+    /// Forwards the output that is still buffered after the exit.
     private func drain(_ index: Int) {
         var rest = Self.restBytesMax
         while rest > 0, streams.outputs[index].source.isReadable(), let count = forward(index) { rest -= max(1, count) }

@@ -5,9 +5,9 @@ internal import Processes
 internal import Sockets
 internal import Synchronization
 
-/// Our end of a process's input, which has to be closed while others still know it.
+/// The write end of a process's standard input, which can be closed while other references to it exist.
 final class InputEnd: Sendable {
-    /// Good until `close`.
+    /// Valid until `close`.
     let number: Int32
     private let owned: Mutex<FileDescriptor?>
 
@@ -22,14 +22,14 @@ final class InputEnd: Sendable {
     func close() { owned.withLock { $0 = nil } }
 }
 
-/// Both ends of what a new process reads and writes; the runtime's close with this value.
+/// Both ends of a new process's standard streams; the runtime's ends close when this value is destroyed.
 struct ProcessStreams {
     let input: FileDescriptor
     let output: FileDescriptor
     let errors: FileDescriptor
     let own: ProcessPump.Streams
 
-    /// What the client did not ask for leads nowhere; a terminal comes later, over a socket in the bundle.
+    /// Connects unrequested streams to `/dev/null`; a terminal arrives later through a socket in the bundle.
     init(_ request: ProcessRequest, in bundle: String, name: String) throws(SystemError) {
         let nowhere = try FileDescriptor.open("/dev/null", O_RDWR)
         var own = ProcessPump.Streams()

@@ -1,7 +1,7 @@
 internal import Files
 internal import Synchronization
 
-/// Writes the limits of the cgroup around a node's steps, and those of the cgroup of each step.
+/// Sets the limits of the parent cgroup of all steps and of each step's cgroup.
 final class CgroupLimiter: Sendable {
     let limits: CgroupLimits
     private let parent: Cgroup

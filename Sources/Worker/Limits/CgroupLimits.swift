@@ -55,11 +55,11 @@ struct CgroupLimits: Hashable, Sendable {
         min(bytes / 2, max(reservedBytes.lowerBound, min(bytes / 10, reservedBytes.upperBound)))
     }
 
-    /// The memory limit of one step beside steps that hold `others` bytes each.
+    /// Returns the memory limit of one step while other steps hold `others` bytes each.
     ///
-    /// At the limit for all steps the kernel kills the largest process, which may belong to any step: a step with many small
-    /// processes, or with a full tmpfs, is the last to die. So the largest step gets a limit of its own that it reaches first.
-    /// Every other step may grow to the size of the largest.
+    /// At the total limit, the OOM killer picks the largest process, which may belong to any step: a step with many
+    /// small processes or a full tmpfs would be killed last. The largest step therefore gets its own limit, which it
+    /// reaches first. Every other step may grow to the size of the largest.
     func memoryBytes(beside others: [Int64]) -> Int64? {
         guard let total = totalMemoryBytes, let largest = others.max() else { return totalMemoryBytes }
         // For kernel memory, and for what the others allocate until the next update.

@@ -31,7 +31,7 @@ struct DiskUsageMeter: Sendable {
     /// The result of the last scan, plus every loss of free space since.
     private var estimate: Int64 = 0
     private var lastScan = (end: SuspendingClock.now, duration: Duration.zero)
-    /// The most that the container's processes were seen to have written anywhere; nil while the kernel has not told.
+    /// The highest total of bytes written that was observed for the container's processes; nil if unknown.
     private var processBytes: Int64?
 
     /// Starts to measure; `root` is a path on the node's disk.
@@ -129,7 +129,7 @@ struct DiskUsageMeter: Sendable {
         }
     }
 
-    /// Files on the node's disk that have no name and that one of the processes holds open.
+    /// Returns the deleted files on the node's disk that the processes hold open.
     private func deletedFiles(of processes: Set<pid_t>) -> [stat] {
         let total = FileSystem.space(at: root)?.total
         return processes.flatMap { pid in
@@ -143,7 +143,8 @@ struct DiskUsageMeter: Sendable {
         }
     }
 
-    /// What a process and its finished children have written, by system calls or through mappings (proc_pid_io(5)).
+    /// Returns the bytes that a process and its reaped children have written, including through mappings
+    /// (proc_pid_io(5)).
     private static func bytesWritten(by pid: pid_t) -> Int64? {
         FileDescriptor.text(at: "/proc/\(pid)/io")?.split(separator: "\n")
             .filter { $0.hasPrefix("wchar:") || $0.hasPrefix("write_bytes:") }

@@ -2,15 +2,15 @@ package import Interfaces
 
 /// A limit of the node or the build that a step or a container has exceeded.
 package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
-    /// The kernel killed one of its processes for lack of memory; `totalBytes` is the limit for all steps, if there is one.
+    /// The container was OOM-killed; `totalBytes` is the limit for all steps, if there is one.
     case memory(totalBytes: Int64?)
-    /// The kernel killed one of its processes at the limit that the build asked for, in bytes.
+    /// The container was OOM-killed at the limit that the build requested, in bytes.
     case ownMemory(Int64)
-    /// It wrote more than the limit.
+    /// The container wrote more than the disk limit.
     case disk(StepDiskLimit)
-    /// It failed after the kernel had refused it a new process or thread.
+    /// The container failed after reaching its PID limit.
     case pids(Int64)
-    /// It ran for longer than this.
+    /// The container exceeded the step timeout.
     case timeout(Duration)
 
     /// The limit and the remedy.

@@ -5,11 +5,11 @@ internal import Interfaces
 ///
 /// The thread that waits for the container drives it.
 final class ResourceMonitor {
-    /// What is monitored.
+    /// The monitored container and its limits.
     struct Subject: Sendable {
         var cgroup: Cgroup
         var limiter: CgroupLimiter
-        /// Whether the runtime creates a cgroup of its own below `groups`.
+        /// Whether the runtime creates its own cgroup below `cgroup`.
         var isNested: Bool
         /// The memory limit that the build has asked for.
         var ownMemoryBytes: Int64?

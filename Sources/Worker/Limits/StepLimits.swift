@@ -12,6 +12,5 @@ package struct StepLimits: Hashable, Sendable {
     /// How long the process of a step may run; zero is no limit.
     package var timeout = Self.defaultTimeout
 
-    /// The defaults.
     package init() {}
 }

@@ -1,20 +1,21 @@
 package import ClusterModel
 internal import Glibc
 
-/// Where nodes listen, for peers and for clients: what no step may reach.
+/// The peer and client ports of all nodes, which steps must not reach.
 package struct BlockedPorts: Hashable, Sendable {
-    /// One node: each of its ports is closed at each of its addresses.
+    /// One node; each of its ports is blocked at each of its addresses.
     package struct Listener: Hashable, Sendable {
-        /// IP addresses; others are left out.
+        /// The node's IP addresses; invalid entries are ignored.
         ///
-        /// One that this machine has too says that the node is here.
+        /// If this host has one of them, the node is considered local.
         package var hosts: Set<String>
-        /// Addresses of another machine.
+        /// The addresses of a node on another host.
         ///
-        /// One that this machine has too, such as a container bridge's, leads here, where the node is not.
+        /// An address that this host also has, such as that of a container bridge, is not blocked, because it does not
+        /// lead to that node.
         package var elsewhere: Set<String>
         package var ports: Set<UInt16>
-        /// Whether it is on this machine, whose addresses it has all.
+        /// Whether the node runs on this host, so that all local addresses lead to it.
         package var isHere: Bool
 
         package init(
@@ -31,7 +32,7 @@ package struct BlockedPorts: Hashable, Sendable {
 
     package init(_ listeners: Set<Listener> = []) { self.listeners = listeners }
 
-    /// Every closed pair of address and port, on a machine with these addresses.
+    /// Returns all blocked address and port pairs for a host with these addresses.
     package func pairs(localAddresses: Set<String>) -> (v4: [PeerAddress], v6: [PeerAddress]) {
         var all: Set<PeerAddress> = []
         for listener in listeners {
@@ -45,7 +46,7 @@ package struct BlockedPorts: Hashable, Sendable {
         return (sorted.filter { Self.isAddress($0.host, AF_INET) }, sorted.filter { Self.isAddress($0.host, AF_INET6) })
     }
 
-    /// Other members say what goes into a script here: only what the system reads as an address does.
+    /// Validates an address from another member before it is put into an nftables script.
     private static func isAddress(_ text: String, _ family: Int32) -> Bool {
         var address = in6_addr()
         return inet_pton(family, text, &address) == 1

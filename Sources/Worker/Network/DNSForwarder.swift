@@ -5,13 +5,13 @@ internal import Processes
 internal import Sockets
 internal import Tasks
 
-/// Passes questions for names on to a resolver that only the node reaches, such as systemd-resolved at 127.0.0.53.
+/// Forwards DNS queries to a resolver that only the node can reach, such as systemd-resolved at 127.0.0.53.
 ///
-/// The node's resolver knows more than the servers behind it: which of them a VPN wants to be asked for which names.
+/// Querying the upstream servers directly would bypass split DNS, such as that of a VPN.
 final class DNSForwarder: Sendable {
     private static let port = "53"
 
-    /// Where it answers, over UDP and TCP.
+    /// The address at which it listens, over UDP and TCP.
     let address: String
     private let signal: CancellationSignal
     private let thread: BlockingThread.Pending<Void>
@@ -35,9 +35,9 @@ final class DNSForwarder: Sendable {
         thread.wait()
     }
 
-    /// The questions under way; lives on the relay's thread.
+    /// The queries in flight; used only on the forwarder's thread.
     private struct Exchange {
-        /// Who asks: by a datagram from an address, or by a connection.
+        /// The sender of a query: a UDP address or a TCP connection.
         enum Requester {
             case address(sockaddr_in)
             case connection(FileDescriptor)
@@ -49,9 +49,9 @@ final class DNSForwarder: Sendable {
             var end: ContinuousClock.Instant
         }
 
-        /// More questions at once than that push the oldest out.
+        /// The maximum number of queries in flight; beyond it, the oldest is dropped.
         private static let queriesMax = 256
-        /// Longer than a client waits (RES_TIMEOUT, 5 s).
+        /// Longer than a client's timeout (RES_TIMEOUT, 5 s).
         private static let queryTimeout = Duration.seconds(10)
         private static let messageBytesMax = 65_537
 
@@ -80,7 +80,7 @@ final class DNSForwarder: Sendable {
             }
         }
 
-        /// Passes on what has come for a question; false when it is over.
+        /// Forwards the available data of a query; returns false when the query has finished.
         private mutating func isOpen(_ query: Query, _ ready: Set<Int32>) -> Bool {
             switch query.requester {
             case .address(var requester):

@@ -1,6 +1,6 @@
 internal import Glibc
 
-/// What replaces parts of the machine's `/etc/resolv.conf` in steps (`[dns]`); an empty list keeps that part.
+/// Overrides for the host's `/etc/resolv.conf` in steps (`[dns]`); an empty list keeps the host's value.
 package struct DNSSettings: Sendable, Hashable {
     /// IP addresses.
     package var nameServers: [String] = []
@@ -9,7 +9,6 @@ package struct DNSSettings: Sendable, Hashable {
     /// Resolver options, such as `ndots:2`.
     package var options: [String] = []
 
-    /// Changes nothing.
     package init() {}
 
     /// The name servers that are not IP addresses; an IPv6 address may have a zone.

@@ -2,10 +2,10 @@ internal import Files
 internal import Glibc
 internal import Isolation
 
-/// Finds out whether this machine's firewall lets steps through: Docker's and ufw's forward nothing unasked.
+/// Tests whether the host's firewall forwards the packets of steps; Docker and ufw drop them by default.
 ///
-/// Rules have many owners and more than one form, so a packet is sent: from the steps' router to a network namespace that
-/// is connected for this moment.
+/// Rules come from many tools and in several forms, so the probe sends a real packet from the steps' router to a
+/// temporary network namespace.
 struct FirewallProbe {
     let scripts: RouterScripts
     let ip: NetworkTool
@@ -16,7 +16,7 @@ struct FirewallProbe {
     private static let attemptsMax = 30
     private static let attemptTimeoutMilliseconds: Int32 = 100
 
-    /// False when nothing arrives.
+    /// Returns false if no packet arrives.
     func passes() throws -> Bool {
         let host = try NetworkNamespace.ofThisProcess()
         let end = try NetworkNamespace.make()
@@ -24,7 +24,7 @@ struct FirewallProbe {
         // The kernel removes the link of the previous probe in the background.
         if if_nametoindex(scripts.probeInterface) != 0 { _ = try? ip.run(["link delete \(scripts.probeInterface)"]) }
         try end.run { _ = try ip.run(scripts.probeLinks(host: host.path)) }
-        // The link goes with its other end.
+        // The veth link disappears with the namespace at its other end.
         try ip.run(scripts.hostLinksToProbe)
         let address = scripts.probe
         let receiver = try end.run { try NetworkSocket.open(address, Self.port, SOCK_DGRAM, .bind) }

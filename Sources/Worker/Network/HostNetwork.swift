@@ -2,19 +2,19 @@ internal import Files
 internal import Glibc
 internal import OCI
 
-/// What the node's own network is like, and the settings of it that steps need.
+/// The routes and addresses of the node's network namespace, and the sysctls that steps need in it.
 package struct HostNetwork {
-    /// Destinations of routes but the default one.
+    /// The destinations of all routes except the default route.
     package private(set) var routed: [IPv4Subnet] = []
-    /// The interface of the default route with the least metric; nil when there is none.
+    /// The interface of the default route with the lowest metric; nil if there is none.
     package private(set) var defaultInterface: String?
 
     private static let routesFile = "/proc/net/route"
     private static let settings = "/proc/sys/net/"
-    /// Ethernet's, where no interface says another.
+    /// Ethernet's MTU, used if the interface's is unknown.
     private static let mtuDefault = 1500
 
-    /// Reads the text of `/proc/net/route`: numbers in hexadecimal, addresses in network byte order.
+    /// Parses `/proc/net/route`, which has hexadecimal numbers and addresses in network byte order.
     package init(routes text: String) {
         var metric = Int.max
         for line in text.split(separator: "\n").dropFirst() {
@@ -36,10 +36,10 @@ package struct HostNetwork {
 
     static func current() -> HostNetwork { HostNetwork(routes: FileDescriptor.text(at: routesFile) ?? "") }
 
-    /// The addresses that stand for all machines of a network, this one included.
+    /// The broadcast addresses of the routed subnets.
     var broadcastAddresses: Set<String> { Set(routed.filter { $0.count > 2 }.map { $0[$0.count - 1] }) }
 
-    /// Largest packet on the way out, so that steps send none that would have to be cut.
+    /// The MTU of the default route, which steps use to avoid fragmentation.
     var mtu: Int {
         let text = defaultInterface.flatMap { FileDescriptor.text(at: "/sys/class/net/\($0)/mtu") } ?? ""
         return Int(text.filter(\.isNumber)) ?? Self.mtuDefault
@@ -47,7 +47,7 @@ package struct HostNetwork {
 
     // MARK: Forwarding
 
-    /// Why this machine gives steps no network of their own, with what helps; nil when nothing speaks against it.
+    /// Returns the reason and remedy if this host cannot create networks for steps, or nil.
     static func unavailableReason() -> String? {
         for (program, package) in [("ip", "iproute2"), ("nft", "nftables")] where NetworkTool.find(program) == nil {
             return "the program `\(program)` is not installed: install the package \(package)"
@@ -63,7 +63,7 @@ package struct HostNetwork {
         return nil
     }
 
-    /// Switches forwarding on in the calling thread's network, where it is off; gives the settings that were changed.
+    /// Enables IP forwarding in the calling thread's network namespace; returns the sysctls that were changed.
     static func forward(v6: Bool) throws(SystemError) -> [String] {
         var changed: [String] = []
         if !isOn("ipv4/ip_forward") {
@@ -71,8 +71,8 @@ package struct HostNetwork {
             changed.append("net.ipv4.ip_forward=1")
         }
         guard v6, !isOn("ipv6/conf/all/forwarding") else { return changed }
-        // A router takes no routes from other routers unless it is told to (kernel documentation, ip-sysctl, accept_ra):
-        // the machine would lose its own way out.
+        // With forwarding on, the kernel ignores router advertisements unless accept_ra is 2 (kernel documentation,
+        // ip-sysctl), and the host would lose its default route.
         for interface in DirectoryListing.names(settings + "ipv6/conf") ?? [] {
             let name = "ipv6/conf/\(interface)/accept_ra"
             if isOn(name) { try write("2", name) }
@@ -87,20 +87,20 @@ package struct HostNetwork {
         try FileDescriptor.open(settings + name, O_WRONLY).writeAll(Array(value.utf8), name: settings + name)
     }
 
-    /// Names this network until the machine starts again: nodes that say the same have all their addresses in common.
+    /// Identifies this network namespace until the next boot; nodes with the same value share all addresses.
     package static let mark: String = {
         let network = stat.of("/proc/self/ns/net", followingLinks: true).map { "\($0.st_ino)" } ?? ""
         let boot = FileDescriptor.text(at: "/proc/sys/kernel/random/boot_id") ?? ""
         return String(Digest.of(Array("\(boot)\0\(network)".utf8)).hex.prefix(8))
     }()
 
-    /// All that lead to this machine, but those that every machine has for itself.
+    /// Returns all addresses of this host except loopback addresses.
     static func addresses() -> Set<String> { Set(interfaceAddresses().map(\.address)) }
 
-    /// Those at which other machines may find this one, the oldest interfaces first: cards come before the networks of
-    /// containers.
+    /// Returns the addresses at which other hosts may reach this one, excluding link-local ones and those of step
+    /// networks.
     ///
-    /// Link-local ones and those between the node and its steps lead nowhere from there.
+    /// They are sorted by interface index, so physical interfaces come before container networks.
     package static func routableAddresses() -> [String] {
         interfaceAddresses().filter { entry in
             !RouterScripts.isOwn(interface: entry.interface)
@@ -124,9 +124,9 @@ package struct HostNetwork {
             guard getnameinfo(address, socklen_t(length), &name, socklen_t(name.count), nil, 0, NI_NUMERICHOST) == 0
             else { continue }
             let text = String(decoding: name.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
-            // The loopback interface may have others, such as one that routers lead to several machines.
+            // Filter by address: the loopback interface may also have routable addresses, such as anycast ones.
             if text == "::1" || text.hasPrefix("127.") { continue }
-            // Link-local ones have their interface's name behind them.
+            // Link-local addresses end with a zone.
             found.append((String(cString: entry.ifa_name), String(text.prefix { $0 != "%" })))
         }
         return found

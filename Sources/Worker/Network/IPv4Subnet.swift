@@ -1,19 +1,19 @@
 internal import Glibc
 
-/// A range of IPv4 addresses: those that begin with the same bits.
+/// An IPv4 subnet in CIDR form.
 package struct IPv4Subnet: Hashable, Sendable, CustomStringConvertible {
-    /// In the processor's byte order; bits after the prefix are 0.
+    /// The network address, in host byte order.
     let first: UInt32
     package let prefixLength: Int
 
-    /// Nil when the prefix is no number from 0 to 32.
+    /// Fails unless the prefix length is between 0 and 32.
     init?(_ address: UInt32, prefixLength: Int) {
         guard (0...32).contains(prefixLength) else { return nil }
         self.prefixLength = prefixLength
         first = address & Self.mask(prefixLength)
     }
 
-    /// Parses `10.112.0.0/20`; nil for other texts, and for an address that is not the first of its range.
+    /// Parses a subnet such as `10.112.0.0/20`; fails if it is malformed or has host bits set.
     package init?(_ text: String) {
         let parts = text.split(separator: "/", omittingEmptySubsequences: false)
         guard parts.count == 2, let length = Int(parts[1]), let address = Self.number(String(parts[0])),
@@ -26,7 +26,7 @@ package struct IPv4Subnet: Hashable, Sendable, CustomStringConvertible {
 
     package var count: Int { 1 << (32 - prefixLength) }
 
-    /// The address with this number in the range, as text.
+    /// The address at this offset in the subnet, as text.
     subscript(_ index: Int) -> String { Self.text(first + UInt32(index)) }
 
     package func overlaps(_ other: IPv4Subnet) -> Bool {

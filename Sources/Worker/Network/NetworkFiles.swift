@@ -1,6 +1,6 @@
 internal import LLB
 
-/// `/etc/hosts` and `/etc/resolv.conf` as steps see them.
+/// Writes `/etc/hosts` and `/etc/resolv.conf` for steps.
 enum NetworkFiles {
     static let all = [
         (name: "hosts", destination: "/etc/hosts"), (name: "resolv.conf", destination: "/etc/resolv.conf"),
@@ -15,11 +15,12 @@ enum NetworkFiles {
             hosts += "\(host.ip)\t\(host.host)\n"
         }
         try RunDirectory.write(Array(hosts.utf8), to: "\(directory)/hosts", mode: 0o644)
-        // Its content depends on the step's network, which may still be in the making.
+        // The contents depend on the step's network, which may not be ready yet.
         try RunDirectory.write([], to: "\(directory)/resolv.conf", mode: 0o644)
     }
 
-    /// The machine's file with the node's `[dns]` settings; a step asks its router where it can't reach a server itself.
+    /// Writes the host's file with the `[dns]` overrides; the router's forwarder replaces servers that a step cannot
+    /// reach.
     static func writeResolver(into directory: String, _ connection: NetworkPool.Connection, dns: DNSSettings) throws {
         let machine = ResolvConf.ofHost.overridden(by: dns)
         let text =

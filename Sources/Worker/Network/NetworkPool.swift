@@ -5,48 +5,48 @@ internal import LLB
 internal import Synchronization
 internal import Tasks
 
-/// Gives steps their networks, from a pool of ready ones.
+/// A pool of network namespaces for steps.
 ///
-/// Nothing is made before the first step that needs it. Blocks its thread.
+/// Nothing is created until a step needs it. The methods block their thread.
 final class NetworkPool: Sendable {
     /// The network of one step.
     enum Connection: Sendable {
-        /// The node's own.
+        /// The node's network namespace.
         case host
-        /// Loopback only; `reason` says why a step that asked for more did not get it.
+        /// Loopback only; `reason` is set if the step asked for a network and did not get one.
         case none(reason: String?)
         case own(NetworkNamespace, StepRouter)
     }
 
-    /// Ready ones that are kept; buildkitd's pool has as many.
+    /// The maximum number of idle namespaces, as in buildkitd's pool.
     private static let readyMax = 16
-    /// Fewer than that, and a thread makes more.
+    /// A background thread creates namespaces while fewer than this are ready.
     fileprivate static let readyMin = 2
-    /// A step starts a probe in the background if the last one is older than this: firewalls change.
+    /// A step triggers a background probe if the last one is older than this, because firewall rules can change.
     private static let probeInterval = Duration.seconds(60)
 
     fileprivate struct State {
         var router: StepRouter?
         var ports = BlockedPorts()
         var ready: [NetworkNamespace] = []
-        /// Given back by steps that are over; whether others can use them is not known yet.
+        /// Namespaces that finished steps returned, not yet checked for reuse.
         var returned: [NetworkNamespace] = []
         var filling: BlockingThread.Pending<Void>?
         var isFilling = false
         var isClosed = false
-        /// Why networks lead nowhere, where that is known.
+        /// The reason why the firewall blocks steps, if a probe found that it does.
         var firewallProblem: String?
-        /// Why the last attempt to make a network failed; nil if it succeeded.
+        /// The reason why the last attempt to create a network failed; nil if it succeeded.
         var unavailableReason: String?
         /// The start of the last probe, and the end of the last one that failed.
         var probedAt: ContinuousClock.Instant?
         var failedAt: ContinuousClock.Instant?
-        /// Whether the thread that makes networks has no probe to run.
+        /// Whether the refill thread has no probe to run.
         var isProbed = false
-        /// Last reason for giving steps no network that the operator has heard of.
+        /// The last problem that was reported to the operator.
         var reported: String?
 
-        /// Whether there is work for the thread that sees to it that networks are ready.
+        /// Whether the refill thread has namespaces to check or create.
         var needsRefill: Bool { !returned.isEmpty || ready.count < NetworkPool.readyMin }
     }
 
@@ -54,12 +54,12 @@ final class NetworkPool: Sendable {
     private let root: String
     private let directory: String
     fileprivate let state = Mutex(State())
-    /// Held while the router is made.
+    /// Held while the router is created.
     private let routerLock = Mutex(())
     /// Held during a probe.
     private let probeLock = Mutex(())
 
-    /// Fails when the machine cannot do what the settings insist on; `directory` takes scripts for a moment.
+    /// Fails if the mode is `bridge` and the host cannot provide it; `directory` holds temporary scripts.
     init(_ settings: StepNetworkSettings, root: String, directory: String) throws(OperationError) {
         self.settings = settings
         self.root = root
@@ -88,24 +88,24 @@ final class NetworkPool: Sendable {
         )
     }
 
-    /// Whether networks have been made, so that there is something to keep right.
+    /// Whether the router has been created.
     var isActive: Bool { state.withLock { $0.router != nil } }
 
-    /// Whether steps of this kind get a network that has to be made.
+    /// Returns whether a step with this network mode needs a namespace from the pool.
     func isNeeded(_ mode: Pb_NetMode) -> Bool {
         mode == .unset && (settings.mode == .automatic || settings.mode == .bridge)
     }
 
-    /// A step's network, from the moment in which it is asked for until the step is over.
+    /// A step's use of a network, from the request until the step ends.
     struct Lease: Sendable {
         fileprivate let networks: NetworkPool
         fileprivate let connecting: BlockingThread.Pending<Result<Connection, any Error>>
         fileprivate let isPrivileged: Bool
 
-        /// Waits until it is there.
+        /// Blocks until the network is ready.
         func connection() throws -> Connection { try connecting.wait().get() }
 
-        /// Gives it back; nothing of the step may run any more.
+        /// Returns the network to the pool; all processes of the step must have exited.
         func end() {
             guard case .success(.own(let network, let router)) = connecting.wait(), !isPrivileged else { return }
             networks.state.withLock { $0.returned.append(network) }
@@ -113,7 +113,7 @@ final class NetworkPool: Sendable {
         }
     }
 
-    /// Begins to get a network; a privileged step can change its own, so that nobody gets that again.
+    /// Starts to acquire a network; a privileged step can reconfigure its network, so that one is never reused.
     func acquire(_ mode: Pb_NetMode, isPrivileged: Bool) -> Lease {
         let connecting = BlockingThread.begin { [self] in Result<Connection, any Error> { try connect(mode) } }
         return Lease(networks: self, connecting: connecting, isPrivileged: isPrivileged)
@@ -144,7 +144,7 @@ final class NetworkPool: Sendable {
         }
     }
 
-    /// Why steps that use the default network have none; nil if no such problem is known.
+    /// The reason why steps with the default network mode have no network; nil if no problem is known.
     var problem: String? {
         settings.mode == .none
             ? "the node runs with --network-mode none" : state.withLock { $0.unavailableReason ?? $0.firewallProblem }
@@ -191,7 +191,7 @@ final class NetworkPool: Sendable {
         }
     }
 
-    /// What a step that failed should know of its network; nil when that was as it should be.
+    /// Returns a hint for the log of a failed step that had no working network, or nil.
     func failureHint(_ connection: Connection) -> String? {
         let reason: String? =
             switch connection {
@@ -202,7 +202,7 @@ final class NetworkPool: Sendable {
         return reason.map { "this step had no network: \($0)\n" }
     }
 
-    /// Makes a router and a network before a step asks, so that it finds them ready.
+    /// Creates the router and fills the pool before the first step needs them.
     func warmUp() {
         guard !isActive, let router = try? connectedRouter() else { return }
         try? router.connectUplink()
@@ -222,7 +222,7 @@ final class NetworkPool: Sendable {
         }
     }
 
-    /// Looks through the networks that steps gave back and makes more when few are ready, on a thread beside the steps.
+    /// Starts a background thread that recycles returned namespaces and creates more when few are ready.
     fileprivate func fill(_ router: StepRouter) {
         let (isDue, last) = state.withLock { state in
             guard !state.isFilling, !state.isClosed, state.needsRefill || !state.isProbed else {
@@ -232,7 +232,7 @@ final class NetworkPool: Sendable {
             return (true, state.filling)
         }
         guard isDue else { return }
-        // It has ended, or is about to.
+        // The previous thread has exited or is about to.
         last?.wait()
         let filling = BlockingThread.begin { [self] in refill(router) }
         state.withLock { $0.filling = filling }
@@ -250,7 +250,7 @@ final class NetworkPool: Sendable {
                 state.withLock { $0.isProbed = true }
                 continue
             }
-            // One that was used goes, and its addresses with it.
+            // A namespace that sent traffic is discarded, with its addresses.
             let network = returned.map { $0.isUnused ? $0 : nil } ?? (try? router.connectStep())
             state.withLock { state in
                 if let network, state.ready.count < Self.readyMax { state.ready.append(network) }
@@ -260,11 +260,11 @@ final class NetworkPool: Sendable {
         }
     }
 
-    // MARK: Doors
+    // MARK: Blocked ports
 
-    /// Closes ports to all steps but those with the node's network.
+    /// Blocks ports for all steps that do not use the host network.
     func block(_ ports: BlockedPorts) throws {
-        // The router that is being made meanwhile begins with these.
+        // The lock ensures that a router which is being created also gets these ports.
         let router = routerLock.withLock { _ in
             state.withLock { state in
                 state.ports = ports
@@ -274,7 +274,7 @@ final class NetworkPool: Sendable {
         try router?.block(ports)
     }
 
-    /// Looks whether this machine has got addresses at which ports have to be closed.
+    /// Updates the blocked ports if the host's addresses have changed.
     func refresh() throws {
         let (router, ports) = state.withLock { ($0.router, $0.ports) }
         try router?.block(ports)
@@ -282,7 +282,7 @@ final class NetworkPool: Sendable {
 
     /// Removes everything; no step may be running.
     func shutdown() {
-        // A router that is being made has to go as well.
+        // The lock waits for a router that is being created, which must be removed too.
         let (router, filling) = routerLock.withLock { _ in
             state.withLock { state in
                 state.isClosed = true
@@ -302,9 +302,9 @@ final class NetworkPool: Sendable {
 }
 
 extension NetworkNamespace {
-    /// Whether no step has used it yet but to look at it.
+    /// Whether no step has sent traffic in this namespace.
     ///
-    /// What talked leaves something behind: a port that is taken for another minute (TIME_WAIT), answers under way.
+    /// Traffic leaves state behind, such as ports in TIME_WAIT and replies in flight.
     var isUnused: Bool {
         let counters = try? run {
             ["snmp", "snmp6"].map { FileDescriptor.text(at: "/proc/thread-self/net/\($0)") ?? "" }.joined(separator: "\n")
@@ -312,7 +312,7 @@ extension NetworkNamespace {
         return counters.map(Self.showsNoTraffic) ?? false
     }
 
-    /// Whether counters of the kernel (`/proc/net/snmp`, then `snmp6`) say that nothing was sent.
+    /// Returns whether the kernel's counters (`/proc/net/snmp` followed by `snmp6`) show that nothing was sent.
     static func showsNoTraffic(_ counters: String) -> Bool {
         let lines = counters.split(separator: "\n").map { $0.split(whereSeparator: \.isWhitespace) }
         let sent = ["Tcp:": ["ActiveOpens", "PassiveOpens"], "Udp:": ["OutDatagrams"], "Icmp:": ["OutMsgs"]]

@@ -1,13 +1,13 @@
 internal import Files
 internal import Glibc
 
-/// Sockets of the calling thread's network.
+/// Creates sockets in the calling thread's network namespace.
 enum NetworkSocket {
     enum Attachment: String {
         case bind, connect
     }
 
-    /// Opens a socket that does not block at an IP address in text form, or to one.
+    /// Opens a non-blocking socket that is bound or connected to a numeric address.
     static func open(
         _ address: String, _ port: String, _ type: __socket_type, _ attachment: Attachment
     ) throws -> FileDescriptor {

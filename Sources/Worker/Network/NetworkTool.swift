@@ -2,7 +2,7 @@ internal import Files
 internal import Glibc
 internal import Processes
 
-/// A Debian program that reads or changes the kernel's network by a script: `ip` or `nft`.
+/// Runs a program that configures the kernel's networking, such as `ip` or `nft`, with a script as input.
 struct NetworkTool: Sendable {
     private static let directories = ["/usr/sbin", "/sbin", "/usr/bin", "/bin", "/usr/local/sbin", "/usr/local/bin"]
     private static let outputBytesMax = 4 << 20
@@ -10,10 +10,10 @@ struct NetworkTool: Sendable {
     let path: String
     /// Options that make it read a script from standard input.
     let options: [String]
-    /// Takes scripts while they run: they may be longer than a pipe is.
+    /// The directory for temporary script files; a script may not fit into a pipe.
     let directory: String
 
-    /// Nil when the machine does not have the program.
+    /// Fails if the program is not installed.
     init?(_ name: String, options: [String], directory: String) {
         guard let found = Self.find(name) else { return nil }
         path = found
@@ -23,9 +23,8 @@ struct NetworkTool: Sendable {
 
     static func find(_ name: String) -> String? { ChildProcess.findProgram(name, in: directories) }
 
-    /// Carries out the lines in the calling thread's network and gives what the program prints.
-    ///
-    /// The error has the program's own words.
+    /// Runs the lines in the calling thread's network namespace and returns the output; errors include the program's
+    /// message.
     @discardableResult
     func run(_ lines: [String]) throws -> String {
         var template = Array("\(directory)/network-XXXXXX".utf8CString)

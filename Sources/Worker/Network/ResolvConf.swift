@@ -2,7 +2,7 @@ internal import Files
 internal import Glibc
 internal import OCI
 
-/// `/etc/resolv.conf`, as far as steps need it changed (resolv.conf(5)).
+/// Edits the contents of `/etc/resolv.conf` for steps (resolv.conf(5)).
 package struct ResolvConf {
     private static let path = "/etc/resolv.conf"
 
@@ -14,7 +14,7 @@ package struct ResolvConf {
 
     package var nameServers: [String] { text.lines.compactMap(Self.nameServer) }
 
-    /// The file with the name servers, search domains and options of `settings` in place of its own.
+    /// Returns the file with its name servers, search domains and options replaced by those of `settings`.
     package func overridden(by settings: DNSSettings) -> ResolvConf {
         guard settings != DNSSettings() else { return self }
         var lines = text.split(whereSeparator: \.isNewline).map(String.init)
@@ -29,7 +29,7 @@ package struct ResolvConf {
         return ResolvConf(lines.joined(separator: "\n") + "\n")
     }
 
-    /// The file with another address for each server that only this machine reaches; nil leaves a server out.
+    /// Returns the text with each host-local server replaced; a nil replacement removes the server.
     package func replacingLocalServers(_ replace: (String) throws -> String?) rethrows -> String {
         try text.lines.compactMap { line in
             guard let server = Self.nameServer(line), Self.isLocal(server) else { return String(line) }
@@ -42,7 +42,7 @@ package struct ResolvConf {
         return words.count > 1 && words[0] == "nameserver" ? String(words[1]) : nil
     }
 
-    /// Loopback addresses, and those that mean something on one interface only.
+    /// Returns whether a server has a loopback, unspecified or link-local address.
     private static func isLocal(_ server: String) -> Bool {
         server.hasPrefix("127.") || server == "::1" || server == "0.0.0.0" || server == "::"
             || server.lowercased().hasPrefix("fe80:")

@@ -1,11 +1,11 @@
 internal import ClusterModel
 
-/// What `ip` and `nft` are told for the network of steps; text only.
+/// Generates the `ip` and `nft` scripts that set up the networks of steps.
 ///
 ///     step: eth0 ── s16 ┐
-///     step: eth0 ── s17 ┤ router: uplink ── pb1a2b3c4d: the node's network, which hides the steps' addresses
+///     step: eth0 ── s17 ┤ router: uplink ── pb1a2b3c4d: the host, which masquerades the steps' addresses
 struct RouterScripts: Sendable {
-    /// Of the node's end of the uplink, behind a common beginning; part of the table's name as well.
+    /// The suffix of the names of the host-side interface and of the nftables table.
     let id: String
     let range: IPv4Subnet
     let mtu: Int
@@ -14,14 +14,14 @@ struct RouterScripts: Sendable {
     static let interfacePrefix = "pb"
     static let tablePrefix = "peerbuild-"
 
-    // The first addresses of the range; steps come behind them.
+    // Reserved offsets at the start of the subnet; the addresses of steps follow them.
     private static let hostIndex = 1
     private static let routerIndex = 2
     private static let nameServerIndexes = 3...10
     private static let stepIndexMin = 16
 
     static func interface(_ id: String) -> String { interfacePrefix + id }
-    /// Whether an interface's name is one that nodes give: theirs to the router, or to the probe.
+    /// Returns whether a node created the interface, for its router or its firewall probe.
     static func isOwn(interface name: String) -> Bool {
         name.hasPrefix(interfacePrefix) && UInt32(name.dropFirst(interfacePrefix.count).prefix(8), radix: 16) != nil
             && name.count >= interface("00000000").count
@@ -29,18 +29,18 @@ struct RouterScripts: Sendable {
     var interface: String { Self.interface(id) }
     var table: String { "inet \(Self.tablePrefix)\(id)" }
 
-    /// Where the router answers questions for names, for each resolver that it stands for.
+    /// The addresses of the router's DNS forwarders, one for each host-local resolver.
     var nameServers: [String] { Self.nameServerIndexes.map { range[$0] } }
 
     private var host: String { range[Self.hostIndex] }
     private var router: String { range[Self.routerIndex] }
 
-    /// RFC 4193: beginning of an IPv6 range of one's own, as good as unique.
+    /// A unique local IPv6 prefix (RFC 4193), derived from the ID.
     private var prefix6: String { "fd\(id.prefix(2)):\(id.dropFirst(2).prefix(4)):\(id.suffix(2))00:1:" }
 
-    // MARK: The uplink
+    // MARK: Uplink
 
-    /// For `ip` in the router; `path` leads to the node's network.
+    /// Returns the `ip` commands for the router; `path` is the host's network namespace.
     func routerLinks(host path: String) -> [String] {
         var lines = [
             "link set lo up", "link add uplink type veth peer name \(interface) netns \(path)",
@@ -55,10 +55,10 @@ struct RouterScripts: Sendable {
         ]
     }
 
-    /// For `ip` in a router whose uplink is a `UserUplink`.
+    /// The `ip` commands for a router with a `RootlessUplink`.
     var routerAddresses: [String] { ["link set lo up"] + ([router] + nameServers).map { "addr add \($0)/32 dev lo" } }
 
-    /// For `ip` in the node's network; the route fails when somebody has taken the range.
+    /// The `ip` commands for the host; adding the route fails if the subnet is already in use.
     var hostLinks: [String] {
         let lines = [
             "link set \(interface) mtu \(mtu) up", "addr add \(host) peer \(router) dev \(interface)",
@@ -71,13 +71,13 @@ struct RouterScripts: Sendable {
         ]
     }
 
-    /// For `nft` in the node's network: a table of our own, made anew in one act, whatever a crash left of it.
+    /// The `nft` commands for the host, which atomically replace the node's table, including one left by a crash.
     var hostRules: [String] {
         let hidden = ["ip saddr \(range)"] + (hasIPv6 ? ["ip6 saddr \(prefix6):/64"] : [])
         let leaving = hidden.map { "\($0) oifname != \"\(interface)\" masquerade" }
         return [
             "add table \(table)", "delete table \(table)", "table \(table) {",
-            // The router cannot tell that an address stands for all machines of a network, this one included.
+            // The router cannot recognize the broadcast addresses of the host's networks.
             "chain arriving {", "type filter hook prerouting priority raw;",
             "iifname \"\(interface)\" fib daddr type broadcast drop", "}",
             "chain passing {", "type filter hook forward priority mangle;",
@@ -86,7 +86,7 @@ struct RouterScripts: Sendable {
         ] + leaving + ["}", "}"]
     }
 
-    /// For `nft` in the router, where nobody else has rules.
+    /// The `nft` rules of the router, whose namespace has no other rules.
     static let routerRules = """
         table inet steps {
             set closed4 { type ipv4_addr . inet_service; }
@@ -113,7 +113,7 @@ struct RouterScripts: Sendable {
         }
         """
 
-    /// For `nft` in the router: what steps must not reach is this from now on.
+    /// Returns the `nft` commands that replace the router's sets of blocked addresses and ports.
     static func blockingRules(_ pairs: (v4: [PeerAddress], v6: [PeerAddress])) -> [String] {
         [("closed4", pairs.v4), ("closed6", pairs.v6)].flatMap { name, pairs in
             let elements = pairs.map { "\($0.host) . \($0.port)" }.joined(separator: ", ")
@@ -122,15 +122,15 @@ struct RouterScripts: Sendable {
         }
     }
 
-    // MARK: The probe
+    // MARK: Firewall probe
 
     private static let probeIndexes = (host: 11, end: 12)
 
-    /// Where the probe of the machine's firewall has its end.
+    /// The destination address of the firewall probe.
     var probe: String { range[Self.probeIndexes.end] }
     var probeInterface: String { "\(interface)t" }
 
-    /// For `ip` in the probe's network; `path` leads to the node's.
+    /// Returns the `ip` commands for the probe's namespace; `path` is the host's network namespace.
     func probeLinks(host path: String) -> [String] {
         let near = range[Self.probeIndexes.host]
         return [
@@ -139,7 +139,7 @@ struct RouterScripts: Sendable {
         ]
     }
 
-    /// For `ip` in the node's network.
+    /// The `ip` commands for the host's end of the probe's link.
     var hostLinksToProbe: [String] {
         [
             "link set \(probeInterface) up",
@@ -149,10 +149,10 @@ struct RouterScripts: Sendable {
 
     // MARK: Steps
 
-    /// How many steps have an address of their own before the first one comes again.
+    /// The number of step addresses, after which they are reused.
     var stepsMax: Int { range.count - 1 - Self.stepIndexMin }
 
-    /// For `ip` in the network of the step with this number; `path` leads to the router.
+    /// Returns the `ip` commands for the namespace of step `number`; `path` is the router's namespace.
     func stepLinks(_ number: Int, router path: String) -> [String] {
         let index = Self.stepIndexMin + number % stepsMax
         let lines = [
@@ -167,7 +167,7 @@ struct RouterScripts: Sendable {
         ]
     }
 
-    /// For `ip` in the router, after that.
+    /// Returns the `ip` commands for the router's end of a step's link, to run after `stepLinks`.
     func routerLinks(toStep number: Int) -> [String] {
         let index = Self.stepIndexMin + number % stepsMax
         let lines = ["link set s\(index) mtu \(mtu) up", "route add \(range[index]) dev s\(index)"]

@@ -1,26 +1,26 @@
-/// Which network steps get that ask for none in particular; the names are those of buildkitd's `networkMode`.
+/// The network of steps that use the default mode; the values match buildkitd's `networkMode`.
 package enum StepNetworkMode: String, Sendable, CaseIterable {
-    /// One of their own; no network at all where the machine cannot give them one.
+    /// An isolated network, or no network if the host cannot provide one.
     case automatic = "auto"
-    /// One of their own; a machine that cannot give it is no place for the node.
+    /// An isolated network; the node fails to start if the host cannot provide one.
     case bridge
-    /// The node's: steps reach all that it reaches, other nodes and itself too.
+    /// The node's network; steps can reach everything that the node can, including all nodes.
     case host
     /// Loopback only.
     case none
 }
 
-/// How steps are connected.
+/// The network configuration of steps.
 package struct StepNetworkSettings: Sendable {
     package var mode: StepNetworkMode
-    /// Where steps have their addresses; nil takes a range that the machine has no other use for.
+    /// The subnet for steps; nil selects one that the host does not route.
     package var range: IPv4Subnet?
     /// Changes to the `/etc/resolv.conf` of steps.
     package var dns = DNSSettings()
-    /// Hears what an operator should know: why steps have no network, what was changed for it.
+    /// Receives messages for the operator, such as why steps have no network or which host settings were changed.
     package var notice: @Sendable (String) -> Void
 
-    /// A step, the node's end and name servers need one each, and used ones rest for a while.
+    /// The smallest usable subnet: steps, the uplink and DNS forwarders need addresses, and reuse should be infrequent.
     package static let rangePrefixLengthMax = 24
 
     package init(

@@ -6,15 +6,15 @@ internal import OCI
 internal import Synchronization
 internal import Tasks
 
-/// The way of steps out of this machine: a network namespace between theirs and the node's.
+/// A network namespace that routes between the namespaces of steps and the host.
 ///
-/// It drops what steps must not reach: each other, and nodes. Nobody else's firewall has a say there, and it is gone with
-/// the node's process, however that ends. The node's network has one interface and one table of nftables more, and rules for
-/// that interface in its `MachineFirewall`; that of a rootless node has none of these, and a `UserUplink` leads out.
+/// It blocks traffic from steps to each other and to nodes. No other firewall has rules in it, and it disappears when
+/// the node's process exits for any reason. The host gets one interface, one nftables table, and rules for that
+/// interface in its `HostFirewall`. A rootless node adds none of these and uses a `RootlessUplink`.
 final class StepRouter: Sendable {
-    /// Ranges to choose from, as none of the usual networks of clouds, Docker, Kubernetes and Podman is there.
+    /// The candidate subnets, which avoid the defaults of clouds, Docker, Kubernetes and Podman.
     static let ranges = (0..<256).compactMap { IPv4Subnet("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
-    /// Ranges and names that are tried: others may take one between our look and our deed.
+    /// The number of subnets and names to try, because another process can take one between the check and its use.
     private static let attemptsMax = 16
 
     private let scripts: RouterScripts
@@ -23,13 +23,13 @@ final class StepRouter: Sendable {
     private let router: NetworkNamespace
     private let firewall: HostFirewall
     private let notice: @Sendable (String) -> Void
-    /// Nil at a node with root.
+    /// Nil unless the node is rootless.
     private let uplink: RootlessUplink?
     private let blocked: Mutex<(ports: BlockedPorts, localAddresses: Set<String>)>
     private let relays = Mutex<[String: DNSForwarder]>([:])
     private let steps = Atomic(0)
 
-    /// Connects a new router to the node's network; `directory` takes scripts for a moment.
+    /// Creates a router and connects it to the host; `directory` holds temporary scripts.
     init(_ settings: StepNetworkSettings, blocked ports: BlockedPorts, root: String, directory: String) throws {
         guard let ip = NetworkTool("ip", options: ["-batch", "-"], directory: directory),
             let nft = NetworkTool("nft", options: ["-f", "-"], directory: directory)
@@ -53,7 +53,7 @@ final class StepRouter: Sendable {
             return
         }
         do {
-            // `nft` takes its time to start: both at once.
+            // `nft` starts slowly, so run these in parallel.
             let hiding = BlockingThread.begin { Result<String, any Error> { try nft.run(scripts.hostRules) } }
             let opening = BlockingThread.begin { [self] in openFirewall() }
             let routing = Result<Void, any Error> {
@@ -84,7 +84,7 @@ final class StepRouter: Sendable {
         var failure: any Error = OperationError.unsupported("all \(ranges.count) candidate subnets overlap routes of the machine")
         for attempt in 0..<attemptsMax {
             let id = String(Digest.of(Array("\(root)\0\(attempt)".utf8)).hex.prefix(8))
-            // Another node's, whose root has the same name in another container.
+            // The name belongs to a node in another container with the same root path.
             if if_nametoindex(RouterScripts.interface(id)) != 0 { continue }
             let start = Int(id.prefix(2), radix: 16) ?? 0
             let free = (ranges[start...] + ranges[..<start]).filter { range in
@@ -104,21 +104,21 @@ final class StepRouter: Sendable {
                 try ip.run(scripts.hostLinks)
                 return (router, scripts)
             } catch {
-                // The router's end goes with its namespace.
+                // The veth link disappears with the router's namespace.
                 failure = error
             }
         }
         throw failure
     }
 
-    // MARK: Doors
+    // MARK: Blocked ports
 
-    /// Closes these ports to steps, those that run now too, and opens what was closed before.
+    /// Replaces the set of blocked ports, also for running steps.
     ///
-    /// Nothing happens when the ports and this machine's addresses are as they were.
+    /// Does nothing if neither the ports nor the host's addresses have changed.
     func block(_ ports: BlockedPorts) throws {
         let local = HostNetwork.addresses()
-        // Held to the end, so that the newest word stays.
+        // Hold the lock while `nft` runs, so that the latest update wins.
         try blocked.withLock { blocked in
             if blocked.ports == ports, blocked.localAddresses == local { return }
             let lines = Self.blockingRules(ports, local)
@@ -127,10 +127,10 @@ final class StepRouter: Sendable {
         }
     }
 
-    /// For `nft` in the router.
+    /// Returns the `nft` commands for the router.
     private static func blockingRules(_ ports: BlockedPorts, _ localAddresses: Set<String>) -> [String] {
         var ports = ports
-        // A rootless node has no rule in the machine's network that drops broadcasts.
+        // A rootless node cannot add the host rule that drops broadcasts.
         if UserNamespace.current != nil {
             let all = Set(ports.listeners.flatMap(\.ports))
             ports.listeners.insert(.init(hosts: HostNetwork.current().broadcastAddresses, ports: all))
@@ -140,12 +140,12 @@ final class StepRouter: Sendable {
 
     // MARK: Steps
 
-    /// Sees to it that the way out is there: a rootless node's is a program, which may have died.
+    /// Starts the uplink program of a rootless node, or restarts it if it has died.
     func connectUplink() throws { try uplink?.connect() }
 
-    /// A new network namespace whose way out is this router.
+    /// Creates a network namespace that is connected to this router.
     func connectStep() throws -> NetworkNamespace {
-        // Addresses come again, and who had one may still be there.
+        // Addresses are reused, and the previous user of one may still exist.
         for _ in 1..<Self.attemptsMax {
             if let step = try? connectNextStep() { return step }
         }
@@ -161,9 +161,9 @@ final class StepRouter: Sendable {
         return step
     }
 
-    /// Where steps ask what the node asks `server`, which is on its loopback and out of their reach.
+    /// Returns the address of a DNS forwarder to `server`, which is host-local and unreachable for steps.
     ///
-    /// Nil when the router stands for too many others already.
+    /// Returns nil if all forwarder addresses are in use.
     func nameServer(for server: String) throws -> String? {
         try relays.withLock { relays in
             if let relay = relays[server] { return relay.address }
@@ -182,7 +182,7 @@ final class StepRouter: Sendable {
         return true
     }
 
-    /// Why packets of steps go nowhere, with what helps; nil when they pass, or when nobody can say.
+    /// Returns the reason and remedy if the firewall blocks steps; nil if packets pass or the probe cannot run.
     func firewallProblem() -> String? {
         guard uplink == nil else { return nil }
         let probe = FirewallProbe(scripts: scripts, ip: ip, router: router)
@@ -191,9 +191,9 @@ final class StepRouter: Sendable {
             + "\(scripts.interface) (`nft list ruleset` and `iptables-legacy -S FORWARD` show the rules)"
     }
 
-    // MARK: The end
+    // MARK: Shutdown
 
-    /// Takes what belongs to the router out of the node's network, and what nodes left there that were killed.
+    /// Removes the router's interface and rules from the host, and those that killed nodes left behind.
     func close() {
         for relay in relays.withLock({ Array($0.values) }) { relay.stop() }
         if let uplink { return uplink.stop() }
@@ -202,7 +202,7 @@ final class StepRouter: Sendable {
         firewall.removeOrphanedRules()
     }
 
-    /// A table whose interface is gone has lost its node.
+    /// Deletes the nftables tables whose interface no longer exists, because their node is gone.
     func removeOrphanedTables() {
         guard let tables = try? nft.run(["list tables inet"]) else { return }
         let prefix = "table inet \(RouterScripts.tablePrefix)"

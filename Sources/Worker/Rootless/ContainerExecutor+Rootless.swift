@@ -2,9 +2,9 @@ internal import Files
 internal import Glibc
 internal import LLB
 
-/// Steps at a rootless node run as they would at any other, or not at all.
+/// Rootless mode: a step either behaves as it would on any other node, or is rejected.
 extension ContainerExecutor {
-    /// The limits of setrlimit(2) by their numbers.
+    /// The resources of setrlimit(2), indexed by number.
     private static let limitNames = [
         "cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as", "locks", "sigpending",
         "msgqueue", "nice", "rtprio", "rttime",
@@ -21,7 +21,7 @@ extension ContainerExecutor {
         return "; the container masks paths of /proc: unmask them, or start the node with --no-process-sandbox"
     }
 
-    /// What an operator should know of a rootless node; nil for others.
+    /// A summary of a rootless node's limitations for the operator; nil for other nodes.
     package static var rootlessSummary: String? {
         guard let namespace = UserNamespace.current else { return nil }
         return "this node is rootless, with the IDs 0 to \(namespace.idCount - 1) for files and steps"
@@ -31,9 +31,9 @@ extension ContainerExecutor {
     private static let cgroupRemedy =
         "delegate a cgroup v2 to it (`systemd-run --user --scope -p Delegate=yes peerbuild ...`)"
 
-    /// Sets the limits of a container at a rootless node.
+    /// Validates a container for a rootless node and sets its resource limits.
     ///
-    /// - Throws: `OperationError.needsRoot` for a container that this node cannot make as it is specified.
+    /// - Throws: `OperationError.needsRoot` if this node cannot create the container as specified.
     func prepareRootless(
         _ specification: OCIRuntimeSpec, _ runtime: ContainerRuntime, _ cgroup: Cgroup
     ) throws(OperationError) {

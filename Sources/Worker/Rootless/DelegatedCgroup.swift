@@ -2,11 +2,12 @@ internal import Files
 internal import Glibc
 internal import LLB
 
-/// The control group of version 2 that a rootless node may divide, as systemd gives one with `Delegate=yes`.
+/// The v2 cgroup that is delegated to a rootless node, as by systemd's `Delegate=yes`.
 ///
-/// The node moves into `node` below it, because a group with processes hands no controllers down; steps run in `steps`.
+/// The node moves itself into the child `node`, because a cgroup with processes cannot enable controllers for its
+/// children. Steps run below the child `steps`.
 enum DelegatedCgroup {
-    /// The group around all steps; nil where the node has none of its own.
+    /// The parent cgroup of all steps; nil if no cgroup is delegated to the node.
     static let steps: String? = {
         let lines = (FileDescriptor.text(at: "/proc/self/cgroup") ?? "").split(separator: "\n")
         guard UserNamespace.current != nil, Cgroup.isUnified,
@@ -15,7 +16,7 @@ enum DelegatedCgroup {
         let path = own == "/" ? "" : String(own)
         let directory = Cgroup.root + path
         let members = (FileDescriptor.text(at: directory + "/cgroup.procs") ?? "").split(separator: "\n")
-        // With others in it, such as a shell, the group is theirs as well.
+        // A cgroup that has other processes, such as a shell, is not the node's to change.
         guard members.contains("\(getpid())"), members.allSatisfy(isOurs),
             ["/node", "/steps"].allSatisfy({ mkdir(directory + $0, 0o755) == 0 || errno == EEXIST }),
             StepCgroup.write(members.map(String.init), to: directory + "/node/cgroup.procs")
@@ -28,13 +29,13 @@ enum DelegatedCgroup {
         return path + "/steps"
     }()
 
-    /// Whether a process is in the node's user namespace, as its guard is.
+    /// Returns whether a process is in the node's user namespace, as the guard process is.
     private static func isOurs(_ pid: Substring) -> Bool {
         guard let own = stat.of("/proc/self/ns/user", followingLinks: true) else { return false }
         return own.st_ino == stat.of("/proc/\(pid)/ns/user", followingLinks: true)?.st_ino
     }
 
-    /// Makes the group of a step; the place has none where the node has none, or the step asks for another parent.
+    /// Creates a step's cgroup; the result is empty if none is delegated or the step requests another parent.
     static func create(_ cgroup: Cgroup) -> StepCgroup {
         let directory = Cgroup.root + cgroup.path
         guard contains(cgroup), mkdir(directory, 0o755) == 0 || errno == EEXIST else { return StepCgroup() }
@@ -43,17 +44,17 @@ enum DelegatedCgroup {
 
     static func contains(_ cgroup: Cgroup) -> Bool { steps.map { cgroup.path.hasPrefix($0 + "/") } ?? false }
 
-    /// The files of a group that set these limits, with their values (cgroup-v2.rst).
+    /// Returns the cgroup files and values that set these limits (cgroup-v2.rst).
     static func settings(for resources: Pb_LinuxResources) -> [(file: String, value: String)] {
         func limit(_ number: Int64) -> String { number > 0 ? "\(number)" : "max" }
         var settings: [(file: String, value: String)] = []
         if resources.memory != 0 { settings.append(("memory.max", limit(resources.memory))) }
         if resources.memorySwap != 0 {
-            // Builds give the sum of memory and swap.
+            // The build specifies the sum of memory and swap.
             let swap = resources.memorySwap < 0 ? "max" : "\(resources.memorySwap - max(0, resources.memory))"
             settings.append(("memory.swap.max", swap))
         }
-        // The step's weight follows when it starts; this one shows that there is a controller for it.
+        // The real weight is set when the step starts; this write checks that the controller is available.
         if resources.cpuShares != 0 { settings.append(("cpu.weight", "100")) }
         if resources.cpuQuota != 0 || resources.cpuPeriod != 0 {
             let period = resources.cpuPeriod == 0 ? "" : " \(resources.cpuPeriod)"

@@ -3,15 +3,16 @@ internal import Files
 internal import Glibc
 internal import Isolation
 
-/// Notices when a step of a rootless node tries what only a node with root can do: device files, and ids beyond its own.
+/// Detects when a step on a rootless node creates a device file or uses an unmapped ID.
 ///
-/// The call would fail here, and a step that goes on after that, as `cp -a` and many scripts do, would make other files
-/// under the same cache key. So a seccomp filter stops the call, and the node gives the step up.
+/// Such a call would fail here. A step that ignores the failure, as `cp -a` and many scripts do, would produce
+/// different files under the same cache key. A seccomp filter therefore intercepts the call, and the node aborts the
+/// step.
 struct PrivilegedCallMonitor: Sendable {
     let listener: SeccompListener
     private let namespace: UserNamespace
 
-    /// Watches the calling thread, for good, and all processes that it starts.
+    /// Permanently installs the filter on the calling thread and all processes that it starts.
     init(in namespace: UserNamespace) throws(OperationError) {
         do { listener = try SeccompListener(installing: Self.program(idCount: UInt32(namespace.idCount))) } catch {
             throw .needsRoot(
@@ -21,7 +22,7 @@ struct PrivilegedCallMonitor: Sendable {
         self.namespace = namespace
     }
 
-    /// Takes a stopped call, and says why the step cannot run here; nil if the call fails on every node.
+    /// Handles an intercepted call; returns why the step cannot run here, or nil if the call would fail on any node.
     func unavailableReason() -> String? {
         guard let call = listener.next() else { return nil }
         let status = (FileDescriptor.text(at: "/proc/\(call.pid)/status") ?? "").split(separator: "\n")
@@ -36,13 +37,13 @@ struct PrivilegedCallMonitor: Sendable {
             : "\(program) calls \(name) with an unmapped ID, and \(namespace.idLimitMessage)"
     }
 
-    // MARK: The filter
+    // MARK: Seccomp filter
 
     private struct Call {
         var name: String
         var architecture: UInt32
         var number: Int32
-        /// The positions of its ids; for `mknod` those of mode and device.
+        /// The positions of the ID arguments; for `mknod`, those of the mode and device.
         var arguments: [UInt32]
     }
 
@@ -54,10 +55,10 @@ struct PrivilegedCallMonitor: Sendable {
 
     private static let calls: [Call] = SeccompProfile.architectures.flatMap { architecture -> [Call] in
         let token = seccomp_arch_resolve_name(architecture)
-        // The kernel tells x32 from x86_64 by the numbers of calls only.
+        // The kernel distinguishes x32 from x86_64 only by the system call numbers.
         let reported = architecture == "x32" ? seccomp_arch_resolve_name("x86_64") : token
         return watched.compactMap { name, arguments in
-            // Where both exist, the call without the suffix has ids of 16 bits.
+            // Where both exist, the call without the suffix takes 16-bit IDs.
             let numbers = [
                 seccomp_syscall_resolve_name_arch(token, name + "32"), seccomp_syscall_resolve_name_arch(token, name),
             ]
@@ -67,7 +68,7 @@ struct PrivilegedCallMonitor: Sendable {
         }
     }
 
-    /// A `struct sock_filter` of a little-endian machine; jumps count the instructions that they skip.
+    /// Encodes a little-endian `struct sock_filter`; jump offsets count the instructions that they skip.
     private static func instruction(_ code: UInt64, _ value: UInt32, yes: Int = 0, no: Int = 0) -> UInt64 {
         let jumps = UInt64(yes) << 16 | UInt64(no) << 24
         return code | jumps | UInt64(value) << 32
@@ -82,14 +83,14 @@ struct PrivilegedCallMonitor: Sendable {
         for call in calls {
             var body: [UInt64] = []
             if call.name.hasPrefix("mknod") {
-                // Everybody may make the character device 0:0, overlayfs' whiteout.
+                // Any user may create the character device 0:0, which is overlayfs' whiteout.
                 body = [
                     argument(call.arguments[0]), instruction(mask, S_IFMT), instruction(equal, S_IFBLK, yes: 3),
                     instruction(equal, S_IFCHR, no: 3), argument(call.arguments[1]), instruction(equal, 0, yes: 1),
                     stop,
                 ]
             } else {
-                // The greatest id leaves the old one as it is.
+                // The ID -1 means "unchanged".
                 for position in call.arguments {
                     body += [
                         argument(position), instruction(equal, .max, yes: 2), instruction(atLeast, idCount, no: 1),

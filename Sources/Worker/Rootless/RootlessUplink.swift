@@ -4,21 +4,19 @@ internal import Isolation
 internal import Processes
 internal import Synchronization
 
-/// The way out of a rootless node's router: slirp4netns or pasta turns its packets into sockets of the machine.
+/// Connects a rootless node's router to the host's network through slirp4netns or pasta.
 final class RootlessUplink: Sendable {
-    /// Between the router and the program; link-local, so that it hides no real network.
+    /// The subnet between the router and the program; it is link-local, so that it shadows no real network.
     private static let (range, address, gateway) = ("169.254.254.0/24", "169.254.254.100", "169.254.254.2")
-    /// slirp4netns has no other ones.
+    /// slirp4netns supports only these addresses.
     private static let (range6, address6, gateway6) = ("fd00::/64", "fd00::100", "fe80::2")
-    /// The program ends TCP connections itself, so packets of this size never reach a wire; they save it most of its work.
+    /// The program terminates TCP itself, so packets of this size never reach a wire; they save most of its CPU time.
     static let mtu = 65_520
     private static let device = "/dev/net/tun"
-    /// Looks for the program's interface, 10 ms apart.
+    /// The number of checks, 10 ms apart, for the program's interface.
     private static let startRoundsMax = 3_000
 
-    /// For `nft` in the router, after its usual rules.
-    ///
-    /// The program would open sockets to the machine's loopback for some of these addresses.
+    /// Additional `nft` rules for the router; the program would map some of these addresses to the host's loopback.
     static let rules = """
         table inet steps {
             chain staying {
@@ -46,7 +44,7 @@ final class RootlessUplink: Sendable {
 
     private static var program: String? { NetworkTool.find("slirp4netns") ?? NetworkTool.find("pasta") }
 
-    /// Why this machine has no uplink, with the remedy; nil when nothing speaks against one.
+    /// Returns the reason and remedy if this host cannot provide an uplink, or nil.
     static func unavailableReason() -> String? {
         guard program != nil else {
             return "neither `slirp4netns` nor `pasta` is installed: install the package slirp4netns"
@@ -57,7 +55,7 @@ final class RootlessUplink: Sendable {
         return nil
     }
 
-    /// Starts the program unless it runs; a later call replaces one that has died.
+    /// Starts the program unless it is running.
     func connect() throws {
         try running.withLock { running in
             if let process = running, !process.hasEnded { return }
@@ -75,7 +73,7 @@ final class RootlessUplink: Sendable {
         }
     }
 
-    /// Both programs move into a mount namespace of their own, so the node's guard ends them if the node is killed.
+    /// Both programs create their own mount namespace, so the guard process kills them if the node is killed.
     private func start() throws -> ChildProcess {
         guard let program = Self.program else { throw OperationError.needsRoot(Self.unavailableReason() ?? "no uplink") }
         let log = try FileDescriptor.open(ip.directory + "/uplink.log", O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
@@ -102,7 +100,7 @@ final class RootlessUplink: Sendable {
     }
 
     private func options(isPasta: Bool) -> [String] {
-        // The router's namespace is standard input: pasta gives up the right to look at the node's descriptors.
+        // Pass the router's namespace as standard input, because pasta drops the right to read the node's descriptors.
         let words =
             isPasta
             ? "--foreground --quiet --runas 0:0 --no-map-gw --no-dhcp --no-dhcpv6 --no-ra --no-netns-quit "
@@ -113,7 +111,7 @@ final class RootlessUplink: Sendable {
         return words.split(separator: " ").map(String.init)
     }
 
-    /// For `ip` in the router.
+    /// The `ip` commands for the router.
     private var links: [String] {
         let lines = [
             "link set uplink mtu \(Self.mtu) up", "addr add \(Self.address)/24 dev uplink",

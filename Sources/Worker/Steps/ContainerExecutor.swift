@@ -9,11 +9,11 @@ package import Snapshots
 internal import Synchronization
 internal import Tasks
 
-/// Runs the steps of builds (LLB exec ops) in containers.
+/// Runs build steps (LLB exec ops) in containers.
 ///
-/// A cancelled step's container is killed and everything of it removed before `execute` throws `CancellationError`.
+/// On cancellation, the container is killed and cleaned up before `execute` throws `CancellationError`.
 package final class ContainerExecutor: Sendable {
-    /// Longest secret that is taken, as BuildKit has it.
+    /// The maximum size of a secret, as in BuildKit.
     static let secretBytesMax = 500 << 10
     private static let defaultHostname = "buildkitsandbox"
 
@@ -26,7 +26,7 @@ package final class ContainerExecutor: Sendable {
     private let steps = Atomic(0)
     private let sealed = SealedRuntime()
 
-    /// Cleans up what a crash left of earlier steps.
+    /// Creates the executor and cleans up steps that a crash left behind.
     package init(configuration: ContainerExecutorConfiguration, snapshots: SnapshotStore) throws {
         self.configuration = configuration
         self.snapshots = snapshots
@@ -38,18 +38,18 @@ package final class ContainerExecutor: Sendable {
             configuration.network, root: configuration.root, directory: runDirectory.runtimeState)
     }
 
-    /// Makes ready what the first step would have to wait for; returns at once.
+    /// Starts to prepare the network for the first step in the background.
     package func warmUp() {
         guard networks.isNeeded(.unset), !networks.isActive else { return }
         BlockingThread.detach { [networks] in networks.warmUp() }
     }
 
-    /// Why steps that use the default network have none, with the remedy; nil if no such problem is known.
+    /// The reason and remedy if steps with the default network mode have no network; nil if no problem is known.
     package var networkProblem: String? { networks.problem }
 
-    /// Finds out whether steps get a network, and updates `networkProblem`.
+    /// Tests whether steps get a network, and updates `networkProblem`.
     ///
-    /// A result that is younger than `maxAge` is reused; nil reuses any.
+    /// A result younger than `maxAge` is reused; nil reuses any result.
     package func probeNetwork(maxAge: Duration?) async {
         guard networks.isProbeDue(maxAge: maxAge) else { return }
         try? await BlockingThread.run { [networks] in networks.probe(maxAge: maxAge) }
@@ -58,29 +58,27 @@ package final class ContainerExecutor: Sendable {
     /// The last time that a probe found the network of steps broken.
     package var networkFailedAt: ContinuousClock.Instant? { networks.failedAt }
 
-    /// Keeps steps from these ports, but those with the node's own network.
+    /// Blocks these ports for all steps that do not use the host network.
     package func block(_ ports: BlockedPorts) async throws {
         try await BlockingThread.run { [networks] in try networks.block(ports) }
     }
 
-    /// Looks whether this machine has got addresses at which ports have to be closed to steps.
+    /// Updates the blocked ports if the host's addresses have changed.
     package func refreshBlockedPorts() async throws {
         guard networks.isActive else { return }
         try await BlockingThread.run { [networks] in try networks.refresh() }
     }
 
-    /// Removes what belongs to the executor itself.
-    ///
-    /// No step may be running.
+    /// Removes the executor's networks, run directory and parent cgroup; no step may be running.
     package func shutdown() {
         networks.shutdown()
         runDirectory.close()
         Cgroup(path: configuration.cgroupParent).remove()
     }
 
-    /// Whether control groups for steps can be made now.
+    /// Whether cgroups for steps can currently be created.
     var canCreateCgroups: Bool {
-        // A rootless node does without.
+        // A rootless node can run steps without cgroups.
         guard UserNamespace.current == nil else { return true }
         let cgroup = Cgroup(path: configuration.cgroupParent + "/trial-" + nextID())
         guard StepCgroup.make(cgroup, devices: DeviceRule.ofSteps) != nil else { return false }
@@ -88,7 +86,7 @@ package final class ContainerExecutor: Sendable {
         return true
     }
 
-    /// Runs the step and commits what it wrote: one result for each output index, nil where there is none.
+    /// Runs a step and commits its outputs; the results are indexed by output, with nil for gaps.
     package func execute(
         _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
         context: OperationContext, share: StepResourceOptions = StepResourceOptions()
@@ -131,7 +129,7 @@ package final class ContainerExecutor: Sendable {
         await SSHForwarder.serve(connections, session: session)
     }
 
-    /// A step with everything that had to be asked for.
+    /// A step with its resolved secrets, devices and cache mounts.
     struct Request: Sendable {
         var op: Pb_ExecOp
         var root: Pb_Mount
@@ -141,9 +139,9 @@ package final class ContainerExecutor: Sendable {
         var inputs: [LayerChain]
         var secrets: StepMounts.Secrets = [:]
         var environmentSecrets: [(name: String, value: String)] = []
-        /// By position in `mounts`; several mounts may share one.
+        /// The leases by position in `mounts`; several mounts may share one.
         var caches: [Int: CacheMounts.Lease] = [:]
-        /// Each once.
+        /// One entry for each distinct cache mount.
         var heldCaches: [HeldCache] = []
         var devices = CDIContainerEdits()
         var context: OperationContext
@@ -157,7 +155,7 @@ package final class ContainerExecutor: Sendable {
         let op = written.withAbsoluteMounts
         guard let root = op.mounts.first(where: { StepMounts.components($0.dest).isEmpty && $0.mountType == .bind })
         else { throw OperationError.invalid("an exec op needs a mount with destination /") }
-        // SSH sockets without a destination have a default one, and stay where they are.
+        // SSH mounts without a destination get a default one later, so keep them.
         let others = op.mounts.filter { !StepMounts.components($0.dest).isEmpty || $0.mountType == .ssh }
         let sorted = others.enumerated().sorted {
             let depths = (StepMounts.components($0.element.dest).count, StepMounts.components($1.element.dest).count)
@@ -178,7 +176,7 @@ package final class ContainerExecutor: Sendable {
         return request
     }
 
-    /// Environment variables whose values are secrets of the client.
+    /// Fetches the client's secrets that become environment variables.
     func variables(
         of secrets: [Pb_SecretEnv], _ context: OperationContext
     ) async throws -> [(name: String, value: String)] {
@@ -216,11 +214,11 @@ package final class ContainerExecutor: Sendable {
         return kept
     }
 
-    /// Runs on a thread of its own.
+    /// Blocks its thread.
     private func run(
         _ request: Request, _ cancellation: CancellationSignal, accepted: (String, FileDescriptor) -> Void
     ) throws -> [LayerChain?] {
-        // Looked for each time: it may be installed, or replaced, while the node runs.
+        // Look the runtime up for each step: it may be installed or replaced while the node runs.
         let runtime = try ContainerRuntime(configured: configuration.runtimePath)
         let id = nextID()
         let meta = request.op.meta
@@ -230,7 +228,7 @@ package final class ContainerExecutor: Sendable {
         defer { cleanup.end() }
         let mounts = StepMounts(snapshots: snapshots, inputs: request.inputs, bundle: bundle)
         defer { mounts.release() }
-        // A third of what is to be done before the container runs, and it needs nothing of the rest.
+        // Creating the cgroup is a third of the setup time and independent of the rest, so it runs in parallel.
         let placement = BlockingThread.begin { [self] in makeCgroup(request, runtime, cgroup) }
         cleanup.placement = placement
         cleanup.isNested = nest(request, runtime, cgroup)
@@ -248,7 +246,7 @@ package final class ContainerExecutor: Sendable {
             log: &log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets, accepted: accepted)
         log.finish()
         if case .exited(let code) = outcome { try checkLimits(request, container, monitor, code: code) }
-        // While the result is stored.
+        // Clean up in parallel with the commit.
         cleanup.begin()
         switch outcome {
         case .cancelled: throw CancellationError()
@@ -264,7 +262,7 @@ package final class ContainerExecutor: Sendable {
         return try mounts.commit()
     }
 
-    /// Writes what the runtime reads of a container, and gives the run that is ready to start.
+    /// Writes the OCI bundle and returns a run that is ready to start.
     func write(
         _ specification: OCIRuntimeSpec, bundle: String, id: String, runtime: ContainerRuntime,
         cgroup: Cgroup, placement: StepCgroup?
@@ -286,7 +284,7 @@ package final class ContainerExecutor: Sendable {
             path: (parts.isEmpty ? configuration.cgroupParent : "/" + parts.joined(separator: "/")) + "/\(id)")
     }
 
-    /// The groups of a step without limits and devices; the runtime makes all others.
+    /// Creates the step's cgroup, or returns nil if the runtime must, as for steps with resource limits or devices.
     func makeCgroup(_ request: Request, _ runtime: ContainerRuntime, _ cgroup: Cgroup) -> StepCgroup? {
         guard managesCgroup(request, runtime) else { return nil }
         guard UserNamespace.current == nil else { return DelegatedCgroup.create(cgroup) }
@@ -295,7 +293,7 @@ package final class ContainerExecutor: Sendable {
 
     func nextID() -> String { "step-\(steps.add(1, ordering: .relaxed).newValue)" }
 
-    /// Mounts all that a container sees, and gives its root file system.
+    /// Prepares all mounts of a container and returns its root file system.
     func mountAll(_ request: Request, _ mounts: StepMounts, bundle: String) throws -> RootedTree {
         let root = try mounts.mountRoot(request.root)
         try NetworkFiles.write(
@@ -308,7 +306,7 @@ package final class ContainerExecutor: Sendable {
 
     private func hostname(_ meta: Pb_Meta) -> String { meta.hostname.isEmpty ? Self.defaultHostname : meta.hostname }
 
-    /// Says what runs in a container that was arranged; the network is still open.
+    /// Returns the runtime spec after `mountAll`; the caller sets the network.
     func makeSpec(
         _ request: Request, _ root: RootedTree, _ mounts: StepMounts, cgroup: Cgroup
     ) throws -> OCIRuntimeSpec {
@@ -325,7 +323,7 @@ package final class ContainerExecutor: Sendable {
         return try request.devices.applied(to: specification)
     }
 
-    /// Who a process runs as, and where: its directory is made if need be.
+    /// Resolves a process's user, and creates its working directory if it is missing.
     func resolveUserAndDirectory(
         _ meta: Pb_Meta, in root: RootedTree, _ mounts: StepMounts
     ) throws -> (user: StepUser, directory: String) {
@@ -341,9 +339,9 @@ package final class ContainerExecutor: Sendable {
         return (user, directory)
     }
 
-    /// Free bytes below which a failed step is said to have failed for want of room.
+    /// A failed step is reported as "disk full" if fewer bytes than this are free.
     ///
-    /// Many programs remove what they could not write to its end.
+    /// The threshold is above zero, because many programs delete a file that they could not finish.
     private static let fullDiskBytes: Int64 = 16 << 20
 
     private func failure(_ arguments: [String], _ code: Int32) -> OperationError {

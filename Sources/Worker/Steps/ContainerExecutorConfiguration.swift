@@ -1,13 +1,12 @@
 internal import OCI
 
-/// Where steps keep their state and how they are confined.
+/// The state directory and isolation settings of a `ContainerExecutor`.
 package struct ContainerExecutorConfiguration: Sendable {
-    /// The node's root directory; `cache-mounts` and `run` below it belong to the step executor.
+    /// The node's root directory; the executor owns `cache-mounts` and `run` below it.
     package var root: String
     /// The OCI runtime; nil searches `PATH` for crun, then runc.
     package var runtimePath: String?
-    /// Control group under which steps without a parent of their own run; named after the root, so that several
-    /// nodes on one machine do not share it.
+    /// The default parent cgroup of steps; it is named after the root directory, so nodes on one host do not share it.
     package var cgroupParent: String
     /// Keeps programs with set-uid bits or file capabilities from gaining privileges.
     ///

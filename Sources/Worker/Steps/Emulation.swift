@@ -3,11 +3,11 @@ internal import Glibc
 internal import LLB
 internal import OCI
 
-/// Which platforms this machine can run programs of.
+/// Detects the platforms that this host can run through binfmt_misc emulators.
 package enum Emulation {
     private static let handlers = "/proc/sys/fs/binfmt_misc"
 
-    /// Processors whose programs the host's own kernel and processor run.
+    /// Additional architectures that each host architecture runs natively.
     private static let compatible = ["amd64": ["386"], "arm64": ["arm"]]
 
     /// The start of an ELF executable of each architecture; machine numbers are those of elf.h.
@@ -31,9 +31,10 @@ package enum Emulation {
         return bytes + [UInt8](repeating: 0, count: 64 - bytes.count)
     }
 
-    /// The machine's handlers for a node in a container: they apply there, but binfmt_misc is usually not mounted.
+    /// A private binfmt_misc mount for a node in a container, where the host's handlers apply but are usually not
+    /// mounted.
     ///
-    /// Nil outside the initial user namespace, where a mount would create an empty table that hides the machine's.
+    /// It is nil outside the initial user namespace, where a mount would create an empty table that hides the host's.
     private static let privateMount: FileDescriptor? = {
         // PROC_USER_INIT_INO of the kernel.
         let initialNamespace: ino_t = 0xEFFF_FFFD
@@ -74,10 +75,10 @@ package enum Emulation {
         return stride(from: 1, to: digits.count, by: 2).map { UInt8(digits[$0 - 1] << 4 | digits[$0]) }
     }
 
-    /// Throws for a platform that no Linux machine runs.
+    /// Throws if the platform's operating system is not Linux.
     ///
-    /// Any processor may be named: an image can hold programs of another one, or of several, and the kernel itself
-    /// refuses what it can't run.
+    /// Any architecture is accepted: an image can contain programs for other architectures, and the kernel rejects
+    /// those that it cannot run.
     static func check(_ platform: Pb_Platform?) throws(OperationError) {
         guard let platform, !platform.os.isEmpty, platform.os != "linux" else { return }
         throw .platformUnsupported(
@@ -85,7 +86,7 @@ package enum Emulation {
             host: Platform.host.description)
     }
 
-    /// What may help when a step for the platform failed; nil where its programs run.
+    /// Returns a hint for a failed step if the host cannot run the platform's programs, or nil.
     static func failureHint(for platform: Pb_Platform?) -> String? {
         guard let architecture = platform?.architecture, !runs(architecture) else { return nil }
         return "the step is for linux/\(architecture), and this machine has no emulator for it: "

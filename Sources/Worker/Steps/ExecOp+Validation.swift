@@ -1,9 +1,9 @@
 internal import ClusterModel
 internal import LLB
 
-/// What a step asks for, before anything is done for it.
+/// Validation and normalization of an exec op before it runs.
 extension Pb_ExecOp {
-    /// Fails for what this node does not do, or must not do for this build.
+    /// Throws if the op is invalid or needs an entitlement that the build lacks.
     func check(entitlements: Set<Entitlement>) throws(OperationError) {
         guard !meta.args.isEmpty else { throw .invalid("an exec op needs at least one argument") }
         switch network {
@@ -23,7 +23,7 @@ extension Pb_ExecOp {
         }
     }
 
-    /// The same with mounts at absolute places: relative ones are meant from the working directory.
+    /// The op with normalized, absolute mount destinations; relative ones are resolved against the working directory.
     var withAbsoluteMounts: Pb_ExecOp {
         var op = self
         for index in mounts.indices where !mounts[index].dest.isEmpty {
@@ -33,7 +33,7 @@ extension Pb_ExecOp {
         return op
     }
 
-    /// A path from the root without `.` and `..`; nothing is above the root.
+    /// Returns an absolute path without `.` and `..`, where `..` stops at the root.
     private static func cleaned(_ path: String) -> String {
         var parts: [Substring] = []
         for part in path.split(separator: "/") where part != "." {

@@ -1,15 +1,13 @@
 internal import Tasks
 
-/// Takes away what a step had for its run: its groups, its bundle and its network.
-///
-/// On a thread of its own, beside the storing of the result; `end` waits for it.
+/// Releases a step's cgroup, bundle and network on a separate thread, in parallel with the commit; `end` waits for it.
 struct StepCleanup {
     let runDirectory: RunDirectory
     let bundle: String
     let cgroup: Cgroup
     var placement: BlockingThread.Pending<StepCgroup?>?
     var network: NetworkPool.Lease?
-    /// Whether `groups` were made around those of the runtime.
+    /// Whether `cgroup` was created as the parent of the runtime's cgroup.
     var isNested = false
     /// Set once the step counts against the node's limits.
     var limiter: CgroupLimiter?

@@ -4,7 +4,7 @@ internal import LLB
 enum StepEnvironment {
     static let defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-    /// Proxies first, so that the step's own variables win; then `PATH` and `HOME` if they are missing.
+    /// Returns the proxy variables, then the step's own, which override them, then `PATH` and `HOME` if missing.
     static func variables(_ meta: Pb_Meta, secrets: [(name: String, value: String)], user: StepUser) -> [String] {
         var variables = proxies(meta.proxyEnv) + meta.env
         variables += secrets.map { "\($0.name)=\($0.value)" }
@@ -13,7 +13,7 @@ enum StepEnvironment {
         return variables
     }
 
-    /// Each proxy in upper and lower case, as programs disagree on which they read.
+    /// Returns each proxy variable in upper and lower case, because programs differ in which they read.
     private static func proxies(_ proxy: Pb_ProxyEnv) -> [String] {
         let pairs = [
             ("http_proxy", proxy.httpProxy), ("https_proxy", proxy.httpsProxy), ("ftp_proxy", proxy.ftpProxy),

@@ -2,14 +2,14 @@ internal import Foundation
 internal import GoFormats
 internal import Interfaces
 
-/// How much output of a step is passed on, for each of its two streams.
+/// The log limits for each of a step's two output streams.
 struct StepLogLimits: Sendable {
-    /// Bytes in all; nil is no limit.
+    /// The total size; nil is no limit.
     var bytesMax: Int? = 2 << 20
-    /// Bytes for each second that the step has run; nil is no limit.
+    /// The average rate since the step started; nil is no limit.
     var bytesPerSecondMax: Int? = 200 << 10
 
-    /// BuildKit's limits and BuildKit's variables: -1 lifts a limit.
+    /// Reads BuildKit's environment variables, with BuildKit's defaults; -1 removes a limit.
     init(environment: [String: String] = [:]) {
         func value(_ name: String, _ standard: Int?) -> Int? {
             guard let number = environment[name].flatMap({ Int($0) }) else { return standard }
@@ -19,10 +19,10 @@ struct StepLogLimits: Sendable {
         bytesPerSecondMax = value("BUILDKIT_STEP_LOG_MAX_SPEED", bytesPerSecondMax)
     }
 
-    /// Those of this process.
+    /// The limits from this process's environment.
     static let current = StepLogLimits(environment: ProcessInfo.processInfo.environment)
 
-    /// Bytes that may have passed after a time, and the limit that says so.
+    /// Returns the number of bytes allowed after `elapsed`, and a description of the limit that applies.
     func allowance(after elapsed: Duration) -> (bytes: Int, limit: String) {
         let size = bytesMax ?? .max
         if let speed = bytesPerSecondMax {
@@ -33,18 +33,18 @@ struct StepLogLimits: Sendable {
     }
 }
 
-/// Passes a step's output on as far as its limits allow, and always its end: that says why a step failed.
+/// Forwards a step's output within its log limits, and always forwards the tail, which explains a failure.
 struct StepLog {
-    /// Bytes at the end of a stream that are shown whatever came before.
+    /// The number of bytes at the end of a stream that are shown regardless of the limits.
     static let tailBytesMax = 256 << 10
 
     private struct Stream {
         var passed = 0
         var endsLine = true
         var isClipping = false
-        /// The latest of what was not passed on.
+        /// The most recent clipped output.
         var tail: [UInt8] = []
-        /// Whether something was left out between what was passed on and `tail`.
+        /// Whether output was dropped between the forwarded part and `tail`.
         var hasGap = false
     }
 
@@ -59,7 +59,7 @@ struct StepLog {
         self.sink = sink
     }
 
-    /// A log that begins now.
+    /// Creates a log that starts now.
     init(_ sink: @escaping OperationContext.Log) {
         let start = ContinuousClock.now
         self.init(limits: .current, elapsed: { ContinuousClock.now - start }, sink)
@@ -94,12 +94,12 @@ struct StepLog {
         stream.hasGap = true
     }
 
-    /// Shows the end of the output, if it was not passed on.
+    /// Forwards the tail of each stream, if it was clipped.
     mutating func finish() {
         for (number, stream) in streams.sorted(by: { $0.key < $1.key }) where !stream.tail.isEmpty {
             var tail = stream.tail.suffix(Self.tailBytesMax)
             if stream.hasGap || tail.count < stream.tail.count, let end = tail.firstIndex(of: UInt8(ascii: "\n")) {
-                // The rest of a line whose beginning is gone.
+                // Skip the remainder of a line whose start was dropped.
                 if end + 1 < tail.endIndex { tail = tail[(end + 1)...] }
             }
             sink(number, Array(tail))

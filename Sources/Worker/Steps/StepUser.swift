@@ -1,4 +1,4 @@
-/// Who a step runs as: numbers resolved from the root file system's own `/etc/passwd` and `/etc/group`.
+/// The user and groups of a step, resolved from `/etc/passwd` and `/etc/group` of its root file system.
 struct StepUser: Hashable, Sendable {
     var uid: UInt32
     var gid: UInt32
@@ -21,7 +21,7 @@ struct StepUser: Hashable, Sendable {
         } else if let entry {
             user.supplementaryGroups = accounts.groups(ofMember: entry.name)
         }
-        // The primary group counts among the others, as initgroups(3) does it.
+        // The primary group is also a supplementary group, as with initgroups(3).
         if !user.supplementaryGroups.contains(user.gid) { user.supplementaryGroups.insert(user.gid, at: 0) }
         return user
     }

@@ -1,9 +1,9 @@
 internal import Files
 internal import Glibc
 
-/// The users and groups that a root file system knows (passwd(5), group(5)).
+/// The users and groups of a root file system (passwd(5), group(5)).
 struct UserDatabase {
-    /// Longest passwd or group file that is read.
+    /// The maximum size of a passwd or group file.
     static let bytesMax = 8 << 20
 
     struct User {
@@ -22,7 +22,7 @@ struct UserDatabase {
     private var users: [User] = []
     private var groups: [Group] = []
 
-    /// Reads `/etc/passwd` and `/etc/group` inside the tree; missing files know nobody.
+    /// Reads `/etc/passwd` and `/etc/group` inside the tree; a missing file counts as empty.
     init(of tree: RootedTree) throws {
         for fields in Self.lines(try tree.readFile("/etc/passwd", bytesMax: Self.bytesMax)) where fields.count >= 6 {
             guard let uid = UInt32(fields[2]), let gid = UInt32(fields[3]) else { continue }
@@ -49,17 +49,17 @@ struct UserDatabase {
 }
 
 extension RootedTree {
-    /// The whole content of a small file, following links inside the tree; nil when there is none.
+    /// Returns the contents of a small file, following links inside the tree; nil if it does not exist.
     fileprivate func readFile(_ path: String, bytesMax: Int) throws -> [UInt8]? {
         let file: FileDescriptor
         do throws(SystemError) {
-            // Not blocking: a FIFO of that name must not hang us.
+            // O_NONBLOCK keeps a FIFO at this path from blocking the thread.
             file = try open(path, O_RDONLY | O_NONBLOCK)
         } catch {
             guard error.code == ENOENT || error.code == ENOTDIR else { throw error }
             return nil
         }
-        // A device of the image would be one of this machine.
+        // A device node in the image would refer to a device of the host.
         guard file.status?.isRegularFile == true else {
             throw OperationError.invalid("\(path) is not a regular file")
         }

@@ -8,16 +8,16 @@
 // System calls that libc's headers hide behind _GNU_SOURCE or that have no wrapper. All return -1 with errno set on
 // failure, as the calls themselves do.
 
-/// Opens `path` from the directory `root` (openat2), close-on-exec; `resolve` is one of the three below. Unlike the other
-/// calls it returns the descriptor or -errno. Renames elsewhere disturb the kernel's check of `..`: it tries again then, a
-/// hundred times, and gives -EAGAIN.
+/// Opens `path` relative to the directory `root` (openat2), close-on-exec; `resolve` is one of the three constants below.
+/// Unlike the other calls, it returns the descriptor or -errno. Concurrent renames make the kernel's check of `..` fail, so
+/// it retries up to 100 times before it returns -EAGAIN.
 int linux_open_below(int root, const char *path, int flags, mode_t mode, uint64_t resolve);
 
 /// Refuses to leave `root` and to follow any symbolic link.
 extern const uint64_t linux_resolve_beneath;
-/// Takes `root` for `/`, also for links on the way.
+/// Treats `root` as `/`, also for symbolic links.
 extern const uint64_t linux_resolve_in_root;
-/// Takes `root` for `/`, and refuses to follow any symbolic link.
+/// Treats `root` as `/`, and refuses to follow any symbolic link.
 extern const uint64_t linux_resolve_in_root_no_links;
 
 /// Raw directory records (getdents64).
@@ -34,10 +34,10 @@ off_t linux_seek_data(int descriptor, off_t offset);
 /// Next offset at or after `offset` that is a hole; the end of the file counts as one.
 off_t linux_seek_hole(int descriptor, off_t offset);
 
-/// Copies by reference where the file system can, by bytes in the kernel otherwise.
+/// Copies a range inside the kernel, as a reflink if the file system supports it.
 ssize_t linux_copy_file_range(int from, off_t *from_offset, int to, off_t *to_offset, size_t length);
 /// Shares all extents of `from` with `to` (FICLONE).
 int linux_clone_file(int from, int to);
 
-/// O_PATH alone.
+/// O_PATH.
 extern const int linux_o_path;

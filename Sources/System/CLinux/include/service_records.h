@@ -8,9 +8,9 @@ struct linux_service_record {
     char target[256];
 };
 
-// Asks the system's resolver for the SRV records of a name; blocks. The number of records written to `records`, at most
+// Queries the system's resolver for SRV records; blocks. Returns the number of records written to `records`, at most
 // `records_max`, or the negative code of netdb.h (HOST_NOT_FOUND, TRY_AGAIN, NO_RECOVERY, NO_DATA).
 int linux_service_records(const char *name, struct linux_service_record *records, int records_max);
 
-// The resolver's own words for a negative code.
+// Returns the resolver's message for a negative code.
 const char *linux_resolver_error(int code);

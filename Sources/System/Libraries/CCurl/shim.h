@@ -1,7 +1,7 @@
 #pragma once
 #include <curl/curl.h>
 
-// `curl_easy_setopt` and its like take any type: Swift needs one function for each kind of value.
+// `curl_easy_setopt` and similar functions are variadic, so Swift needs one wrapper per value type.
 typedef size_t (*peerbuild_curl_transfer)(char *bytes, size_t size, size_t count, void *context);
 typedef int (*peerbuild_curl_seek)(void *context, curl_off_t offset, int origin);
 typedef int (*peerbuild_curl_start)(void *context, char *to, char *from, int to_port, int from_port);
@@ -37,7 +37,7 @@ static inline CURLcode peerbuild_curl_set_blob(CURL *handle, CURLoption option, 
 static inline CURLMcode peerbuild_curl_multi_set_long(CURLM *multi, CURLMoption option, long value) {
     return curl_multi_setopt(multi, option, value);
 }
-// How the transfer that a message is about ended.
+// The result of the transfer that a message refers to.
 static inline CURLcode peerbuild_curl_result(const CURLMsg *message) { return message->data.result; }
 // The `errno` of the last connection that failed.
 static inline long peerbuild_curl_errno(CURL *handle) {

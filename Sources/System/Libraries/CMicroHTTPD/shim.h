@@ -37,7 +37,7 @@ static inline int peerbuild_http_socket(struct MHD_Connection *connection) {
     return info ? info->connect_fd : -1;
 }
 
-/// Lets the idle time of a connection begin now: the client is not to blame for the time that the server took.
+/// Restarts a connection's idle timeout, so that the server's processing time does not count against the client.
 static inline void peerbuild_http_restart_idle_time(struct MHD_Connection *connection, unsigned idle_seconds) {
     MHD_set_connection_option(connection, MHD_CONNECTION_OPTION_TIMEOUT, 0u);
     MHD_set_connection_option(connection, MHD_CONNECTION_OPTION_TIMEOUT, idle_seconds);
@@ -66,7 +66,7 @@ static inline void peerbuild_http_use_credentials(
         gnutls_credentials_set((gnutls_session_t)info->tls_session, GNUTLS_CRD_CERTIFICATE, credentials);
 }
 
-/// Whether the client has shown a certificate for clients that is valid now and that the authority signed.
+/// Returns whether the client presented a currently valid client certificate signed by the authority.
 static inline int peerbuild_http_is_certified(struct MHD_Connection *connection) {
     const union MHD_ConnectionInfo *info = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION);
     if (!info || !info->tls_session) return 0;

@@ -1,5 +1,5 @@
 #pragma once
-// SHA256_Update and its like are plain structs and functions; EVP needs an allocation for each digest.
+// The deprecated SHA256_* API works on plain structs; EVP needs an allocation for each digest.
 #define OPENSSL_SUPPRESS_DEPRECATED
 #include <openssl/err.h>
 #include <openssl/evp.h>

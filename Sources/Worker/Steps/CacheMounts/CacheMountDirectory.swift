@@ -3,12 +3,12 @@ internal import Glibc
 
 /// One directory of a cache mount.
 package struct CacheMountDirectory: Sendable, Hashable {
-    /// The note is an attribute of the directory: it changes in one go and goes with the directory.
+    /// The note is stored in an extended attribute, so it is replaced atomically and removed with the directory.
     private static let attribute = UserNamespace.attributePrefix + "mount"
     private static let noteBytesMax = 2_048
 
     let root: String
-    /// The key of its mount, a dash and a number.
+    /// The name, in the form `KEY-NUMBER`.
     package let name: String
 
     package var path: String { "\(root)/\(name)" }
@@ -18,13 +18,13 @@ package struct CacheMountDirectory: Sendable, Hashable {
     /// Whether the directory exists.
     package var exists: Bool { stat.of(path)?.isDirectory == true }
 
-    /// The last note that was written; empty when there is none.
+    /// The synchronizer's metadata for the directory; empty if none was written.
     package var note: [UInt8] {
         let note = (try? ExtendedAttributes.value(of: Self.attribute, at: path, shown: path)) ?? []
         return note.count <= Self.noteBytesMax ? note : []
     }
 
-    /// Writes a note of up to 2,048 bytes; if the disk refuses, the directory has no note rather than an old one.
+    /// Stores up to 2,048 bytes of metadata; if that fails, the outdated metadata is removed.
     package func write(note: [UInt8]) {
         do { try ExtendedAttributes.set(Self.attribute, to: note, at: path, shown: path) } catch {
             try? ExtendedAttributes.remove(Self.attribute, at: path, shown: path)
@@ -33,7 +33,7 @@ package struct CacheMountDirectory: Sendable, Hashable {
 
     /// Lets `change` modify the directory, with an empty staging directory on the same file system.
     ///
-    /// A directory that does not exist is made aside, and appears only if `change` succeeds.
+    /// A missing directory is built under a temporary name and appears only if `change` succeeds.
     package func update<Value>(_ change: (_ path: String, _ staging: String) throws -> Value) throws -> Value {
         let aside = "\(root)/\(CacheMounts.unfinishedPrefix)next-\(name)"
         FileTree.remove(aside)
@@ -48,7 +48,7 @@ package struct CacheMountDirectory: Sendable, Hashable {
         return value
     }
 
-    /// Removes it, whole or not at all; no step may use it meanwhile.
+    /// Removes the directory atomically; no step may be using it.
     func remove() throws {
         let old = "\(root)/\(CacheMounts.unfinishedPrefix)last-\(name)"
         FileTree.remove(old)

@@ -3,61 +3,61 @@ package import Transfer
 
 /// One step's use of one cache mount.
 package struct CacheMountUse: Sendable {
-    /// The name that the step gives, for people and for settings.
+    /// The mount's `id`, for messages and settings.
     package let id: String
-    /// Equal on all nodes for an equal name with equal initial content.
+    /// Derived from the ID and the initial content; equal on all nodes.
     package let key: String
     /// False if the step mounts it read-only.
     package let writes: Bool
-    /// Whether a new directory is filled from a tree of the build, as with `from=`.
+    /// Whether a new directory is seeded from a snapshot of the build, as with `from=`.
     package let hasInitialContent: Bool
-    /// The `--no-cache` build for which the mount begins empty.
+    /// The ID of the `--no-cache` build for which the mount starts empty.
     package let resetBy: String?
     /// The step's command and source files.
     package let sources: StepSources
 }
 
-/// What a keeper has decided for a step before the step leases a directory.
+/// A `CacheMountSynchronizer`'s plan for a step, made before the step leases a directory.
 package struct CacheMountPlan: Sendable {
     /// Creates the leased directory with the mount's initial content.
     package typealias Create = @Sendable () async throws -> Void
-    /// Brings the leased directory up to date and counts the step as its user, unless it throws.
+    /// Updates the leased directory and, unless it throws, registers the step as its user.
     package typealias Enter = @Sendable (CacheMountDirectory, _ create: @escaping Create) async throws -> Void
 
-    /// Names a reset of the mount that is due on this node: its directories are given up, once for each name.
+    /// Identifies a pending reset on this node; the mount's directories are discarded once for each value.
     let reset: String?
     let enter: Enter
 
-    /// Makes a plan; `reset` is nil if the node's directories stay.
+    /// Creates a plan; `reset` is nil if the node's directories are kept.
     package init(reset: String?, enter: @escaping Enter) {
         self.reset = reset
         self.enter = enter
     }
 }
 
-/// The directories of cache mounts, for a keeper.
+/// Gives a `CacheMountSynchronizer` access to the directories of cache mounts.
 package struct CacheMountStore: Sendable {
-    /// A leased directory, which need not exist, and the end of the lease.
+    /// A leased directory, which need not exist, and the function that releases it.
     package typealias Lease = (directory: CacheMountDirectory, release: @Sendable () -> Void)
 
-    /// Those that were there at the start.
+    /// The directories that existed when the node started.
     package let directories: [CacheMountDirectory]
     /// Leases the directory that a `shared` step with a key would get; `reset` is as in `CacheMountPlan`.
     package let lease: @Sendable (_ key: String, _ reset: String?) async throws -> Lease
 }
 
-/// Keeps the directories of cache mounts in step with those of other nodes; the node implements it.
+/// Synchronizes the directories of cache mounts with other nodes.
 package protocol CacheMountSynchronizer: Sendable {
-    /// Waits for a `locked` mount at other nodes; the result gives it back, and is called once, after `leave`.
+    /// Acquires the cluster-wide lock of a `locked` mount; the returned function releases it, once, after `leave`.
     func lock(_ use: CacheMountUse) async throws -> @Sendable () -> Void
     /// Finds the writes of finished steps that a step has to see.
     ///
     /// - Throws: `CancellationError` only.
     func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan
-    /// Notes that a step which has entered is gone, whatever its outcome, before its lease ends.
+    /// Records that a step which entered the directory has ended, with any outcome; called before its lease ends.
     func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse)
-    /// Forgets a directory before its first file is removed; returns at once.
+    /// Forgets a directory before its removal begins; must not block.
     func forget(_ directory: CacheMountDirectory)
-    /// Removes the snapshots that belong to no directory any more; blocks its thread.
+    /// Removes the snapshots that no longer belong to a directory; blocks its thread.
     func removeOrphanedSnapshots()
 }

@@ -4,21 +4,21 @@ internal import LLB
 internal import OCI
 internal import Synchronization
 
-/// Persistent directories that steps share by name (`RUN --mount=type=cache`).
+/// Manages the persistent directories that steps share by ID (`RUN --mount=type=cache`).
 ///
-/// A name has one directory, and further ones while PRIVATE users need them at the same time. Content that it starts
-/// with is part of the name, so that two steps with other initial content never meet.
+/// An ID has one directory, plus further ones for concurrent `private` users. The initial content is part of the key,
+/// so steps with different initial content never share a directory.
 final class CacheMounts: Sendable {
-    /// What a step wants to have of one name.
+    /// A step's request for one cache mount.
     struct Request: Sendable {
-        /// For people.
+        /// The ID, for messages.
         var id: String
         var sharing: Pb_CacheSharingOpt
-        /// Equal for equal names with equal initial content; steps that take several do it in the order of the keys, so
-        /// that no two of them wait for each other.
+        /// Derived from the ID and the initial content; steps acquire several mounts in key order, which prevents
+        /// deadlocks.
         let key: String
 
-        /// `initial` names the tree that the content comes from.
+        /// `initial` identifies the snapshot with the initial content.
         init(_ option: Pb_CacheOpt, initial: String?, selector: String) {
             id = option.id
             sharing = option.sharing
@@ -26,7 +26,7 @@ final class CacheMounts: Sendable {
             key = Digest.of(Array("\(id)\0\(origin)".utf8)).hex
         }
 
-        /// One request for both: a step that mounts a name twice gets it once, and as strictly as any mount says.
+        /// Merges two requests of one step for the same mount, keeping the stricter sharing mode.
         mutating func merge(_ other: Request) {
             for sharing in [Pb_CacheSharingOpt.private, .locked] where other.sharing == sharing {
                 if self.sharing != .locked { self.sharing = sharing }
@@ -46,44 +46,45 @@ final class CacheMounts: Sendable {
         case exclusive
     }
 
-    /// The directories of one name.
+    /// The directories of one key.
     private struct Volume {
         /// Directories in use, by number.
         var uses: [Int: Use] = [:]
-        /// Numbers below it were given up, and never come again.
+        /// The lowest current directory number; lower numbers were discarded and are never reused.
         var first = 0
         var last = -1
-        /// Builds that began it anew, the latest ones.
+        /// The most recent builds that reset the mount.
         var resets: [String] = []
     }
 
     private struct State {
         var volumes: [String: Volume] = [:]
-        /// Given up while they were in use, by path, with the number of their users: removed with the last one.
+        /// The user counts of directories that were discarded while in use, by path; the last user removes the
+        /// directory.
         var retired: [String: Int] = [:]
-        /// Being made, by path.
+        /// The directories that are being populated, by path.
         var fillings: [String: Filling] = [:]
         var waiters: [Int: (key: String, resume: CheckedContinuation<Void, any Error>)] = [:]
-        /// Cancelled before they began to wait.
+        /// Waiters that were cancelled before they began to wait.
         var cancelled: Set<Int> = []
         var nextWaiter = 0
     }
 
-    /// Lets one step fill a new directory while the others wait for it.
+    /// A lock that lets one step populate a new directory while the others wait.
     private final class Filling: Sendable { let lock = Mutex(()) }
 
     private let root: String
     private let state: Mutex<State>
     private let storedSynchronizer = Mutex<(any CacheMountSynchronizer)?>(nil)
 
-    /// Hears of all uses and removals; nil where there are no other nodes to think of.
+    /// Notified of all uses and removals; nil if mounts are not synchronized with other nodes.
     var synchronizer: (any CacheMountSynchronizer)? { storedSynchronizer.withLock { $0 } }
 
-    /// Directories whose names begin like this are removed at the next start.
+    /// The prefix of temporary directories, which are removed at the next start.
     static let unfinishedPrefix = "new-"
-    /// An empty file that names a directory which was given up while steps used it.
+    /// The prefix of an empty marker file for a directory that was discarded while in use.
     private static let retiredPrefix = "retired-"
-    /// More builds at once without the cache than that, and one of them may find a volume that it had begun empty again.
+    /// The number of resets remembered; with more concurrent `--no-cache` builds, one of them may reset a mount twice.
     private static let resetsMax = 64
 
     init(root: String) throws(SystemError) {
@@ -117,9 +118,9 @@ final class CacheMounts: Sendable {
         CacheMountDirectory(root: root, name: String(path.dropFirst(root.count + 1)))
     }
 
-    /// Takes a directory, waiting while a LOCKED one is in use.
+    /// Leases a directory, waiting while a `locked` one is in use.
     ///
-    /// `build` names a build that ignores the cache: the first time that it comes, the directory is a new one, which stays.
+    /// `build` identifies a `--no-cache` build. Its first request gets a new directory, which later builds keep using.
     func acquire(_ key: String, _ sharing: Pb_CacheSharingOpt, resetFor build: String?) async throws -> Lease {
         while true {
             try Task.checkCancellation()
@@ -145,9 +146,9 @@ final class CacheMounts: Sendable {
         if isOver { discard(lease.path) }
     }
 
-    /// Makes the leased directory if it is new, whole or not at all; `fill` gives it its first content and owner.
+    /// Atomically creates the leased directory if it is missing; `fill` provides its initial content and owner.
     ///
-    /// Blocks while another step does that.
+    /// Blocks while another step is doing so.
     func populate(_ lease: Lease, fill: (_ path: String) throws -> Void) throws {
         let filling = state.withLock { state in
             let filling = state.fillings[lease.path] ?? Filling()
@@ -167,11 +168,11 @@ final class CacheMounts: Sendable {
                 throw SystemError("rename", unfinished, code: errno)
             }
         }
-        // Who comes from now on finds the directory.
+        // Later callers find the directory and need no lock.
         state.withLock { $0.fillings[lease.path] = nil }
     }
 
-    // MARK: Beginning anew
+    // MARK: Resets
 
     private func reset(_ key: String, for build: String) {
         let (free, resumed) = state.withLock { state in
@@ -199,19 +200,19 @@ final class CacheMounts: Sendable {
         for continuation in resumed { continuation.resume() }
     }
 
-    /// Notes that a directory is not to be used after a crash.
+    /// Marks a directory as discarded, so that it is not reused after a crash.
     private func mark(_ path: String) { try? RunDirectory.write([], to: marker(of: path)) }
 
     private func marker(of path: String) -> String { "\(root)/\(Self.retiredPrefix)\(path.dropFirst(root.count + 1))" }
 
     private func discard(_ path: String) {
         synchronizer?.forget(directory(at: path))
-        // A crash must not leave half of it under its name.
+        // Remove it atomically: a crash must not leave a partial directory under its name.
         if (try? directory(at: path).remove()) == nil { FileTree.remove(path) }
         unlink(marker(of: path))
     }
 
-    // MARK: Taking
+    // MARK: Leases
 
     private func take(_ key: String, _ sharing: Pb_CacheSharingOpt) -> Lease? {
         state.withLock { state in
@@ -224,10 +225,10 @@ final class CacheMounts: Sendable {
         }
     }
 
-    /// The directory to use and its use from then on; nil while one has to be waited for.
+    /// Returns the directory number to use and its new state, or nil if the step must wait.
     private static func choose(_ volume: Volume, _ sharing: Pb_CacheSharingOpt) -> (Int, Use)? {
         if sharing == .locked { return volume.uses.isEmpty ? (volume.first, .exclusive) : nil }
-        // Concurrent SHARED users meet, even if a lower number has become free.
+        // Concurrent `shared` users get the same directory, even if a lower number has become free.
         for case (let number, .shared(let count)) in volume.uses where sharing == .shared {
             return (number, .shared(count + 1))
         }
@@ -271,11 +272,11 @@ final class CacheMounts: Sendable {
     }
 }
 
-/// What `du` and `prune` need.
+/// Support for `du` and `prune`.
 extension CacheMounts {
     func path(of name: String) -> String { "\(root)/\(name)" }
 
-    /// Names of the directories that are there, and whether a step has them now.
+    /// Returns the names of the existing directories, and whether each is in use.
     func kept() -> [(name: String, isInUse: Bool)] {
         let names = (DirectoryListing.names(root) ?? []).filter {
             !$0.hasPrefix(Self.unfinishedPrefix) && !$0.hasPrefix(Self.retiredPrefix)
@@ -284,11 +285,11 @@ extension CacheMounts {
         return names.sorted().map { ($0, inUse.contains(path(of: $0))) }
     }
 
-    /// Removes a directory unless a step has it; returns whether it is gone.
+    /// Removes a directory unless it is in use; returns whether it is gone.
     func remove(_ name: String) -> Bool {
         let aside = "\(root)/\(Self.unfinishedPrefix)removed-\(name)"
         let isFree = state.withLock { state in
-            // Under the lock, so that no step takes it now.
+            // Rename under the lock, so that no step can lease the directory meanwhile.
             guard !Self.pathsInUse(state, path).contains(path(of: name)),
                 rename(path(of: name), aside) == 0 || errno == ENOENT
             else { return false }

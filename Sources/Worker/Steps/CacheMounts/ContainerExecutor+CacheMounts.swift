@@ -8,26 +8,26 @@ internal import Snapshots
 internal import Tasks
 internal import Transfer
 
-/// The directories of `RUN --mount=type=cache`: for steps, and for `du` and `prune`.
+/// Cache mounts (`RUN --mount=type=cache`) for steps, `du` and `prune`.
 extension ContainerExecutor {
-    /// One directory that steps share by name.
+    /// One directory of a cache mount, for `du` and `prune`.
     package struct CacheMount: Sendable {
         package let name: String
         package let directory: PersistentDirectory
         package let isInUse: Bool
     }
 
-    /// A cache mount that a step has.
+    /// A cache mount that a step holds.
     struct HeldCache: Sendable {
         let lease: CacheMounts.Lease
         let use: CacheMountUse
-        /// Gives back the lock of the cluster.
+        /// Releases the cluster-wide lock.
         let unlock: (@Sendable () -> Void)?
-        /// The position of the first mount that shows it.
+        /// The position of the step's first mount that uses it.
         let position: Int
-        /// Nil without a keeper.
+        /// Nil without a synchronizer.
         let plan: CacheMountPlan?
-        /// Whether the keeper knows of the step.
+        /// Whether the step is registered with the synchronizer.
         var hasEntered = false
     }
 
@@ -37,10 +37,10 @@ extension ContainerExecutor {
         }
     }
 
-    /// Removes a directory unless a step has it; returns whether it is gone.
+    /// Removes a directory unless it is in use; returns whether it is gone.
     package func removeCacheMount(_ name: String) -> Bool { caches.remove(name) }
 
-    /// Lets a keeper see every use of a cache mount; call it before the first step.
+    /// Installs a synchronizer that sees every use of a cache mount; must be called before the first step.
     package func synchronizeCacheMounts<Synchronizer: CacheMountSynchronizer>(by make: (CacheMountStore) -> Synchronizer) -> Synchronizer {
         let directories = caches.kept().map { caches.directory(at: caches.path(of: $0.name)) }
         let store = CacheMountStore(directories: directories) { [weak caches] key, reset in
@@ -53,7 +53,7 @@ extension ContainerExecutor {
         return synchronizer
     }
 
-    /// Takes each cache directory once, in an order that is the same for all steps: none waits for itself or in a circle.
+    /// Acquires each of a step's cache mounts once, in key order, which prevents deadlocks.
     func acquireCaches(_ request: inout Request) async throws {
         var wanted: [String: (request: CacheMounts.Request, positions: [Int])] = [:]
         for (position, mount) in request.mounts.enumerated() where mount.mountType == .cache {
@@ -87,10 +87,10 @@ extension ContainerExecutor {
         }
     }
 
-    /// The name of a mount's initial tree in its key.
+    /// Returns the identifier of a mount's initial snapshot for its key.
     ///
-    /// `uid`, `gid` and `mode` come as a tree of one empty directory. That has another time whenever a node makes it again,
-    /// so only its path, owner and mode count.
+    /// `uid`, `gid` and `mode` arrive as a snapshot with one empty directory. Its time changes whenever a node rebuilds
+    /// it, so only its path, owner and mode count.
     private func name(of initial: LayerChain) -> String {
         guard initial.layers.count == 1, initial.layers[0].bytes == 0,
             let entries = try? snapshots.manifest(of: initial.layers[0].id).entries, entries.count == 1,
@@ -99,7 +99,7 @@ extension ContainerExecutor {
         return "\(only.path) \(only.uid) \(only.gid) \(only.mode)"
     }
 
-    /// The files that the build has added to the trees of a step; layers with a blob are those of base images.
+    /// Returns the files that the build added to a step's inputs; layers with a blob belong to base images.
     private func sources(of request: Request) -> StepSources {
         var sources = StepSources(command: request.op.meta.args)
         for mount in request.mounts.reversed() + [request.root]
@@ -121,7 +121,7 @@ extension ContainerExecutor {
             mountRequest.sharing == .locked ? try await synchronizer?.lock(use) : nil
         }
         do {
-            // After the lock: its last holder has finished writing.
+            // Prepare after locking, when the previous holder has finished writing.
             let plan = try await synchronizer?.prepare(use, context)
             let lease = try await WaitNotice.during(notice, context.progress) { _ in
                 try await caches.acquire(mountRequest.key, mountRequest.sharing, resetFor: plan == nil ? use.resetBy : plan?.reset)
@@ -133,7 +133,7 @@ extension ContainerExecutor {
         }
     }
 
-    /// Makes all directories of a step ready, side by side.
+    /// Prepares all cache mount directories of a step in parallel.
     private func enter(_ request: inout Request) async throws {
         let results = await withTaskGroup(of: Result<Int, any Error>.self) { [request] group in
             for (index, held) in request.heldCaches.enumerated() {
@@ -168,7 +168,7 @@ extension ContainerExecutor {
         }
     }
 
-    /// Gives back what a step had, and notes the use of each directory by one of the mounts that showed it.
+    /// Releases a step's cache mounts and records each use for `du`.
     func releaseCaches(of request: Request) {
         let now = Int64(time(nil))
         for held in request.heldCaches {

@@ -2,27 +2,25 @@ internal import Files
 internal import Glibc
 internal import Processes
 
-/// The control groups of one path, in every hierarchy that the node has: v2, or v1 with its several ones.
+/// A cgroup path, in the v2 hierarchy or in all v1 hierarchies.
 struct Cgroup: Sendable {
     static let root = "/sys/fs/cgroup"
-    /// Deepest nesting below a step's group that is looked at.
+    /// The maximum depth to which child cgroups are visited.
     private static let depthMax = 16
 
-    /// Such as `/peerbuild-1a2b/step-7`.
+    /// The path below the hierarchy's root, such as `/peerbuild-1a2b/step-7`.
     let path: String
 
-    /// Why runtimes refuse a v1 node: its v2 hierarchy beside v1 has controllers.
-    ///
-    /// It is hidden from them then.
+    /// Whether a v2 hierarchy with controllers exists beside v1; runtimes reject that, so `HiddenMounts` hides it.
     static let isHybridWithControllers: Bool = {
         guard let text = FileDescriptor.text(at: "\(root)/unified/cgroup.controllers") else { return false }
         return text.contains { !$0.isWhitespace }
     }()
 
-    /// Whether the node has v2 groups only.
+    /// Whether the host has only cgroup v2.
     static let isUnified = access("\(root)/cgroup.controllers", F_OK) == 0
 
-    /// The v1 hierarchies, by the names of their directories.
+    /// The directory names of the v1 hierarchies.
     static let v1Hierarchies = entries(of: root).filter {
         isDirectory("\(root)/\($0)") && access("\(root)/\($0)/tasks", F_OK) == 0
     }.sorted()
@@ -51,7 +49,7 @@ struct Cgroup: Sendable {
         return pids
     }
 
-    /// Kills every process in the groups; gives how many were found.
+    /// Kills all processes in the cgroup and below it; returns how many were found.
     @discardableResult
     func killAll() -> Int {
         var pids: Set<pid_t> = []
@@ -63,18 +61,18 @@ struct Cgroup: Sendable {
         return pids.count
     }
 
-    /// Kills a container; a rootless node may have no groups, but all in it end with the runtime's child.
+    /// Kills a container; on a rootless node without cgroups, it kills the runtime's child, which ends all others.
     func killAll(startedBy runtime: ChildProcess) {
         if killAll() == 0, UserNamespace.current != nil { runtime.killChildren() }
     }
 
-    /// Removes the groups with those below; true when none is left.
+    /// Removes the cgroup and its children from all hierarchies; returns true if nothing is left.
     @discardableResult
     func remove() -> Bool {
         var isEmpty = true
         for hierarchy in [""] + Self.entries(of: Self.root).map({ "/" + $0 }) {
             let directory = Self.root + hierarchy + path
-            // Nearly all have none below: looking for one costs more than the removal.
+            // Most cgroups have no children, and listing them costs more than trying the removal.
             if rmdir(directory) == 0 || errno == ENOENT || errno == ENOTDIR { continue }
             Self.removeTree(directory, depth: 0)
             if Self.isDirectory(directory) { isEmpty = false }
@@ -82,7 +80,7 @@ struct Cgroup: Sendable {
         return isEmpty
     }
 
-    /// Kills until nothing is left and removes the groups; gives up after `rounds` of 10 ms.
+    /// Kills all processes and removes the cgroup, retrying up to `rounds` times at 10 ms intervals.
     func destroy(rounds: Int) {
         for _ in 0..<rounds {
             killAll()
@@ -91,10 +89,10 @@ struct Cgroup: Sendable {
         }
     }
 
-    /// Attempts to kill what is left in groups that should be empty, of 10 ms each.
+    /// The number of attempts, 10 ms apart, to empty a cgroup that should already be empty.
     private static let killAttemptsMax = 300
 
-    /// Removes groups whose processes have ended, and kills what has not.
+    /// Removes the cgroup, first killing any processes that remain in it.
     func removeOrKill() {
         if !remove() { destroy(rounds: Self.killAttemptsMax) }
     }
@@ -121,29 +119,29 @@ struct Cgroup: Sendable {
 
     private static func entries(of path: String) -> [String] { DirectoryListing.names(path) ?? [] }
 
-    /// The group below a step's own in which a runtime that makes groups itself runs the step.
+    /// The name of the child cgroup in which a runtime that manages cgroups itself runs the step.
     static let innerName = "container"
-    /// Version 1 has these shares by default and at most, version 2 these weights.
+    /// The default and maximum of `cpu.shares` (v1) and of `cpu.weight` (v2).
     private static let shares = (usual: 1_024, most: 262_144)
     private static let weights = (usual: 100, most: 10_000)
 
     var inner: Cgroup { Cgroup(path: path + "/" + Self.innerName) }
 
-    /// Gives a group of version 2 the memory, cpu and pids controllers: each group above has to hand them down.
+    /// Enables the memory, cpu and pids controllers in all ancestors of a v2 cgroup.
     ///
-    /// `write` puts a text into a file, and says whether the kernel took it.
+    /// `write` writes a text to a file and returns whether the kernel accepted it.
     func enableControllers(_ write: (_ text: String, _ file: String) -> Bool) {
         for ancestor in ancestors {
             let file = Self.root + ancestor.path + "/cgroup.subtree_control"
-            // A group with processes refuses memory. It would take `cpu`, and the groups below it no process after that
-            // (cgroup-v2.rst, "Threads").
+            // A cgroup with processes rejects `memory`. It would accept `cpu`, but its children could then take no
+            // processes (cgroup-v2.rst, "Threads").
             guard write("+memory", file) else { return }
             _ = write("+cpu", file)
             _ = write("+pids", file)
         }
     }
 
-    /// Lets the group have the processor time of `weight` usual ones, or the `shares` that its build asks for if not 0.
+    /// Sets the CPU weight to `weight` times the default, or to the build's `shares` if they are not 0.
     func setCPUWeight(_ weight: Int, shares asked: UInt64, isUnified: Bool, _ write: (_ text: String, _ file: String) -> Bool)
     {
         guard weight > 1 || asked > 0 else { return }

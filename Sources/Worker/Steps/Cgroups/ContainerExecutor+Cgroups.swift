@@ -4,20 +4,20 @@ internal import Interfaces
 
 /// The cgroups in which steps are measured and limited.
 extension ContainerExecutor {
-    /// The control group around this node's steps, and whether it is one of version 2.
+    /// The parent cgroup of this node's steps, and whether the host uses cgroup v2.
     package var cgroup: (path: String, isUnified: Bool) {
         (configuration.cgroupParent, Cgroup.isUnified)
     }
 
-    /// Whether this node makes the groups that the step runs in, and the runtime none.
+    /// Returns whether the node, rather than the runtime, creates the step's cgroup.
     func managesCgroup(_ request: Request, _ runtime: ContainerRuntime) -> Bool {
         UserNamespace.current != nil
             || (runtime.supportsExternalCgroups && request.resources == nil && request.devices.nodes.isEmpty)
     }
 
-    /// Makes a group around the one that the runtime will make and remove, so that its counts outlast the step.
+    /// Creates a parent for the cgroup that the runtime creates and removes, so that the counters outlive the step.
     ///
-    /// False when the step needs none, as the runtime leaves its groups to this node, or when none can be made.
+    /// Returns false if the node manages the step's cgroup itself, or if the parent cannot be created.
     func nest(_ request: Request, _ runtime: ContainerRuntime, _ cgroup: Cgroup) -> Bool {
         !managesCgroup(request, runtime) && StepCgroup.make(cgroup, devices: nil) != nil
     }

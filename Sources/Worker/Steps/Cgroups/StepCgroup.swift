@@ -2,20 +2,20 @@ internal import Files
 internal import Glibc
 internal import Isolation
 
-/// The control groups in which a step's runtime starts, made before it.
+/// A cgroup that is created before a step's runtime, so that the runtime can start inside it.
 ///
-/// Moving a running process into a group waits for an RCU grace period, 10 ms and more, whenever no other was moved just
-/// before (cgroup_threadgroup_rwsem in the kernel's cgroup.c). A process that is born in its group (CLONE_INTO_CGROUP,
-/// v2), or moves itself while it has one thread (`tasks`, v1), waits for nothing; the runtime then moves nothing.
+/// Moving a running process into a cgroup waits for an RCU grace period, 10 ms or more, unless another was just moved
+/// (cgroup_threadgroup_rwsem in the kernel's cgroup.c). A process avoids that wait if it is cloned into its cgroup
+/// (CLONE_INTO_CGROUP, v2) or moves itself while single-threaded (`tasks`, v1).
 struct StepCgroup {
-    /// The `tasks` files of the v1 groups.
+    /// The `tasks` files of the v1 cgroups.
     var taskFiles: [String]?
-    /// The directory of the v2 group.
+    /// The directory of the v2 cgroup.
     var group: FileDescriptor?
 
-    /// Makes the groups; nil where this node can't, so that the runtime tries in its way and says what is wrong.
+    /// Creates the cgroup; returns nil on failure, so that the runtime tries itself and reports the error.
     ///
-    /// `rules` says what is allowed with device nodes; nil is everything.
+    /// `rules` lists the allowed device access; nil allows everything.
     static func make(_ cgroup: Cgroup, devices rules: [DeviceRule]?) -> StepCgroup? {
         let placement = Cgroup.isUnified ? unified(cgroup, rules) : split(cgroup, rules)
         if placement == nil { cgroup.remove() }
@@ -37,7 +37,7 @@ struct StepCgroup {
         var files: [String] = []
         for hierarchy in Cgroup.v1Hierarchies {
             let root = "\(Cgroup.root)/\(hierarchy)"
-            // A group without processors and memory nodes takes no process (cgroup-v1/cpusets).
+            // A cpuset without CPUs and memory nodes accepts no processes (cgroup-v1/cpusets).
             let isReady = makeDirectories(root + cgroup.path, below: root) { directory in
                 !hierarchy.contains("cpuset") || ["cpuset.cpus", "cpuset.mems"].allSatisfy { inherit($0, directory) }
             }
@@ -55,7 +55,7 @@ struct StepCgroup {
             && write(rules.map(\.line), to: "\(directory)/devices.allow")
     }
 
-    /// Makes what is missing of `path`, from its end on; `each` completes a directory that was made, false when it can't.
+    /// Creates `path` and its missing parents; `each` initializes a new directory and returns false on failure.
     private static func makeDirectories(_ path: String, below root: String, each: (String) -> Bool) -> Bool {
         if mkdir(path, 0o755) == 0 { return each(path) }
         if errno == EEXIST { return true }
@@ -65,19 +65,19 @@ struct StepCgroup {
         return each(path)
     }
 
-    /// Gives a new group the value of the one above.
+    /// Copies the parent's value of `file` to a cgroup in which it is empty.
     private static func inherit(_ file: String, _ directory: String) -> Bool {
-        // Nil above the hierarchy's root.
+        // The file does not exist above the hierarchy's root.
         guard let own = FileDescriptor.text(at: "\(directory)/\(file)") else { return false }
         if own.contains(where: { !$0.isWhitespace }) { return true }
-        // Another step may have made the group above a moment ago, and not given it its value yet.
+        // Another step may have just created the parent and not yet set its value.
         guard inherit(file, "\(directory)/.."),
             let value = FileDescriptor.text(at: "\(directory)/../\(file)")
         else { return false }
         return write([value], to: "\(directory)/\(file)")
     }
 
-    /// Writes each text at once, as these files want it.
+    /// Writes each text with a separate write(2), as cgroup files require.
     static func write(_ texts: [String], to path: String) -> Bool {
         guard let file = try? FileDescriptor.open(path, O_WRONLY) else { return false }
         return texts.allSatisfy { (try? file.writeAll(Array($0.utf8), name: path)) != nil }

@@ -1,8 +1,8 @@
-/// A step's part of the node's processors, and the way back for its use of memory.
+/// A step's CPU weight, and the callback that receives its memory usage.
 package struct StepResourceOptions: Sendable {
-    /// When processors are scarce, the step gets as much of their time as this many other steps.
+    /// The step's CPU share under contention, as a multiple of the default.
     var cpuWeight: Int
-    /// Called once when the step's container has ended by itself.
+    /// Called once after the step's container has exited, unless it was cancelled.
     var reportMemoryUsage: @Sendable (MemoryUsage) -> Void
 
     package init(cpuWeight: Int = 1, reportMemoryUsage: @escaping @Sendable (MemoryUsage) -> Void = { _ in }) {
@@ -11,18 +11,18 @@ package struct StepResourceOptions: Sendable {
     }
 }
 
-/// The memory that one run of a step used, as its control group tells it.
+/// The memory usage of one run of a step, measured in its cgroup.
 package struct MemoryUsage: Hashable, Sendable {
-    /// The reason for which the kernel killed a process.
+    /// The cause of an OOM kill.
     package enum OOMKill: Hashable, Sendable {
-        /// The step exceeded the limit that its build gave it.
+        /// The step exceeded the limit that its build requested.
         case ownLimit
-        /// The machine, or a control group around the step, had no more.
+        /// The host or a parent cgroup ran out of memory.
         case nodeOutOfMemory
     }
 
-    /// The most that it held at once, without pages of files, which the kernel can take back; 0 when not known.
+    /// The peak usage without the reclaimable page cache; 0 if unknown.
     package var peakBytes: Int64
-    /// Nil when the kernel killed none of its processes for memory.
+    /// Nil if no process was OOM-killed.
     package var kill: OOMKill?
 }

@@ -6,7 +6,7 @@ internal import Tasks
 
 /// The checks of `peerbuild doctor` that concern the machine on which steps run.
 extension ContainerExecutor {
-    /// A name server gets this many queries, one a second.
+    /// The number of queries sent to each name server, one per second.
     private static let queriesMax = 3
 
     /// Checks the cgroup controllers, the network of steps and the name servers, by using each.

@@ -1,8 +1,8 @@
-/// The smallest program: it ends with exit code 0 and needs no file beside itself.
+/// A minimal static executable that exits with code 0.
 ///
-/// A container of it shows that steps can run here, without an image.
+/// Running it in a container tests that steps work, without needing an image.
 enum EmptyProgram {
-    /// Where the program is loaded.
+    /// The load address.
     private static let address = 0x40_0000
     /// Sizes of an ELF file's header and of its one program header (elf(5)).
     private static let (headerBytes, segmentBytes) = (64, 56)
@@ -22,7 +22,7 @@ enum EmptyProgram {
     private static let code: [UInt8] = []
     #endif
 
-    /// The executable; nil where its code has not been written yet.
+    /// The executable's contents; nil on unsupported architectures.
     static var file: [UInt8]? {
         guard !code.isEmpty else { return nil }
         let start = headerBytes + segmentBytes

@@ -8,10 +8,10 @@ package import Snapshots
 internal import Synchronization
 internal import Tasks
 
-/// What a node lacks to run steps.
+/// A prerequisite for running steps that a node lacks.
 package struct MissingCapability: Error, Hashable, Sendable, CustomStringConvertible {
     package var fault: NodeFault
-    /// What went wrong, in the words of the system or the runtime.
+    /// The error message of the system or the runtime.
     package var reason: String
 
     package init(_ fault: NodeFault, reason: String) {
@@ -22,7 +22,7 @@ package struct MissingCapability: Error, Hashable, Sendable, CustomStringConvert
     package var description: String { "\(fault) (\(reason))" }
 }
 
-/// Runs an empty container, with all that steps need: a layer on the disk, an overlay, control groups, the runtime.
+/// Runs an empty container to test everything that steps need: disk, overlayfs, cgroups and the OCI runtime.
 package final class RuntimeProbe: Sendable {
     private static let program = "exit"
 
@@ -35,10 +35,10 @@ package final class RuntimeProbe: Sendable {
         self.snapshots = snapshots
     }
 
-    /// The layer of a container that runs now: it is gone in a moment, and no part of what a node keeps.
+    /// The temporary layer of the running probe, which does not belong to the node's cache.
     package var probeLayer: Digest? { current.withLock(\.self) }
 
-    /// Gives what is missing; nil when steps can run.
+    /// Returns the missing prerequisite, or nil if steps can run.
     ///
     /// - Throws: `CancellationError` only.
     package func run() async throws -> MissingCapability? {
@@ -50,7 +50,7 @@ package final class RuntimeProbe: Sendable {
             return storageFailure(error)
         }
         current.withLock { $0 = layer.id }
-        // One that a step came to use meanwhile stays until a prune.
+        // If a step has started to use the layer, it remains until the next prune.
         defer {
             try? snapshots.remove(layer.id)
             current.withLock { $0 = nil }
@@ -62,7 +62,7 @@ package final class RuntimeProbe: Sendable {
         op.mounts = [root]
         op.meta.args = ["/" + Self.program]
         op.meta.cwd = "/"
-        // A rootless node without an uplink refuses only the steps that want one.
+        // A rootless node without an uplink rejects only steps that need a network.
         if UserNamespace.current != nil { op.network = .none }
         do {
             _ = try await steps.execute(
@@ -80,7 +80,7 @@ package final class RuntimeProbe: Sendable {
         let work = try snapshots.prepare(over: .scratch)
         do {
             try RunDirectory.write(program, to: "\(work.path)/\(Self.program)", mode: 0o755)
-            // The same layer each time, whatever the time.
+            // A fixed time makes the layer identical for every probe.
             utimensat(AT_FDCWD, "\(work.path)/\(Self.program)", [timespec(), timespec()], 0)
         } catch {
             snapshots.discard(work)
@@ -90,7 +90,7 @@ package final class RuntimeProbe: Sendable {
     }
 
     private func storageFailure(_ error: any Error) -> MissingCapability {
-        // If a plain file can be written, it is the mount that fails.
+        // If a plain file can be written, the overlay mount is at fault.
         let probe = "\(snapshots.root)/trial"
         defer { unlink(probe) }
         do {
@@ -112,7 +112,7 @@ package final class RuntimeProbe: Sendable {
         }
     }
 
-    /// The runtime's own words, without the command that nobody gave.
+    /// Returns the runtime's message without the probe's command, which the user did not specify.
     private static func reason(_ error: any Error) -> String {
         switch error {
         case OperationError.notStarted(_, let reason): reason

@@ -1,24 +1,22 @@
 internal import Files
 internal import Glibc
 
-/// Files and directories that are made only so that something can be mounted on them, and removed after the step.
+/// Files and directories that are created only as mount points, and removed after the step.
 ///
-/// A directory that got one has its mtime restored if nothing else changed it, so that results stay the same bytes.
+/// The mtime of their parent is restored unless the step changed it, so that results are reproducible.
 struct MountStubs {
     private struct Stub {
         let tree: RootedTree
         let location: RootedTree.Location
         let isRemovable: Bool
-        /// Modification times of the parent before and after the stub was made.
+        /// The parent's modification times before and after the stub was created.
         let parentBefore: timespec
         let parentAfter: timespec
     }
 
     private var stubs: [Stub] = []
 
-    /// Makes the mount point `path` in the tree if it is missing.
-    ///
-    /// `removesParents` says whether parent directories made on the way are removed again too.
+    /// Creates the mount point `path` if it is missing; `removesParents` also makes its new parent directories stubs.
     mutating func add(
         _ path: String, isDirectory: Bool, in tree: RootedTree, removesParents: Bool
     ) throws(SystemError) {
@@ -40,7 +38,7 @@ struct MountStubs {
             guard mkdirat(directory.number, text, 0o755) == 0 else {
                 throw SystemError("mkdir", location.text, code: errno)
             }
-            // The node's umask must not show in a result; an inherited set-gid bit stays.
+            // The node's umask must not affect the result; an inherited setgid bit is kept.
             if let status = directory.status(of: text), status.st_mode & 0o755 != 0o755 {
                 fchmodat(directory.number, text, status.st_mode & 0o7777 | 0o755, 0)
             }
@@ -53,7 +51,7 @@ struct MountStubs {
                 parentAfter: Self.modified(directory)))
     }
 
-    /// Removes what is still an empty file or directory, the last made first.
+    /// Removes the stubs that are still empty, in reverse order of creation.
     func remove() {
         for stub in stubs.reversed() where stub.isRemovable {
             guard let status = stub.tree.status(stub.location),
@@ -62,7 +60,7 @@ struct MountStubs {
             let isDirectory = status.isDirectory
             guard isDirectory || (status.isRegularFile && status.st_size == 0) else { continue }
             let now = Self.modified(directory)
-            // A directory with entries stays: rmdir refuses it.
+            // rmdir fails for a directory with entries, which is kept.
             guard unlinkat(directory.number, text, isDirectory ? Int32(AT_REMOVEDIR) : 0) == 0 else { continue }
             let isInitial = now.tv_sec == stub.parentAfter.tv_sec && now.tv_nsec == stub.parentAfter.tv_nsec
             let restored = isInitial ? stub.parentBefore : now

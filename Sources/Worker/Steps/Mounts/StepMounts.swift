@@ -5,16 +5,16 @@ internal import LLB
 internal import Interfaces
 internal import Snapshots
 
-/// Everything that a step mounts: made before it runs, turned into outputs or thrown away after.
+/// The mounts of a step: prepared before it runs, and committed or discarded afterwards.
 ///
-/// Blocks its thread. `release` must be called once, whatever happened.
+/// The methods block their thread. `release` must always be called once.
 final class StepMounts {
-    /// A secret of the client, fetched before anything is mounted.
+    /// The client's secrets by ID, fetched before anything is mounted.
     typealias Secrets = [String: [UInt8]]
 
     private struct Content {
         var destination: [String]
-        /// Where mount points of nested mounts are made; nil where the runtime makes them.
+        /// The tree in which nested mount points are created; nil if the runtime creates them.
         var tree: RootedTree?
     }
 
@@ -24,7 +24,7 @@ final class StepMounts {
     private var works: [ActiveSnapshot] = []
     private var views: [ViewSnapshot] = []
     private var outputs: [(index: Int, result: Output)] = []
-    /// What each bind mount shows, by its destination.
+    /// The snapshot of each bind mount, by destination.
     private var shown: [[String]: Output] = [:]
     private var contents: [Content] = []
     private var stubs = MountStubs()
@@ -42,7 +42,8 @@ final class StepMounts {
         self.bundle = bundle
     }
 
-    /// The root file system, always writable underneath: mount points may be missing in a read-only one.
+    /// Mounts the root file system; its snapshot is always writable, because even a read-only root may need mount
+    /// points.
     func mountRoot(_ mount: Pb_Mount) throws -> RootedTree {
         let work = try prepare(mount)
         let path = try Self.locate(mount.selector, in: work.path, wantsDirectory: true)
@@ -51,7 +52,7 @@ final class StepMounts {
         return tree
     }
 
-    /// Adds the mounts besides the root, parents first.
+    /// Adds all mounts except the root; `all` must list parents first.
     func add(
         _ all: [Pb_Mount], caches: [Int: CacheMounts.Lease], secrets: Secrets
     ) throws {
@@ -71,12 +72,12 @@ final class StepMounts {
         }
     }
 
-    /// A file that the node provides, such as `/etc/hosts`; never part of the result.
+    /// Adds a read-only file from the node, such as `/etc/hosts`, which is never part of the result.
     func addFile(_ path: String, at destination: String) {
         append(bind(path, at: destination, ["ro"]))
     }
 
-    /// A file or directory of this machine that belongs to a device; never part of the result.
+    /// Adds a host mount of a CDI device, which is never part of the result.
     func addDevice(_ mount: CDIContainerEdits.Mount) {
         let isBind = mount.type.isEmpty || mount.type == "bind"
         let hasBind = !isBind || mount.options.contains("bind") || mount.options.contains("rbind")
@@ -86,9 +87,7 @@ final class StepMounts {
                 options: hasBind ? mount.options : ["rbind"] + mount.options))
     }
 
-    /// Makes the missing mount points.
-    ///
-    /// Call when all mounts are known.
+    /// Creates the missing mount points; must be called after all mounts have been added.
     func makeStubs(removesParents: Bool) throws {
         let system = ["/proc", "/dev", "/sys"]
         for path in system { try makeStub(path, isDirectory: true, removesParents) }
@@ -98,7 +97,7 @@ final class StepMounts {
         }
     }
 
-    /// The tree in which `path` is found in the container, and the path in it; nil when the runtime makes it.
+    /// Returns the tree that contains a container path, and the path within it; nil if the runtime provides that mount.
     func owner(of path: String) -> (tree: RootedTree, path: String)? {
         let components = Self.components(path)
         let owner = contents.filter { Self.isBelow(components, $0.destination) }
@@ -110,7 +109,7 @@ final class StepMounts {
     /// The directories that receive what the step writes to its root and its bind mounts.
     var upperDirectories: [String] { works.map(\.upperPath) }
 
-    /// The files of the mount at a destination; nil where it has none on this machine's file systems.
+    /// Returns the tree of the mount at a destination; nil for mounts without one on the host, such as a tmpfs.
     func tree(at destination: String) -> RootedTree? {
         let components = Self.components(destination)
         return contents.last { $0.destination == components }?.tree
@@ -128,7 +127,7 @@ final class StepMounts {
         contents = []
     }
 
-    /// Commits what the step wrote: a result for each output index.
+    /// Commits the step's outputs; the results are indexed by output.
     func commit() throws -> [LayerChain?] {
         removeStubs()
         var results: [LayerChain?] = []
@@ -145,7 +144,7 @@ final class StepMounts {
         return results
     }
 
-    /// Commits what a failed step wrote: a tree for each mount, nil for those that have none, or could not be kept.
+    /// Commits what a failed step wrote; returns a snapshot for each mount, or nil if it has none or the commit fails.
     func commitPartialResults(by mounts: [Pb_Mount]) -> [LayerChain?] {
         removeStubs()
         return mounts.map { mount in
@@ -164,7 +163,7 @@ final class StepMounts {
         }
     }
 
-    /// Throws away what was not committed and lets go of the inputs.
+    /// Discards uncommitted snapshots and releases the inputs.
     func release() {
         removeStubs()
         for work in works { snapshots.discard(work) }
@@ -215,7 +214,7 @@ final class StepMounts {
         guard lchown(path, option.uid, option.gid) == 0, chmod(path, mode_t(option.mode & 0o777)) == 0 else {
             throw SystemError("chown", path, code: errno)
         }
-        // A secret may be a program: whether it runs is for its mode to say.
+        // No `noexec`: a secret may be a program, and its mode decides whether it can run.
         append(bind(path, at: mount.dest, ["ro", "nosuid", "nodev"]))
     }
 
@@ -247,7 +246,7 @@ final class StepMounts {
         return inputs[Int(mount.input)]
     }
 
-    /// Most outputs that one op may have: bounds what a message can make us allocate.
+    /// The maximum number of outputs of an op, which bounds the memory that a request can allocate.
     private static let outputsMax = 1024
 
     private func outputIndex(_ mount: Pb_Mount) throws(OperationError) -> Int? {
@@ -258,7 +257,7 @@ final class StepMounts {
         return Int(mount.output)
     }
 
-    /// The real path of a selector inside a tree; links in it never lead out.
+    /// Returns the real path of a selector inside a tree, without letting links escape it.
     static func locate(_ selector: String, in root: String, wantsDirectory: Bool) throws -> String {
         guard !components(selector).isEmpty else { return root }
         let tree = try RootedTree(root)
@@ -266,7 +265,7 @@ final class StepMounts {
         return try tree.open(selector, O_RDONLY | O_NONBLOCK | (wantsDirectory ? O_DIRECTORY : 0)).currentPath()
     }
 
-    /// Below the runtime's own file systems it makes mount points itself.
+    /// Returns whether a path is the root or below `/proc`, `/dev` or `/sys`, where the runtime creates mount points.
     private static func isSystem(_ path: String) -> Bool {
         guard let first = components(path).first else { return true }
         return ["proc", "dev", "sys"].contains(first) && components(path).count > 1

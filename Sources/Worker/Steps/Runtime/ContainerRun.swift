@@ -3,37 +3,37 @@ internal import Glibc
 internal import Isolation
 internal import Processes
 
-/// One run of a container by the OCI runtime, from start to its complete end.
+/// One run of a container by the OCI runtime.
 ///
-/// Blocks its thread, and leaves the groups of its place to the caller; the runtime is one process (`crun run`) that
-/// creates, waits for and deletes the container.
+/// The runtime is a single process (`crun run`) that creates, waits for and deletes the container. The methods block
+/// their thread. The caller removes the cgroup of `placement`.
 struct ContainerRun {
     enum Outcome {
         case exited(Int32)
         case notStarted(reason: String)
         case cancelled
-        /// It tried what a rootless node cannot do, and was killed.
+        /// The step was killed, because it made a call that a rootless node does not support.
         case needsRoot(reason: String)
     }
 
     var runtime: ContainerRuntime
-    /// Runs in place of the runtime's file.
+    /// An in-memory copy that is executed instead of the runtime's file.
     var sealedRuntime: FileDescriptor?
     var stateDirectory: String
     var bundle: String
     var id: String
     var cgroup: Cgroup
-    /// Where the runtime starts; nil when it makes the groups itself.
+    /// The cgroup in which the runtime starts; nil if the runtime creates one itself.
     var placement: StepCgroup?
-    /// Mounts to keep from the runtime; nil when there is nothing to hide.
+    /// Mounts to hide from the runtime; nil if there are none.
     var hiddenMounts: [String]?
     /// Whether the container is in the node's PID namespace, so that its processes do not end with the first one.
     var sharesPIDNamespace = false
 
     private static let pieceBytes = 64 << 10
-    /// Between two attempts to kill what a cancelled step still runs, in milliseconds.
+    /// The interval between attempts to kill the processes of a cancelled step.
     private static let killIntervalMilliseconds: Int32 = 10
-    /// Attempts after which the runtime itself is killed.
+    /// The number of attempts after which the runtime itself is killed.
     private static let killAttemptsMax = 300
     private static let runtimeLogBytesMax = 1 << 20
     private static let environment = [StepEnvironment.defaultPath]
@@ -57,7 +57,7 @@ struct ContainerRun {
             cleanUp()
             return .needsRoot(reason: unavailableReason)
         }
-        // The monitor has had it killed, which is no error of the runtime.
+        // A kill by the monitor is not a runtime error.
         if monitor.violation != nil { return .exited(ResourceMonitor.killedCode) }
         guard code != 0, let reason = Self.runtimeError(in: logPath) else { return .exited(code) }
         cleanUp()
@@ -81,7 +81,7 @@ struct ContainerRun {
         return process
     }
 
-    /// Starts the runtime with a command of its own, in the groups of the step.
+    /// Starts the runtime with a subcommand, in the step's cgroup.
     func launch(
         _ command: [String], log: String, input: FileDescriptor?, output: FileDescriptor, errors: FileDescriptor
     ) throws(SystemError) -> ChildProcess {
@@ -95,9 +95,9 @@ struct ContainerRun {
     private var logPath: String { "\(bundle)/runtime.log" }
     private var pidPath: String { "\(bundle)/main.pid" }
 
-    /// Passes output on until the runtime has ended, and then what is left of it.
+    /// Forwards output until the runtime has exited and the pipes are drained.
     ///
-    /// Gives the exit code, and the reason if `watch` has ended the step.
+    /// Returns the exit code, and the reason if `watch` aborted the step.
     private func pump(
         _ process: ChildProcess, _ watch: PrivilegedCallMonitor?, _ streams: [FileDescriptor], log: inout StepLog,
         monitor: ResourceMonitor,
@@ -144,14 +144,14 @@ struct ContainerRun {
                 if attempts == Self.killAttemptsMax { process.kill() }
             }
         }
-        // The container's processes are dead; what they wrote is still in the pipes.
+        // The container has exited, but its last output is still in the pipes.
         for index in streams.indices where requests[index].fd >= 0 {
             while streams[index].isReadable(), forward(streams[index], index + 1, &piece, &log) {}
         }
         return (process.wait(), unavailableReason)
     }
 
-    /// Passes one piece on; false at the end of the stream.
+    /// Forwards one chunk; returns false at end of file.
     private func forward(_ source: FileDescriptor, _ stream: Int, _ piece: inout [UInt8], _ log: inout StepLog) -> Bool
     {
         let count = read(source.number, &piece, piece.count)
@@ -160,7 +160,7 @@ struct ContainerRun {
         return count > 0
     }
 
-    /// The runtime's own last error; nil when it had none, so that the exit code is the process's.
+    /// Returns the last error in the runtime's log; nil means that the exit code came from the container's process.
     static func runtimeError(in log: String) -> String? {
         guard let file = try? FileDescriptor.open(log, O_RDONLY | O_NOFOLLOW) else { return nil }
         let content = try? file.readAll(bytesMax: runtimeLogBytesMax, name: log)
@@ -168,7 +168,7 @@ struct ContainerRun {
         return lines.last { $0.contains("\"level\":\"error\"") }.map(RuntimeLogLine.message)
     }
 
-    /// Removes what the runtime may have left when it was killed, or failed half way.
+    /// Removes the processes, cgroup and state that a killed or failed runtime may have left.
     func cleanUp() {
         cgroup.destroy(rounds: Self.killAttemptsMax)
         guard access("\(stateDirectory)/\(id)", F_OK) == 0 else { return }

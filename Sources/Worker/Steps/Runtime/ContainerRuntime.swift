@@ -10,7 +10,7 @@ package struct ContainerRuntime {
 
     var isCrun: Bool { path.hasSuffix("/crun") }
 
-    /// Whether it can leave control groups to its caller, which is crun's own option.
+    /// Whether the runtime can leave cgroup management to its caller, which only crun supports.
     var supportsExternalCgroups: Bool { isCrun }
 
     /// Uses the configured program, which is a path or a name in `PATH`, or else the first one found.

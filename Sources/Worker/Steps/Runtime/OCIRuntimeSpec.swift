@@ -3,7 +3,7 @@ internal import GoFormats
 internal import Isolation
 internal import LLB
 
-/// What a container is: the source of the runtime's `config.json` (OCI runtime spec 1.0.2).
+/// The contents of a container's `config.json` (OCI runtime spec 1.0.2).
 struct OCIRuntimeSpec {
     struct Mount {
         var destination: String
@@ -30,9 +30,9 @@ struct OCIRuntimeSpec {
     /// The kernel refuses a new `/proc` where the node's own has masked paths.
     var sharesPIDNamespace = false
     var network = NetworkPool.Connection.none(reason: nil)
-    /// Whether the process gets a terminal, which the runtime gives to whoever listens for it.
+    /// Whether the process gets a terminal, which the runtime sends to the console socket.
     var hasTerminal = false
-    /// Nodes besides those that every container has, and what may be done with them.
+    /// Additional device nodes and the access allowed to them.
     var devices: [(device: HostDevice, access: String)] = []
     var hooks: [CDIContainerEdits.Hook] = []
 
@@ -68,7 +68,7 @@ struct OCIRuntimeSpec {
         ]).compact
     }
 
-    /// The process alone, as `exec` takes it for a further one in a container.
+    /// The `process` object alone, which the runtime's `exec` command takes.
     var encodedProcess: [UInt8] { process.compact }
 
     private var process: JSONValue {

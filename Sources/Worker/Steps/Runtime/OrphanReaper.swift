@@ -3,14 +3,14 @@ internal import Glibc
 internal import Processes
 internal import Synchronization
 
-/// A small process that kills the node's containers when the node dies: nobody would take their results.
+/// A helper process that kills the node's containers if the node dies.
 ///
-/// It waits for the end of a pipe that only the node holds. A signal at the parent's death would reach the runtime, not its
-/// container. The next start removes what is left.
+/// It waits for end of file on a pipe that only the node holds. A parent-death signal would reach only the runtime, not
+/// its container. The node's next start removes the remaining state.
 final class OrphanReaper: Sendable {
-    /// Goes on in the background, so that the node's children are its steps only; a line dismisses it.
+    /// Runs in the background, so that the node's only children are its steps; it exits when it reads a line.
     ///
-    /// A runtime may start its container during the first round.
+    /// It kills in two rounds, because a runtime may start its container during the first.
     private static let script = """
         trap '' HUP INT TERM
         exec 3<&0
@@ -30,7 +30,8 @@ final class OrphanReaper: Sendable {
 
     deinit { dismiss() }
 
-    /// Starts the process unless it is there; on a machine without a shell containers live until the node's next start.
+    /// Starts the process unless it is running; on a host without a shell, containers survive until the node's next
+    /// start.
     func watch(_ runDirectory: String) {
         pipe.withLock { kept in
             guard kept == nil, let pipe = try? Pipe(blocksReads: true),
@@ -43,7 +44,7 @@ final class OrphanReaper: Sendable {
         }
     }
 
-    /// Has the process end without doing anything.
+    /// Makes the process exit without killing anything.
     func dismiss() {
         guard let pipe = pipe.withLock({ $0.take() }) else { return }
         _ = write(pipe.writing.number, "\n", 1)

@@ -1,30 +1,30 @@
 internal import Files
 internal import Glibc
 
-/// A tmpfs for what steps need only while they run: bundles, secrets, sockets, the runtime's own state.
+/// A tmpfs for the transient state of running steps: bundles, secrets, sockets and the runtime's state.
 ///
-/// Memory backed, so that a secret never reaches a disk. Left over by a crash, it tells the next start what to clean.
+/// Secrets therefore never reach a disk. After a crash, its contents tell the next start what to clean up.
 struct RunDirectory {
     let path: String
 
-    /// Where the runtime keeps its state.
+    /// The runtime's state directory.
     var runtimeState: String { "\(path)/state" }
 
     private let reaper = OrphanReaper()
 
-    /// In the directory of a step: the path of its control groups.
+    /// The file in a step's bundle that holds the path of its cgroup.
     static let cgroupFile = "cgroup"
-    /// How long start-up waits for what a crash left to die.
+    /// The number of attempts, 10 ms apart, to kill the processes that a crash left.
     private static let cleanupRounds = 500
 
-    /// Kills and removes what a crash left at `path`, then mounts it afresh.
+    /// Kills and removes what a crash left at `path`, then mounts a new tmpfs.
     init(path: String) throws(SystemError) {
         self.path = path
         Self.cleanUp(path)
         try makeDirectory(path)
-        // Programs may run: a secret can be one, and crun 1.8 gives a bind mount the `noexec` of its source, not its own.
+        // No `noexec`: a secret may be a program, and crun 1.8 gives a bind mount the `noexec` flag of its source.
         let flags = UInt(MS_NOSUID | MS_NODEV)
-        // noswap: Linux 6.4. An older kernel does not know it.
+        // `noswap` needs Linux 6.4.
         guard
             mount("tmpfs", path, "tmpfs", flags, "mode=0700,noswap") == 0
                 || mount("tmpfs", path, "tmpfs", flags, "mode=0700") == 0
@@ -32,7 +32,7 @@ struct RunDirectory {
         try makeDirectory(runtimeState)
     }
 
-    /// Makes the directory of one step and notes its control group for a start after a crash.
+    /// Creates a step's bundle directory, and records its cgroup for cleanup after a crash.
     func makeBundle(_ id: String, cgroup: Cgroup) throws(SystemError) -> String {
         reaper.watch(path)
         let bundle = "\(path)/\(id)"
@@ -44,7 +44,7 @@ struct RunDirectory {
     static func write(_ content: [UInt8], to path: String, mode: mode_t = 0o600) throws(SystemError) {
         let number = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, mode)
         guard number >= 0 else { throw SystemError("create", path, code: errno) }
-        // Whatever the umask: all users of a step read its /etc/hosts.
+        // Override the umask: every user in a step must be able to read /etc/hosts.
         fchmod(number, mode)
         try FileDescriptor(number).writeAll(content, name: path)
     }

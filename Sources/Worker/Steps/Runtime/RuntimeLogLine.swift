@@ -4,7 +4,7 @@ internal import FoundationEssentials
 struct RuntimeLogLine: Decodable {
     let msg: String
 
-    /// The line's message; the line itself if it is no JSON.
+    /// Returns the message of a line, or the line itself if it is not JSON.
     static func message(_ line: Substring) -> String {
         (try? JSONDecoder().decode(RuntimeLogLine.self, from: Data(line.utf8)))?.msg ?? String(line)
     }

@@ -3,20 +3,21 @@ internal import Glibc
 internal import Processes
 internal import Synchronization
 
-/// A copy of crun in memory that nobody can change.
+/// An immutable in-memory copy of crun.
 ///
-/// So that no container can write to its file, crun starts itself again from such a copy or from a read-only mount, unless
-/// it runs from one already. One copy for all steps gives the same protection and spares each the second start.
+/// To keep containers from overwriting its executable, crun re-executes itself from such a copy or from a read-only
+/// mount, unless it already runs from one. One copy for all steps gives the same protection and saves each step that
+/// second start.
 final class SealedRuntime: Sendable {
-    /// crun has about 1 MB, and 4 MB with all its libraries inside.
+    /// crun is about 1 MB, or 4 MB if statically linked.
     private static let bytesMax = 16 << 20
 
-    /// What changes when the file is replaced or written to, and the copy of that file.
+    /// The cached copy, with the file metadata that detects a replaced or modified executable.
     private let last = Mutex<(version: [Int], copy: FileDescriptor?)>(([], nil))
 
-    /// Nil where the runtime has to start from its file; it protects itself then.
+    /// Returns the copy, or nil if the runtime must start from its file and protect itself.
     func copy(of runtime: ContainerRuntime) -> FileDescriptor? {
-        // Without root, rules of the machine may grant user namespaces by the program's path.
+        // On a rootless node, the host's security policy may allow user namespaces by executable path.
         guard runtime.isCrun, UserNamespace.current == nil, let file = stat.of(runtime.path, followingLinks: true)
         else { return nil }
         let version = [
@@ -30,7 +31,7 @@ final class SealedRuntime: Sendable {
     }
 
     private static func seal(_ path: String) -> FileDescriptor? {
-        // A copy would lose a label of SELinux or capabilities, and an interpreter could not open the copy of a script.
+        // A copy would lose an SELinux label or file capabilities, and an interpreter could not open a copied script.
         guard let file = try? FileDescriptor.open(path, O_RDONLY), ExtendedAttributes.exist(on: file) != true,
             let bytes = try? file.readAll(bytesMax: bytesMax, name: path), bytes.starts(with: "\u{7F}ELF".utf8)
         else { return nil }

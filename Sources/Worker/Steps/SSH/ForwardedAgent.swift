@@ -5,13 +5,13 @@ package import Interfaces
 internal import Processes
 internal import Tasks
 
-/// An SSH agent of the client for a program that the node itself runs.
+/// Forwards a client's SSH agent to a program that the node runs, such as git.
 package enum ForwardedAgent {
-    /// Runs `body` with the path of a socket that leads to the agent `id`; nobody but this node's user can open it.
+    /// Runs `body` with the path of a socket for the agent `id`, which only the node's user can open.
     package static func withSocket(
         _ id: String, of session: any StepSession, _ body: @escaping @Sendable (_ socket: String) async throws -> Void
     ) async throws {
-        // Below the temporary directory: programs take no longer path than 107 bytes.
+        // Use the temporary directory, because socket paths are limited to 107 bytes.
         let directory = NSTemporaryDirectory() + "peerbuild-agent-" + UUID().uuidString
         try FileManager.default.createDirectory(
             atPath: directory, withIntermediateDirectories: false, attributes: [.posixPermissions: 0o700])
@@ -35,7 +35,7 @@ package enum ForwardedAgent {
         }
     }
 
-    /// Waits for a connection; false when there is nobody left to connect.
+    /// Waits for a connection; returns false once `isOver` is raised.
     private static func accept(from socket: SSHSocket, until isOver: CancellationSignal) -> Bool {
         var requests = [socket.listener.number, isOver.descriptor].map {
             pollfd(fd: $0, events: Int16(POLLIN), revents: 0)

@@ -4,7 +4,7 @@ internal import Interfaces
 internal import Sockets
 internal import Tasks
 
-/// A Unix socket in a step whose connections lead to an SSH agent of the client.
+/// A Unix socket in a step whose connections are forwarded to an SSH agent of the client.
 struct SSHSocket: Sendable {
     let agentID: String
     private let socket: UnixListener
@@ -12,7 +12,7 @@ struct SSHSocket: Sendable {
     var path: String { socket.path }
     var listener: FileDescriptor { socket.listener }
 
-    /// Listens at `name` in the step's own directory.
+    /// Listens at `name` in the step's bundle directory.
     init(
         directory: String, name: String, options: (uid: UInt32, gid: UInt32, mode: UInt32), agentID: String
     )
@@ -25,13 +25,13 @@ struct SSHSocket: Sendable {
         }
     }
 
-    /// Takes one waiting connection.
+    /// Accepts a pending connection.
     func acceptConnection() -> FileDescriptor? { socket.acceptConnection() }
 }
 
 /// Copies bytes between connections of a step and the client's SSH agent.
 enum SSHForwarder {
-    /// What one read takes, as BuildKit does it.
+    /// The size of one read, as in BuildKit.
     private static let pieceBytes = 32 << 10
 
     /// Serves connections until the stream of them ends.
@@ -44,7 +44,7 @@ enum SSHForwarder {
                     await forward(connection.socket, to: connection.agentID, session: session)
                 }
             }
-            // The step is over: whoever still copies has nobody to copy for.
+            // The step has ended, so cancel the remaining connections.
             group.cancelAll()
         }
     }
@@ -64,7 +64,7 @@ enum SSHForwarder {
                         let isSent = try? await BlockingThread.run { send(piece, to: socket) }
                         guard isSent == true else { break }
                     }
-                    // The agent has gone; a step that still writes is told so.
+                    // The agent has disconnected; further writes by the step fail.
                     shutdown(socket.number, Int32(SHUT_RDWR))
                 }
             }
@@ -75,7 +75,7 @@ enum SSHForwarder {
         agent.close()
     }
 
-    /// False when the step has closed its end, which raises no SIGPIPE.
+    /// Sends a chunk without raising SIGPIPE; returns false if the step has closed the connection.
     private static func send(_ piece: [UInt8], to socket: FileDescriptor) -> Bool {
         var rest = piece[...]
         while !rest.isEmpty {

@@ -1,6 +1,6 @@
 internal import Files
 
-/// The capabilities of Linux by number (capabilities(7)).
+/// The Linux capabilities, indexed by number (capabilities(7)).
 enum Capabilities {
     private static let names = [
         "CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP",
@@ -11,7 +11,7 @@ enum Capabilities {
         "CHECKPOINT_RESTORE",
     ]
 
-    /// All that this process has itself: more than that it cannot give.
+    /// The capabilities of this process, which are the most that it can grant.
     static let ofThisProcess: [String] = names.enumerated()
         .filter { permitted & (1 << UInt64($0.offset)) != 0 }.map { "CAP_" + $0.element }
 

@@ -4,19 +4,18 @@ internal import Foundation
 internal import Glibc
 internal import Processes
 
-/// A `SeccompProfile` as the kernel's BPF program, compiled once for all steps of a node.
+/// The `SeccompProfile` compiled to BPF once for all steps of a node.
 ///
-/// Compiling takes longer than all else that crun does to start a container, and crun before 1.9 does it for every one.
-/// Such a runtime is given the program in an annotation; other runtimes compile the profile of the configuration, which
-/// says the same.
+/// Compiling takes longer than the rest of crun's container start, and crun before 1.9 does it for every container.
+/// crun therefore gets the program in an annotation. Other runtimes compile the equivalent profile in the runtime spec.
 enum SeccompFilter {
-    /// The annotation in which crun takes a program, base64 of `struct sock_filter` items (crun(1)).
+    /// The annotation that passes the program to crun, as base64 of `struct sock_filter` items (crun(1)).
     static let annotation = "run.oci.seccomp_bpf_data"
 
     /// BPF programs have at most 4,096 instructions of 8 bytes (BPF_MAXINSNS).
     private static let programBytesMax = 4_096 * 8
 
-    /// The program in base64; nil where libseccomp can't make it, so that the runtime tries and says why.
+    /// The program in base64; nil if libseccomp fails, so that the runtime compiles the profile and reports the error.
     static let encodedProgram: String? = program().map { Data($0).base64EncodedString() }
 
     private static func program() -> [UInt8]? {
@@ -30,7 +29,7 @@ enum SeccompFilter {
             var arguments = rule.condition.map { [comparison($0)] } ?? []
             for call in rule.calls {
                 let number = seccomp_syscall_resolve_name(call)
-                // A library older than the call: it stays forbidden, as with a runtime that does not know it.
+                // libseccomp is older than this call, which stays forbidden, as with a runtime that does not know it.
                 if number == unknownCall { continue }
                 let result = seccomp_rule_add_array(
                     context, code(of: rule.action), number, UInt32(arguments.count), &arguments)
@@ -41,7 +40,7 @@ enum SeccompFilter {
     }
 
     private static func exported(_ context: scmp_filter_ctx) -> [UInt8]? {
-        // A pipe holds more than the largest program, so that nobody has to read while it is written.
+        // The largest program fits into a pipe's buffer, so the write cannot block.
         guard let pipe = try? Processes.Pipe(), seccomp_export_bpf(context, pipe.writing.number) == 0 else {
             return nil
         }

@@ -1,10 +1,10 @@
 internal import GoFormats
 
-/// The system calls that a sandboxed step may make: equivalent to Docker's default profile for its capabilities.
+/// The system calls that a sandboxed step may make, equivalent to Docker's default profile for its capabilities.
 ///
-/// What is not named gives EPERM. Left out, because they need a capability that steps do not have or reach over the
-/// container's border: mounting, new namespaces, kernel modules, BPF, the kernel's keyrings, clocks, io_uring, swap,
-/// userfaultfd, NUMA policy, reboot. Source: Docker's documentation of its default seccomp profile.
+/// All other calls fail with EPERM. The following are excluded because they need a capability that steps lack or affect
+/// the host: mounts, new namespaces, kernel modules, BPF, kernel keyrings, setting clocks, io_uring, swap, userfaultfd,
+/// NUMA policy and reboot. Source: Docker's documentation of its default seccomp profile.
 enum SeccompProfile {
     private static let allowed = """
         _llseek _newselect accept accept4 access adjtimex alarm arch_prctl bind brk cachestat capget capset chdir chmod
@@ -46,7 +46,7 @@ enum SeccompProfile {
         utimes vfork vmsplice wait4 waitid waitpid write writev
         """
 
-    /// What happens to the calls of a rule.
+    /// The action for the calls of a rule.
     enum Action: Hashable {
         case allow
         /// The call returns this errno.
@@ -69,9 +69,9 @@ enum SeccompProfile {
         var condition: Condition?
     }
 
-    /// CLONE_NEW* flags of clone(2) but CLONE_NEWTIME, which shares a bit with the exit signal.
+    /// The CLONE_NEW* flags of clone(2), except CLONE_NEWTIME, which shares a bit with the exit signal.
     private static let namespaceFlags: UInt64 = 0x7E02_0000
-    /// Personalities that change nothing about security: Linux, 32-bit and UNAME26 ones, and the query.
+    /// The personalities that do not affect security: Linux, 32-bit, UNAME26, and the query value.
     private static let personalities: [UInt64] = [0x0, 0x8, 0x20000, 0x20008, 0xFFFF_FFFF]
     /// AF_VSOCK reaches the hypervisor, past the network namespace.
     private static let vsockFamily: UInt64 = 40
@@ -80,7 +80,7 @@ enum SeccompProfile {
     static let defaultAction = Action.errno(1)
     private static let notImplemented = Action.errno(38)
 
-    /// Names as libseccomp has them (seccomp_arch_resolve_name(3)), the node's own first.
+    /// The architectures by their libseccomp names (seccomp_arch_resolve_name(3)), the native one first.
     static var architectures: [String] {
         #if arch(arm64)
         ["aarch64", "arm"]
@@ -99,7 +99,7 @@ enum SeccompProfile {
             Rule(calls: ["clone3"], action: notImplemented),
         ]
 
-    /// The profile as the runtime's configuration has it (OCI runtime spec, `linux.seccomp`).
+    /// The profile as `linux.seccomp` of the OCI runtime spec.
     static let specification = JSONValue([
         "defaultAction": defaultAction.name, "defaultErrnoRet": defaultAction.errorNumber,
         "architectures": architectures.map { "SCMP_ARCH_" + $0.uppercased() }, "syscalls": rules.map(json),
