@@ -2,9 +2,9 @@ internal import Archive
 internal import CZstd
 internal import Transfer
 
-/// Small archives for tests and fuzzing, of every form that the reader knows.
+/// Small archives for tests and fuzzing, in every format that the reader supports.
 package enum ArchiveSamples {
-    /// Archives with each kind of member, and each form that names, numbers, attributes and holes can have; one is
+    /// Returns archives with every entry type and every encoding of names, numbers, attributes and holes; one is
     /// compressed.
     package static func all() -> [[UInt8]] {
         let kinds =
@@ -32,7 +32,7 @@ package enum ArchiveSamples {
         return TarWriter.header(entry) + padded([4, 5])
     }
 
-    /// GNU tar's own form of long names.
+    /// Long names in the GNU format.
     private static var longNames: [UInt8] {
         let name = Array(repeatElement("g", count: 130).joined().utf8) + [0]
         return header("././@LongLink", UInt8(ascii: "L"), size: name.count) + padded(name)
@@ -40,7 +40,7 @@ package enum ArchiveSamples {
             + member("short", .symlink, link: "short")
     }
 
-    /// A sparse file whose list of extents begins its data: PAX, version 1.0.
+    /// A sparse file in PAX format 1.0, whose data starts with the extent list.
     private static var listedHoles: [UInt8] {
         let list = padded(Array("2\n0\n3\n140000\n2\n".utf8))
         let records = pax([
@@ -52,7 +52,7 @@ package enum ArchiveSamples {
             + padded(stored)
     }
 
-    /// A sparse file whose extents are in a PAX record: version 0.1.
+    /// A sparse file in PAX format 0.1, whose extents are in a PAX record.
     private static var mappedHoles: [UInt8] {
         let records = pax([
             ("GNU.sparse.map", "0,3,140000,2"), ("GNU.sparse.name", "holes"), ("GNU.sparse.size", "140002"),
@@ -62,7 +62,7 @@ package enum ArchiveSamples {
             + padded([1, 2, 3, 4, 5])
     }
 
-    /// A sparse file whose extents are in its header: GNU tar's own form, with numbers in base 256.
+    /// A sparse file in the old GNU format, with extents in the header and numbers in base 256.
     private static var headerHoles: [UInt8] {
         var block = header("holes", UInt8(ascii: "S"), size: 5)
         func put(_ number: UInt64, at offset: Int) {
@@ -108,7 +108,7 @@ package enum ArchiveSamples {
         }
     }
 
-    /// Gives every header in `bytes` the checksum that it should have, so that what is behind it is read.
+    /// Corrects the checksum of every header in `bytes`, so that the reader parses the mutated fields.
     package static func mendChecksums(_ bytes: inout [UInt8]) {
         let block = TarReader.blockBytes
         for start in stride(from: 0, to: bytes.count / block * block, by: block)

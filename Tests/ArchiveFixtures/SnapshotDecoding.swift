@@ -2,12 +2,12 @@ internal import Archive
 internal import Snapshots
 package import Transfer
 
-/// The decoders of layer archives and packs for whoever tests them with bytes of any kind.
+/// Entry points to the decoders of layer archives and packs, for tests and fuzzing.
 package enum SnapshotDecoding {
-    /// Longest archive when decompressed: a fuzzer has no time for bombs.
+    /// The maximum decompressed size, which keeps decompression bombs from slowing down the fuzzer.
     private static let archiveBytesMax: Int64 = 16 << 20
 
-    /// Lower layers with what a member's parents may lead through.
+    /// A lower tree with a directory and a symbolic link that an entry's path may cross.
     private static let lower: MergedTree = {
         let below = [
             LayerEntry(path: Array("usr".utf8), mode: 0o755, kind: .directory(isOpaque: false)),
@@ -16,9 +16,9 @@ package enum SnapshotDecoding {
         return (try? LayerManifest(entries: below)).map { MergedTree(layers: [$0]) } ?? MergedTree()
     }()
 
-    /// Reads an archive as an import does, without a disk, and writes the headers of what it holds.
+    /// Reads an archive like an import, but in memory, and encodes the headers of its entries.
     ///
-    /// - Throws: `ArchiveError` or `SnapshotError` for an archive that makes no layer.
+    /// - Throws: `ArchiveError` or `SnapshotError` if the archive is not a valid layer.
     package static func layer(ofArchive bytes: [UInt8]) throws -> LayerManifest {
         let stream = ArchiveStream(ArchiveBytes(bytes), maximum: archiveBytesMax)
         var layout = ArchiveLayout(over: lower)
@@ -41,14 +41,14 @@ package enum SnapshotDecoding {
         return cutter.finish()
     }
 
-    /// The bytes of a pack that has come whole.
+    /// Decompresses a complete pack.
     ///
-    /// - Throws: `TransferError` when they do not decompress to as many as the pack says.
+    /// - Throws: `TransferError` if the length differs from the declared one.
     package static func plainBytes(of pack: ReceivedPack) throws(TransferError) -> [UInt8] {
         ReceivedPack.inOnePiece(try pack.plainParts())
     }
 
-    /// One zstd frame of `plain`; empty for bytes that do not get shorter.
+    /// Compresses `plain` into one zstd frame; empty if that is not shorter.
     package static func frame(of plain: [UInt8]) throws -> [UInt8] {
         try ZstdCoder().encode(
             plain.count, level: 3, fill: { $0.copyBytes(from: plain) },

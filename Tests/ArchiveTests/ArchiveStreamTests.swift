@@ -5,7 +5,7 @@ internal import Testing
 @testable internal import Archive
 
 @Suite struct ArchiveStreamTests {
-    @Test func `the first bytes can be seen before they are taken`() throws {
+    @Test func `peeking at the first bytes does not consume them`() throws {
         for archive in ArchiveSamples.all() {
             let stream = ArchiveStream(ArchiveBytes(archive), .hashed)
             let start = try stream.start(TarReader.blockBytes)
@@ -18,7 +18,7 @@ internal import Testing
         }
     }
 
-    @Test func `a short stream starts with all that it has`() throws {
+    @Test func `peeking at a short stream returns all of its bytes`() throws {
         #expect(try ArchiveStream(ArchiveBytes([])).start(512) == [])
         let stream = ArchiveStream(ArchiveBytes([1, 2, 3]))
         #expect(try stream.start(512) == [1, 2, 3])
@@ -27,14 +27,14 @@ internal import Testing
         #expect(throws: ArchiveError.truncated(atByte: 3)) { try stream.bytes(1) }
     }
 
-    @Test func `damage behind the first bytes shows when it is read`() throws {
+    @Test func `corruption after the peeked bytes is reported only when it is read`() throws {
         var archive = ArchiveSamples.all()[2]
         archive.removeLast(8)
         let stream = ArchiveStream(ArchiveBytes(archive))
         #expect(throws: ArchiveError.self) { try stream.finish() }
     }
 
-    @Test func `what looks compressed is read as it is when asked for`() throws {
+    @Test func `a plain stream does not decompress data that looks compressed`() throws {
         let compressed = ArchiveSamples.all()[2]
         let stream = ArchiveStream(ArchiveBytes(compressed), .plain)
         #expect(try stream.bytes(compressed.count) == compressed)
@@ -42,12 +42,12 @@ internal import Testing
         #expect(try ArchiveStream(ArchiveBytes([1, 2]), .hashed).digest() == Digest.of([1, 2]))
     }
 
-    @Test func `a stream ends behind its limit`() throws {
+    @Test func `a stream fails when it exceeds its size limit`() throws {
         let stream = ArchiveStream(ArchiveBytes([UInt8](repeating: 1, count: 600)), maximum: 599)
         #expect(throws: ArchiveError.tooLarge(maximum: 599)) { try stream.finish() }
     }
 
-    @Test func `text, zeros and headers with a wrong sum begin no archive`() throws {
+    @Test func `text, zeros and headers with a bad checksum are not detected as tar`() throws {
         var header = TarWriter.header(TarEntry(name: Array("f".utf8), kind: .file))
         #expect(TarReader.isHeader(header))
         #expect(!TarReader.isHeader(Array(header.dropLast())))

@@ -5,9 +5,9 @@ internal import Transfer
 
 @testable internal import Archive
 
-/// Archives whose numbers and lengths are made to break the node that reads them.
+/// Archives with malicious numbers and lengths.
 @Suite struct HostileTarTests {
-    /// A header of any type, before content of `size` bytes.
+    /// Returns a header of any type that declares `size` bytes of content.
     private func header(_ name: String, _ type: UInt8, size: Int) -> [UInt8] {
         var entry = TarEntry(name: Array(name.utf8), kind: .file)
         (entry.mode, entry.size) = (0o644, Int64(size))
@@ -28,7 +28,7 @@ internal import Transfer
         pax(TarWriter.record(Array(key.utf8), Array(value.utf8)))
     }
 
-    /// The members of an archive, without their content.
+    /// Reads the entries of an archive, without their content.
     private func members(_ archive: [UInt8]) throws -> [TarEntry] {
         var reader = TarReader(ArchiveStream(ArchiveBytes(archive), maximum: 1 << 30))
         var members: [TarEntry] = []
@@ -36,7 +36,7 @@ internal import Transfer
         return members
     }
 
-    @Test func `times that no clock shows are refused`() {
+    @Test func `out-of-range timestamps are rejected`() {
         for text in ["-9223372036854775808", "-9223372036854775808.5", "9223372036854775807", "\(1 << 55)"] {
             #expect(TarReader.time(text) == nil, "\(text)")
             #expect(throws: ArchiveError.self, "\(text)") { try members(pax("mtime", text) + file([1])) }
@@ -48,24 +48,24 @@ internal import Transfer
     @Test(arguments: [
         "5 ab=", "6 ab=c", "7 ab=cd", "4 a\n", "0 a=b\n", "-6 a=b\n", "99999999999 a=b\n", "7 a=b\n", "a=b\n",
     ])
-    func `a pax record that does not end where it says is refused`(record: String) {
+    func `a PAX record with a wrong length is rejected`(record: String) {
         #expect(throws: ArchiveError.self) { try members(pax(Array(record.utf8)) + file([1])) }
     }
 
     @Test(arguments: ["9223372036854775807", "1125899906842625", "-1"])
-    func `a file of a size that no file has is refused`(size: String) {
+    func `an out-of-range file size is rejected`(size: String) {
         #expect(throws: ArchiveError.self) { try members(pax("size", size) + file([1])) }
     }
 
-    /// As lchown(2) takes them: -1 leaves the owner, which is root.
-    @Test func `a negative id is one of the highest, and -1 is no owner`() throws {
+    /// As in lchown(2), -1 keeps the current owner, which is root.
+    @Test func `negative ids wrap to high ids, and -1 means no owner`() throws {
         for (text, id) in [("-1", UInt32(0)), ("-2", 4_294_967_294), ("4294967294", 4_294_967_294)] {
             let member = try #require(try members(pax("uid", text) + file([1])).first)
             #expect(member.uid == id, "\(text)")
         }
     }
 
-    @Test func `numbers beyond their type are refused`() {
+    @Test func `numbers that overflow their type are rejected`() {
         for key in ["uid", "gid"] {
             for number in ["4294967296", "-2147483649", "x"] {
                 #expect(throws: ArchiveError.self, "\(key)=\(number)") { try members(pax(key, number) + file([1])) }
@@ -79,7 +79,7 @@ internal import Transfer
         }
     }
 
-    @Test func `a file that is longer or shorter than its data has a list of extents`() throws {
+    @Test func `a file whose size differs from its data requires an extent list`() throws {
         for size in ["1", "599", "601", "100000"] {
             for key in ["GNU.sparse.realsize", "GNU.sparse.size"] {
                 #expect(throws: ArchiveError.self, "\(key)=\(size)") {
@@ -92,7 +92,7 @@ internal import Transfer
         #expect(sparse.map(\.size) == [2_000])
     }
 
-    @Test func `the extended headers of a member have a limit together, and the next member has its own`() throws {
+    @Test func `the size limit of extended headers applies per entry`() throws {
         let comment = pax("comment", String(repeating: "c", count: 3 << 20))
         #expect(try members(comment + file([1]) + comment + file([2])).map(\.name) == [[102], [102]])
         #expect(throws: ArchiveError.self) { try members(comment + comment + file([1])) }
@@ -100,7 +100,7 @@ internal import Transfer
         #expect(throws: ArchiveError.self) { try members(comment + name + file([1])) }
     }
 
-    @Test func `a number in a list of extents ends after the digits that a number can have`() throws {
+    @Test func `an overlong number in an extent list is rejected`() throws {
         let endless = pax("GNU.sparse.major", "1") + file([UInt8](repeating: UInt8(ascii: "1"), count: 1 << 20))
         let stream = ArchiveStream(ArchiveBytes(endless), maximum: 1 << 30)
         #expect(throws: ArchiveError.self) {
@@ -111,7 +111,7 @@ internal import Transfer
     }
 
     @Test(arguments: UInt64(0)..<12)
-    func `any change behind a right checksum gives members of the size that they tell, or an error`(seed: UInt64) {
+    func `mutated headers with valid checksums yield consistent entries or an error`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         for archive in ArchiveSamples.all() {
             for _ in 0..<20 {

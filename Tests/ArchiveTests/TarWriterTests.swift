@@ -5,7 +5,7 @@ internal import Transfer
 @testable internal import Archive
 
 @Suite struct TarWriterTests {
-    @Test func `headers of layers have the bytes that their diff ids were made of`() {
+    @Test func `layer headers keep the exact bytes that diff ids depend on`() {
         var file = TarEntry(name: Array(("d/" + String(repeating: "n", count: 120)).utf8), kind: .file)
         (file.mode, file.uid, file.gid, file.size) = (0o4755, 70_000_000, 5, 3)
         file.modified = FileTime(seconds: -2, nanoseconds: 750_000_000)
@@ -21,7 +21,7 @@ internal import Transfer
     }
 
     @Test(arguments: [false, true])
-    func `what is written is read`(marksUTF8: Bool) throws {
+    func `written entries are read back unchanged`(marksUTF8: Bool) throws {
         var entry = TarEntry(name: Array("é/\(String(repeating: "x", count: 300))".utf8), kind: .symlink)
         (entry.mode, entry.uid, entry.gid) = (0o777, .max, 1)
         entry.linkName = Array("ü".utf8)
@@ -35,7 +35,7 @@ internal import Transfer
         #expect(try reader.next() == nil)
     }
 
-    @Test func `names beyond ASCII are marked as UTF-8 when asked for`() {
+    @Test func `non-ASCII names are marked as UTF-8 on request`() {
         var entry = TarEntry(name: Array("é".utf8), kind: .file)
         #expect(TarWriter.header(entry).count == TarReader.blockBytes)
         #expect(TarWriter.header(entry, marksUTF8: true).count == 3 * TarReader.blockBytes)

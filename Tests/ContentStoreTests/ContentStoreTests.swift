@@ -4,7 +4,7 @@ internal import OCI
 internal import Synchronization
 internal import Testing
 
-/// A directory that is removed with the test.
+/// A temporary directory that is removed after the test.
 private final class Directory {
     let path: String
     private static let numbers = Atomic<Int>(0)
@@ -18,7 +18,7 @@ private final class Directory {
 }
 
 @Suite struct ContentStoreTests {
-    @Test func `blobs are stored once, read and deleted`() throws {
+    @Test func `a blob can be stored, deduplicated, read and deleted`() throws {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
         let content = (0..<700_000).map { UInt8(truncatingIfNeeded: $0 &* 31) }
@@ -38,7 +38,7 @@ private final class Directory {
         #expect(throws: ContentStoreError.notFound(digest)) { try store.size(of: digest) }
     }
 
-    @Test func `content with another digest is refused`() throws {
+    @Test func `content with an unexpected digest is rejected`() throws {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
         let wrong = Digest.of([1])
@@ -48,14 +48,14 @@ private final class Directory {
         #expect(try store.list().isEmpty)
     }
 
-    @Test func `a blob is not read into memory beyond the limit`() throws {
+    @Test func `a blob above the size limit is not read into memory`() throws {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
         let digest = try store.put([1, 2, 3])
         #expect(throws: ContentStoreError.tooLarge(digest, size: 3, maximum: 2)) { try store.read(digest, maximum: 2) }
     }
 
-    @Test func `partial files are dropped by the writer and at the next start`() throws {
+    @Test func `unfinished writes are removed by the writer and at startup`() throws {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
         do {
@@ -64,14 +64,14 @@ private final class Directory {
             #expect(writer.written == 2)
         }
         #expect(access(directory.path + "/ingest/1", F_OK) != 0)
-        // As a crash leaves it.
+        // Simulate a file left by a crash.
         close(open(directory.path + "/ingest/77", O_CREAT | O_WRONLY, 0o600))
         let next = try ContentStore(root: directory.path)
         #expect(access(directory.path + "/ingest/77", F_OK) != 0)
         #expect(try next.list().isEmpty)
     }
 
-    @Test func `many writers of one blob agree`() async throws {
+    @Test func `concurrent writers of one blob all succeed`() async throws {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
         let content = [UInt8](repeating: 5, count: 100_000)
@@ -92,7 +92,7 @@ private final class Directory {
         #expect(pwrite(file, byte, 1, off_t(offset)) == 1)
     }
 
-    @Test func `a blob that has changed on the disk is told from a whole one, and deleted`() throws {
+    @Test func `a blob corrupted on disk is detected and deleted`() throws {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
         let digest = try store.put([UInt8](repeating: 5, count: 1_300_000))
@@ -107,7 +107,7 @@ private final class Directory {
         try store.delete(reader)
     }
 
-    @Test func `a blob that has come again is not deleted for its damaged predecessor`() throws {
+    @Test func `deleting a damaged blob spares a newer copy of it`() throws {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
         let content = [UInt8](repeating: 5, count: 100)
@@ -120,7 +120,7 @@ private final class Directory {
         #expect(try store.read(digest) == content)
     }
 
-    @Test func `a store that is opened for reading leaves what is being written`() throws {
+    @Test func `opening a store read-only keeps unfinished writes`() throws {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
         let digest = try store.put([1, 2, 3])

@@ -4,7 +4,7 @@ import Testing
 
 @testable import GitSource
 
-/// Builds that want the same repository at once.
+/// Concurrent builds that need the same repository.
 @Suite(.timeLimit(.minutes(1))) struct RepositoryStoreTests {
     private static func with(
         timeout: Duration, _ body: (_ store: RepositoryStore, _ scratch: String) async throws -> Void
@@ -14,7 +14,7 @@ import Testing
         try await body(try RepositoryStore(root: root, timeout: timeout), root + "/scratch")
     }
 
-    /// A fetch that only makes the directory, after `work`.
+    /// Returns a request whose fetch runs `work` and then only creates the directory.
     private static func need(
         showing progress: @escaping @Sendable (String) -> Void = { _ in },
         _ work: @escaping @Sendable () async throws -> Void
@@ -29,7 +29,7 @@ import Testing
             progress: { progress($0.id) })
     }
 
-    @Test func `a build says what it waits for, leaves when it is cancelled, and another one's fetch goes on`()
+    @Test func `a build reports its wait for another fetch, and cancelling it leaves that fetch running`()
         async throws
     {
         try await Self.with(timeout: .seconds(60)) { store, scratch in
@@ -54,7 +54,7 @@ import Testing
         }
     }
 
-    @Test func `who has waited long enough fetches into a repository of its own`() async throws {
+    @Test func `after the wait times out, a build fetches into its own repository`() async throws {
         try await Self.with(timeout: .milliseconds(1)) { store, scratch in
             let (begun, mayEnd) = (Promise<Void>(), Promise<Void>())
             let first = try Self.need {

@@ -2,7 +2,7 @@ import Testing
 
 @testable import GitSource
 
-/// What addresses and attributes of git sources mean, and which are refused.
+/// Parsing and validation of the URLs and attributes of git sources.
 @Suite struct RequestTests {
     static let commit = String(repeating: "a1", count: 20)
 
@@ -11,7 +11,7 @@ import Testing
         ("h/a", "https://h/a", "https", "h"), ("https://user:secret@h/a", "https://h/a", "https", "h"),
         ("ssh://git:secret@h:22/a", "ssh://git@h:22/a", "ssh", "h:22"), ("git@h:a/b.git", "git@h:a/b.git", "ssh", "h"),
     ])
-    func `an address has a place without a password`(
+    func `the displayed URL of a remote omits the password`(
         text: String, shown: String, scheme: String, host: String
     ) throws {
         let remote = try GitRemote(text)
@@ -22,11 +22,11 @@ import Testing
         "file:///etc", "ext::sh -c x", "https://", "https://-oProxyCommand=x/a", "ssh://-oProxyCommand=x/a",
         "-x@h:a", "git@-oProxyCommand=x:a", "git@h:-a", "https://h/a\nb", "https://h/a b", "ftp://h/a",
     ])
-    func `what is no repository, or could be an option, is refused`(text: String) {
+    func `invalid URLs and URLs that could be options are rejected`(text: String) {
         #expect(throws: GitError.self) { try GitRemote(text) }
     }
 
-    @Test func `git gets the node's authorities, and Go's forms of NO_PROXY as host names`() throws {
+    @Test func `git receives the node's CA settings, and Go-style NO_PROXY as host names`() throws {
         let environment = ["NO_PROXY": "*.corp", "SSL_CERT_FILE": "/ca.pem", "SSL_CERT_DIR": "/a:/b", "OTHER": "x"]
         let inside = GitCLI.networkVariables(for: try GitRemote("https://git.corp/a"), in: environment)
         #expect(inside["no_proxy"] == "git.corp,*.corp" && inside["OTHER"] == nil)
@@ -34,7 +34,7 @@ import Testing
         #expect(GitCLI.networkVariables(for: try GitRemote("https://h/a"), in: environment)["no_proxy"] == nil)
     }
 
-    @Test func `a source names its ref and directory`() throws {
+    @Test func `the ref and subdirectory are parsed from the identifier`() throws {
         let request = try GitRequest(
             identifier: "git://h/a.git#v1:x/../sub//./dir",
             attributes: ["git.fullurl": "ssh://git@h/a.git", "git.keepgitdir": "true", "git.mtime": "commit"])
@@ -54,13 +54,13 @@ import Testing
         ("git://h/a", "ssh://git@H.:022/a", "git://h/a"), ("git://h/a", "http://[::1]:80/a", "git://[::1]/a"),
         ("git://h/a", "http://[::1]/a", "git://[::1]/a"), ("git://h/a", "git://%48:9418/a", "git://h/a"),
     ])
-    func `a source has one name, by what is read`(identifier: String, url: String?, name: String) throws {
+    func `equivalent sources have the same canonical identifier`(identifier: String, url: String?, name: String) throws {
         let attributes = url.map { ["git.fullurl": $0] } ?? [:]
         #expect(try GitRequest(identifier: identifier, attributes: attributes).identifier == name)
     }
 
     @Test(arguments: ["--upload-pack=x", "a..b", "a*", "a b", "@{1}", "a~1"])
-    func `a ref is a name and nothing else`(ref: String) {
+    func `a ref with a pattern, range or option is rejected`(ref: String) {
         #expect(throws: GitError.self) { try GitRequest(identifier: "git://h/a#" + ref, attributes: [:]) }
     }
 
@@ -76,7 +76,7 @@ import Testing
         (["git.checkoutbundle": "true", "git.keepgitdir": "true"], "incompatible with git.keepgitdir"),
         (["git.sig.requiresignedtag": "true"], "git.sig.pubkey"),
     ])
-    func `attributes that make no sense are refused by name`(attributes: [String: String], words: String) {
+    func `invalid attributes are rejected with their name`(attributes: [String: String], words: String) {
         let error = #expect(throws: GitError.self) { try GitRequest(identifier: "git://h/a", attributes: attributes) }
         #expect(error?.description.contains(words) == true)
     }

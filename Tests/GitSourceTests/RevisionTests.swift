@@ -2,7 +2,7 @@ import Testing
 
 @testable import GitSource
 
-/// What the lines of `git ls-remote` say of a ref, and what git's objects hold.
+/// Parsing of `git ls-remote` output and of raw git objects.
 @Suite struct RevisionTests {
     private static let hashes = ["1", "2", "3", "4"].map { String(repeating: $0, count: 40) }
     private static let listing = """
@@ -21,7 +21,7 @@ import Testing
             listing: listing, request: GitRequest(identifier: "git://h/a#" + ref, attributes: attributes))
     }
 
-    @Test func `a name means the branch before the tag, and none the default branch`() throws {
+    @Test func `a branch takes precedence over a tag, and an empty ref selects the default branch`() throws {
         #expect(try Self.revision("") == GitRevision(ref: "refs/heads/main", object: Self.hashes[0]))
         #expect(try Self.revision("both") == GitRevision(ref: "refs/heads/both", object: Self.hashes[1]))
         #expect(try Self.revision("refs/tags/both") == GitRevision(ref: "refs/tags/both", object: Self.hashes[2]))
@@ -31,7 +31,7 @@ import Testing
         #expect(error?.description.hasPrefix("repository does not contain ref refs/heads/v1") == true)
     }
 
-    @Test func `a checksum is the beginning of the commit or of its tag`() throws {
+    @Test func `a checksum must be a prefix of the commit or tag id`() throws {
         let tag = try Self.revision("v1")
         try tag.check("")
         try tag.check("3333")
@@ -40,7 +40,7 @@ import Testing
         #expect(error?.description.hasPrefix("expected checksum to match 5, got 3") == true)
     }
 
-    @Test func `trees are the same by commit and remote, and by what is made of them`() throws {
+    @Test func `a checkout's identity depends on the commit, the remote and the options`() throws {
         func identity(_ identifier: String, _ attributes: [String: String] = [:]) throws -> [String] {
             try Self.revision("v1").identity(of: GitRequest(identifier: identifier, attributes: attributes))
         }
@@ -57,7 +57,7 @@ import Testing
         #expect(Set(others + [plain]).count == others.count + 1)
     }
 
-    @Test func `only a home node says which object a source has`() throws {
+    @Test func `only the coordinator can set the resolved object of a source`() throws {
         var attributes = ["peerbuild.git.ref": "x", "peerbuild.git.object": Self.hashes[0], "git.mtime": "commit"]
         GitRevision.store(nil, in: &attributes)
         #expect(attributes == ["git.mtime": "commit"])
@@ -66,7 +66,7 @@ import Testing
         #expect(GitRevision(foundIn: attributes) == revision)
     }
 
-    @Test func `a commit has its time, and its signature apart from what is signed`() {
+    @Test func `a commit yields its time, its signature and the signed content`() {
         let head = "tree \(Self.hashes[0])\nauthor A <a@h> 1 +0000\ncommitter B > C <b@h> 1700000101 +0100\n"
         let message = "\nsubject\n\ngpgsig is no header here\n"
         let signed = GitObject(Array((head + "gpgsig -----BEGIN\n \n abc\n -----END\n" + message).utf8))
@@ -82,7 +82,7 @@ import Testing
         #expect(object.signed.map { String(decoding: $0.content, as: UTF8.self) } == tag)
     }
 
-    @Test func `what git says is lines and counts, however it is cut`() {
+    @Test func `git's output is parsed into lines and progress, however it is split`() {
         let text = "remote: hello\nReceiving objects:  50% (1/2)\rReceiving objects: 100% (2/2), done.\nfatal: gone\n"
         let parts: [GitOutputParser.Part] = [
             .line("remote: hello"), .progress("Receiving objects", current: 1, total: 2),

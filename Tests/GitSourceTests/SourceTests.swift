@@ -7,7 +7,7 @@ import Testing
 
 @testable import GitSource
 
-/// Real repositories, read by the real git over loopback.
+/// Real repositories, read by git over loopback.
 @Suite(.timeLimit(.minutes(2))) struct SourceTests {
     private final class Session: StepSession {
         let secrets: [String: String]
@@ -34,7 +34,7 @@ import Testing
                 forwardAgent: { _, _, body in try await body("/nonexistent") })
         }
 
-        /// The files of a source, by their paths.
+        /// Returns the files of a source, by path.
         func files(
             _ repository: ServedRepository, _ fragment: String = "", _ attributes: [String: String] = [:],
             session: Session = Session()
@@ -71,7 +71,7 @@ import Testing
     }
 
     @Test(arguments: ["sha1", "sha256"])
-    func `branches, tags, commits and directories are read`(objectFormat: String) async throws {
+    func `branches, tags, commits and subdirectories are checked out`(objectFormat: String) async throws {
         try await Self.with(objectFormat: objectFormat) { node, repository in
             let first = try repository.commit(["note": "first", "sub/dir/file": "deep"])
             try repository.git("tag", "-a", "v1", "-m", "v1")
@@ -88,7 +88,7 @@ import Testing
         }
     }
 
-    @Test func `a session sees one commit, and a second fetch asks only for what is new`() async throws {
+    @Test func `a session sees one commit, and a later fetch is incremental`() async throws {
         try await Self.with { node, repository in
             try repository.commit(["note": "first"])
             let session = Session()
@@ -103,7 +103,7 @@ import Testing
         }
     }
 
-    @Test func `only the client's token opens a private repository`() async throws {
+    @Test func `a private repository requires the client's token`() async throws {
         let login = "basic " + Data("x-access-token:secret".utf8).base64EncodedString()
         try await Self.with(admits: { $0.header("Authorization") == login }) { node, repository in
             try repository.commit(["note": "private"])
@@ -114,7 +114,7 @@ import Testing
         }
     }
 
-    @Test func `where submodules may be private, only the same login shares files`() async throws {
+    @Test func `a checkout with possibly private submodules is shared only with equal credentials`() async throws {
         try await Self.with { node, repository in
             let first = try repository.commit([".gitmodules": "[submodule \"s\"]\n\tpath = s\n\turl = ../s.git\n"])
             func identity(_ token: String?, _ more: [String: String] = [:]) async throws -> [String] {
@@ -125,7 +125,7 @@ import Testing
                 return try await node.source.identify(request, context: OperationContext(session: session))
                     .identity(of: request)
             }
-            // So far there is only a list.
+            // So far the commit has only a `.gitmodules` file.
             let listed = [try await identity("a"), try await identity("b")]
             #expect(listed[0] == listed[1])
             try FileManager.default.createDirectory(
@@ -142,7 +142,7 @@ import Testing
         }
     }
 
-    @Test func `submodules that only git can find keep nobody from the repository`() async throws {
+    @Test func `a repository resolves even if its submodules cannot be checked`() async throws {
         try await Self.with { node, repository in
             let first = try repository.commit([".gitmodules": "[submodule \"s\"]\n\tpath = s\n\turl = host:s\n"])
             try FileManager.default.createDirectory(
@@ -160,7 +160,7 @@ import Testing
         }
     }
 
-    @Test func `a git that was killed leaves nothing behind`() async throws {
+    @Test func `the stale files of a killed git are removed before the next fetch`() async throws {
         try await Self.with { node, repository in
             try repository.commit(["note": "first"])
             #expect(try await node.files(repository)["note"] == "first")
@@ -176,7 +176,7 @@ import Testing
         }
     }
 
-    @Test func `a link is no way out of the repository, and hooks and filters do not run`() async throws {
+    @Test func `symbolic links cannot escape the repository, and hooks and filters do not run`() async throws {
         try await Self.with { node, repository in
             try FileManager.default.createSymbolicLink(
                 atPath: repository.directory + "/out", withDestinationPath: "/etc")
@@ -193,7 +193,7 @@ import Testing
         }
     }
 
-    @Test func `a bundle holds the ref, and takes the place of the remote`() async throws {
+    @Test func `a bundle contains the ref and can replace the remote`() async throws {
         try await Self.with { node, repository in
             let commit = try repository.commit(["note": "text"])
             let request = try GitRequest(

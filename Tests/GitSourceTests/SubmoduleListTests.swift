@@ -2,9 +2,9 @@ import Testing
 
 @testable import GitSource
 
-/// Where the submodules of a commit are, as git itself would look for them.
+/// Locating the submodules of a commit in the same way as git.
 @Suite struct SubmoduleListTests {
-    @Test func `a commit has the submodules that its file and its tree name`() throws {
+    @Test func `a submodule must appear in both .gitmodules and the tree`() throws {
         let commit = String(repeating: "a", count: 40)
         let list = SubmoduleList(
             config: "core.x\0submodule.a.b.path\nlib/a\0submodule.a.b.url\n../a.git\0submodule.gone.path\ngone\0"
@@ -19,7 +19,7 @@ import Testing
         }
     }
 
-    @Test func `a list counts only if every work tree has the same`() {
+    @Test func `a .gitmodules file that attributes could alter is not trusted`() {
         #expect(SubmoduleList.isPlain("[submodule \"a\"]\n\tpath = a\n\turl = git@h:u/a-b_c.git\n"))
         for url in ["../ä", "../a$Id$", "../a&b", "../a\\b", "../~a", "../a#b", "../a+b", "../a%20b"] {
             #expect(!SubmoduleList.isPlain("url = " + url))
@@ -31,12 +31,12 @@ import Testing
         ("https://h/org/r.git", "../../o/s", "https://h/o/s"), ("git@h:org/r", "../s", "git@h:org/s"),
         ("git@h:org/r", "../../s", "git@h:s"), ("https://h/r", "https://other/s", "https://other/s"),
     ])
-    func `an address may be relative to the repository's`(base: String, text: String, expected: String) throws {
+    func `a submodule URL may be relative to the repository's URL`(base: String, text: String, expected: String) throws {
         #expect(try GitRemote(base).submodule(at: text).url == expected)
     }
 
     @Test(arguments: ["/etc", "s", "file:///etc", "ext::sh -c x", "../../../s", "host:path"])
-    func `a submodule is neither on this node nor at a host that the address hides`(text: String) throws {
+    func `a submodule URL cannot name a local path or reach another host by a relative path`(text: String) throws {
         let remote = try GitRemote("https://h/org/r")
         #expect(throws: GitError.self) { try remote.submodule(at: text) }
     }

@@ -15,7 +15,7 @@ import Transfer
         var seconds: Int64 = 0
     }
 
-    /// A directory that is gone after the test.
+    /// A temporary directory that is removed after the test.
     private final class Scratch {
         let path = NSTemporaryDirectory() + "peerbuild-images-" + UUID().uuidString
 
@@ -39,7 +39,7 @@ import Transfer
         tar(members.map { ($0.name, $0.mode, $0.seconds, Array($0.text.utf8)) })
     }
 
-    /// An archive with an image of such layers, and an attestation.
+    /// Writes an archive with an image of these layers and an attestation.
     private static func archive(
         _ layers: [[Member]], environment: [String] = [], in scratch: Scratch
     ) throws -> String {
@@ -81,7 +81,7 @@ import Transfer
         return try await StoredImage(in: try LayoutStore(archive: path, into: directory), platform: nil)
     }
 
-    @Test func `files that differ are named with their step; times alone don't count`() async throws {
+    @Test func `differing files are listed with their step, and timestamps alone do not count`() async throws {
         let scratch = try Scratch()
         let base = [Member(name: "bin/sh", text: "shell")]
         let first = try await Self.image(
@@ -114,18 +114,18 @@ import Transfer
             ])
         let same = try await ImageDifference(of: first, and: first)
         #expect(same.isReproduced && same.layers.isEmpty)
-        // Nothing of the archive has left its directory.
+        // The archive wrote nothing outside its directory.
         #expect(!FileManager.default.fileExists(atPath: scratch.path + "/../outside"))
     }
 
-    /// The files of a layer with this archive.
+    /// Reads the files of a layer archive.
     private static func files(_ archive: [UInt8], in scratch: Scratch) throws -> LayerFiles {
         let path = scratch.path + "/" + UUID().uuidString
         try Data(archive).write(to: URL(fileURLWithPath: path))
         return try LayerFiles(archive: path, expecting: Digest.of(archive))
     }
 
-    @Test func `files have their names byte for byte, and each only once`() throws {
+    @Test func `file names are compared byte by byte, and duplicates are rejected`() throws {
         let scratch = try Scratch()
         let names = ["caf\u{E9}", "cafe\u{301}"]
         let files = try Self.files(Self.layer(names.map { Member(name: $0) }), in: scratch)
@@ -137,15 +137,15 @@ import Transfer
         }
     }
 
-    @Test func `holes of any size cost no time`() throws {
+    @Test func `a huge sparse file is rejected without hashing it`() throws {
         let scratch = try Scratch()
         let records = ["GNU.sparse.map=0,0", "GNU.sparse.size=\(LayerFiles.contentBytesMax + 1)"].flatMap { text in
-            // The two digits, the blank and the end of the line count.
+            // The length includes its two digits, the space and the newline.
             Array("\(text.utf8.count + 4) \(text)\n".utf8)
         }
         var extended = Self.tar([("x", 0o644, 0, records)])
         extended.removeLast(TarWriter.endMark.count)
-        // The type of the header, and the sum of its bytes.
+        // Set the header's type and checksum.
         extended[156] = UInt8(ascii: "x")
         extended.replaceSubrange(148..<156, with: Array("        ".utf8))
         let sum = String(extended[..<512].reduce(0) { $0 + Int($1) }, radix: 8)
@@ -158,7 +158,7 @@ import Transfer
         }
     }
 
-    @Test func `an archive that is broken or of another platform is refused by name`() async throws {
+    @Test func `a corrupt archive or a missing platform is reported by name`() async throws {
         let scratch = try Scratch()
         let path = try Self.archive([[Member(name: "a", text: "content of a")]], in: scratch)
         let store = try LayoutStore(archive: path, into: scratch.path + "/x")

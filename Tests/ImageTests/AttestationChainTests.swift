@@ -8,7 +8,7 @@ import Testing
 @testable import Exporters
 @testable import ImageSource
 
-/// What is found of an image's attestations, by a registry that has them.
+/// Fetching an image's attestations from a registry.
 @Suite struct AttestationChainTests {
     private static let bundleType = "application/vnd.dev.sigstore.bundle.v0.3+json"
 
@@ -32,7 +32,7 @@ import Testing
         }
     }
 
-    /// Runs `body` with the name of an image whose tag names `root`; `referrers` is the answer for any subject.
+    /// Runs `body` with the name of an image whose tag points to `root`; `referrers` is returned for any subject.
     private static func withImage(
         _ root: Descriptor, _ documents: Documents, referrers: [UInt8] = [],
         _ body: (Reference, ImageFixture) async throws -> Void
@@ -52,7 +52,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `the chain has index, attestations, signature and the statements that were asked for`() async throws {
+    @Test func `the chain has the index, attestations, signature and requested statements`() async throws {
         var documents = Documents()
         let statements = ["wanted", "other"].map { type in
             documents.add(Array("{\"\(type)\":1}".utf8), "application/json", ["in-toto.io/predicate-type": type])
@@ -86,7 +86,7 @@ import Testing
         }
     }
 
-    @Test func `nothing is attested about an image without an index`() async throws {
+    @Test func `an image without an index has no attestations`() async throws {
         var documents = Documents()
         let image = try documents.addManifest([])
         try await Self.withImage(image, documents) { reference, node in

@@ -7,7 +7,7 @@ import Testing
 @testable import Exporters
 @testable import ImageSource
 
-/// Statements, their manifests and their names, without any image.
+/// Statements, attestation manifests and file names, without an image.
 @Suite struct AttestationDocumentTests {
     private static let image = Descriptor(mediaType: MediaType.ociManifest, digest: Digest.of([1]), size: 7)
 
@@ -17,7 +17,7 @@ import Testing
             predicate: Descriptor(mediaType: "application/json", digest: Digest.of([2]), size: 2), subjects: subjects)
     }
 
-    @Test func `a statement is about what is exported unless it names something else`() {
+    @Test func `a statement's subject defaults to the exported artifact`() {
         let exported = [StatementDraft.Named("one", ["sha256": "aa"]), StatementDraft.Named("two", ["sha256": "aa"])]
         func subjects(_ subjects: [Attestation.Subject]) -> String {
             let text = String(
@@ -36,7 +36,7 @@ import Testing
                 == #"{"name":"_","digest":{"sha256":"a","sha512":"b"}}"#)
     }
 
-    @Test func `an attestation manifest is an artifact that refers to the image, or a plain image`() throws {
+    @Test func `an attestation manifest is an OCI artifact with a subject, or a plain image`() throws {
         struct Manifest: Decodable {
             struct Config: Decodable { var mediaType: String, digest: Digest, data: String? }
             var artifactType: String?
@@ -65,7 +65,7 @@ import Testing
         }
     }
 
-    @Test func `files of statements are named alike in every export, and never lead out of it`() throws {
+    @Test func `attestation file names are consistent and cannot escape the export`() throws {
         let drafts = [Self.draft("provenance.json"), Self.draft("sbom.spdx.json")]
         #expect(
             try StatementFiles.names(drafts, prefix: "x.", suffix: "") == ["x.provenance.json", "x.sbom.spdx.json"])
@@ -85,7 +85,7 @@ import Testing
         #expect(error?.description == "duplicate attestation path name provenance.json")
     }
 
-    @Test func `a bundle's file is read with its subjects, its predicate as it was written`() throws {
+    @Test func `a statement of a bundle keeps its subjects and its exact predicate`() throws {
         let text = #"{"predicateType":"t", "subject":[{"name":"n","digest":{"sha1":"ab"}}], "predicate" : {"a": 1.50}}"#
         let statement = try InTotoStatement(Array(text.utf8), path: "/b/a.json")
         #expect(statement.predicateType == "t")
@@ -100,12 +100,12 @@ import Testing
         ("", "null"), (" [ 1, -0.5e+3 ,\"a b\" ] ", "[1,-0.5e+3,\"a b\"]"), ("01", nil), ("nul", nil), ("1 2", nil),
         ("[1,]", nil), ("{\"a\":}", nil), ("- 1", nil), ("1.", nil), ("\"", nil),
     ])
-    func `a predicate is any JSON value`(text: String, compact: String?) {
+    func `a predicate may be any JSON value`(text: String, compact: String?) {
         let read = try? InTotoStatement.predicate(Array(text.utf8), path: "a")
         #expect(read.map { String(decoding: $0, as: UTF8.self) } == compact)
     }
 
-    @Test func `text that is taken over is indented like its surroundings`() {
+    @Test func `embedded raw JSON is indented like the surrounding document`() {
         let raw = Array(#"{"a":[],"b":{},"c":[1,{"d":"x{,:\"]"}]}"#.utf8)
         let text = String(
             decoding: JSONValue.object([JSONValue.Member("p", .raw(raw))]).indented, as: UTF8.self)

@@ -9,7 +9,7 @@ import Testing
 @testable import Exporters
 @testable import ImageSource
 
-/// Images and trees that are exported with what is stated about them.
+/// Exports of images and files with attestations.
 @Suite struct AttestationExportTests {
     private struct Statement: Decodable {
         struct Subject: Decodable {
@@ -25,7 +25,7 @@ import Testing
         var predicate: Predicate?
     }
 
-    /// A tree of one layer with an SBOM and a statement for stored images only.
+    /// Returns a one-layer result with an SBOM and an inline-only statement.
     private static func input(_ node: ImageFixture, _ attributes: [String: String]) throws -> ExportInput {
         let sbom = Array(#"{"files":[{"fileName":"/app/hello"},{"fileName":"/gone"}],"spdxVersion":"SPDX-2.3"}"#.utf8)
         func blob(_ bytes: [UInt8]) throws -> Descriptor {
@@ -47,7 +47,7 @@ import Testing
         Data(try DockerRegistry.output("/usr/bin/tar", ["-xOf", archive, path]).utf8)
     }
 
-    @Test func `an OCI archive has an index with the image and the statements about it`() async throws {
+    @Test func `an OCI archive has an index with the image and its attestations`() async throws {
         try await ImageFixture.with { node in
             let image = try await node.exporter().assemble(Self.input(node, ["name": "a.b/c:1"]), kind: .oci)
             let sink = MemorySink()
@@ -74,14 +74,14 @@ import Testing
             #expect(attestation.layers[0].annotations == ["in-toto.io/predicate-type": statement.predicateType])
             #expect(statement.subject.map(\.digest) == [["sha256": index.manifests[0].digest.hex]])
             #expect(statement.subject.allSatisfy { $0.name.hasPrefix("pkg:docker/a.b/c@1?platform=") })
-            // Each file is said to be from the layer that brought it.
+            // Each file is annotated with the layer that added it.
             #expect(
                 statement.predicate?.files?.map(\.comment) == ["layerID: \(manifest.layers[0].digest)", nil])
             #expect(image.response["containerimage.config.digest"] == nil)
         }
     }
 
-    @Test func `a statement for stored images alone makes no index in a file, unless that is asked for`() async throws {
+    @Test func `an inline-only statement adds an index to an archive only on request`() async throws {
         try await ImageFixture.with { node in
             var input = try Self.input(node, [:])
             input.items[0].statements.removeFirst()
@@ -97,7 +97,7 @@ import Testing
         }
     }
 
-    @Test func `a tree comes with its statements as files, which name the digests of all others`() async throws {
+    @Test func `a file export includes statements whose subjects are all other files`() async throws {
         try await ImageFixture.with { node in
             let exporter = FilesystemWriter(
                 snapshots: node.snapshots, content: node.content, workDirectory: node.directory + "/work")

@@ -6,7 +6,7 @@ import Testing
 
 @testable import ImageSource
 
-/// Keys and signature were made with gpg for the file `data`.
+/// The keys and the signature were created with gpg for the file `data`.
 @Suite struct DetachedSignatureTests {
     private static func verify(_ text: String, keys: String, signature: String = signature) async throws {
         let path = NSTemporaryDirectory() + "peerbuild-signed-" + UUID().uuidString
@@ -17,13 +17,13 @@ import Testing
         try await check.verify(path, url: "http://host/file")
     }
 
-    @Test func `a file passes with the key that signed it, alone or among others`() async throws {
+    @Test func `a signature verifies with the signer's key, alone or among other keys`() async throws {
         try await Self.verify("data", keys: Self.release)
         try await Self.verify("data", keys: Self.other + "\n" + Self.release)
     }
 
     @Test(arguments: [("data", Self.other), ("date", Self.release)])
-    func `another key or another file is refused`(text: String, keys: String) async throws {
+    func `a signature fails with another key or another file`(text: String, keys: String) async throws {
         let error = await #expect(throws: HTTPSourceError.self) { try await Self.verify(text, keys: keys) }
         #expect(error?.description.hasPrefix("failed to verify pgp signature of http://host/file: gpgv: ") == true)
     }
@@ -32,7 +32,7 @@ import Testing
         ["http.sig.pubkey": Self.release], ["http.sig.signature": Self.signature],
         ["http.sig.pubkey": "no key", "http.sig.signature": Self.signature],
     ])
-    func `half of what a check needs is refused`(attributes: [String: String]) {
+    func `a key without a signature, or a signature without a key, is rejected`(attributes: [String: String]) {
         #expect(throws: HTTPSourceError.self) { try HTTPAttributes(attributes: attributes) }
     }
 

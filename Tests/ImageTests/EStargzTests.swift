@@ -35,12 +35,12 @@ import Testing
             attributes: attributes)
     }
 
-    /// What a shell pipeline prints for the decompressed bytes of a blob from `offset` on.
+    /// Returns the output of a shell pipeline for the decompressed bytes of a blob from `offset`.
     private static func read(_ path: String, from offset: Int, through command: String) throws -> String {
         try DockerRegistry.output("/bin/sh", ["-c", "tail -c +\(offset + 1) \(path) | gzip -dc | \(command)"])
     }
 
-    @Test func `every chunk can be read and verified by itself`() async throws {
+    @Test func `every chunk can be read and verified independently`() async throws {
         try await ImageFixture.with { node in
             let large = Data(repeating: 7, count: 4 << 20) + Data("tail".utf8)
             let work = try node.snapshots.prepare(over: .scratch)
@@ -75,7 +75,7 @@ import Testing
         }
     }
 
-    @Test func `an estargz base image has the same tree, and keeps its annotations unless it is converted`()
+    @Test func `an estargz base image unpacks to the same tree and keeps its annotations unless converted`()
         async throws
     {
         let registry = try await DockerRegistry.start()

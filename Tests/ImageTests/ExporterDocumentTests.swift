@@ -21,7 +21,7 @@ import ContentStore
         try JSONDecoder().decode(ImageConfig.self, from: Data(bytes)).history ?? []
     }
 
-    @Test func `unknown members of a config stay, sorted and compact, numbers as they were written`() throws {
+    @Test func `unknown config fields are preserved, sorted and compact, with numbers as written`() throws {
         let config =
             #"{ "os":"linux", "zz": [1, 2.50, {"b":1 ,"a":"<x>"}], "architecture" : "amd64", "config":{"Cmd":["a b"]}}"#
         let patched = try Self.patch(1).apply(to: Array(config.utf8))
@@ -33,14 +33,14 @@ import ContentStore
                 + #""zz":[1,2.50,{"b":1,"a":"\u003cx\u003e"}]}"#)
     }
 
-    @Test func `an inline cache is text in text`() throws {
+    @Test func `an inline cache is stored as a Base64 string`() throws {
         var patch = Self.patch(0)
         patch.inlineCache = Array("[{}]".utf8)
         let config = try patch.apply(to: nil).bytes
         #expect(String(decoding: config, as: UTF8.self).contains(#""moby.buildkit.cache.v0":"W3t9XQ==""#))
     }
 
-    @Test func `entries for layers get the layers' times and the others the next one's`() throws {
+    @Test func `history entries get the time of their layer, or of the next entry`() throws {
         let config =
             #"{"os":"linux","architecture":"amd64","history":[{"created_by":"ENV","empty_layer":true},{"created_by":"COPY"},{"created_by":"RUN"},{"created_by":"CMD","empty_layer":true}]}"#
         let patched = try Self.patch(2).apply(to: Array(config.utf8))
@@ -52,14 +52,14 @@ import ContentStore
         #expect(patched.created == "2024-01-02T00:00:00Z")
     }
 
-    @Test func `instructions without a layer are marked, but none of the base image`() throws {
+    @Test func `surplus history entries are marked empty, except those of the base image`() throws {
         let config =
             #"{"os":"linux","architecture":"amd64","history":[{"created_by":"base"},{"created_by":"RUN true"},{"created_by":"COPY"}]}"#
         let history = try Self.history(Self.patch(2, base: 1).apply(to: Array(config.utf8)).bytes)
         #expect(history.map { $0.emptyLayer == true } == [false, true, false])
     }
 
-    @Test func `layers without an entry get one`() throws {
+    @Test func `layers without a history entry get one`() throws {
         let history = try Self.history(
             Self.patch(3).apply(
                 to: Array(#"{"os":"linux","architecture":"amd64","history":[{"created_by":"x"}]}"#.utf8)
@@ -67,7 +67,7 @@ import ContentStore
         #expect(history.filter { $0.emptyLayer != true }.count == 3)
     }
 
-    @Test func `an epoch leaves the times of the base image, as they are in its own config`() throws {
+    @Test func `an epoch preserves the timestamps of the base image`() throws {
         let base = #"{"created":"2031-01-01T00:00:00Z","created_by":"base"}"#
         let config =
             #"{"os":"linux","architecture":"amd64","created":"2032-01-01T01:00:00+02:00","history":[\#(base),{"created_by":"RUN"},"#
@@ -87,11 +87,11 @@ import ContentStore
             (#"{"architecture":"amd64"}"#, "invalid image config for export: missing os"),
             (#"{"os":"linux"}"#, "invalid image config for export: missing architecture"),
         ])
-    func `a config that fits no platform is refused`(config: String, reason: String) {
+    func `a config without a platform is rejected`(config: String, reason: String) {
         #expect { try Self.patch(0).apply(to: Array(config.utf8)) } throws: { "\($0)" == reason }
     }
 
-    @Test func `an epoch is the latest time of a config`() throws {
+    @Test func `an epoch clamps the timestamps of a config`() throws {
         let config =
             #"{"os":"linux","architecture":"amd64","history":[{"created":"2001-01-01T00:00:00Z","created_by":"a"},{"created_by":"b"}]}"#
         let patched = try Self.patch(2, epoch: "2010-01-01T00:00:00Z").apply(to: Array(config.utf8))
@@ -99,7 +99,7 @@ import ContentStore
         #expect(patched.created == "2010-01-01T00:00:00Z")
     }
 
-    @Test func `a result without config gets a minimal one`() throws {
+    @Test func `a result without a config gets a minimal one`() throws {
         let patched = try Self.patch(1).apply(to: nil)
         let config = try JSONDecoder().decode(ImageConfig.self, from: Data(patched.bytes))
         #expect(config.platform == Self.platform)
@@ -108,11 +108,11 @@ import ContentStore
     }
 
     @Test(arguments: ["", "[]", "{", #"{"a":}"#, #"{"a" 1}"#, #"{"a":1}x"#, String(repeating: "[", count: 10_000)])
-    func `what is no JSON object is refused`(text: String) {
+    func `a config that is not a JSON object is rejected`(text: String) {
         #expect(throws: ExportError.self) { try Self.patch(0).apply(to: Array(text.utf8)) }
     }
 
-    @Test func `the platforms of a result keep their order and the version of their system`() throws {
+    @Test func `the platforms of a result keep their order and OS version`() throws {
         func platforms(_ text: String) throws -> ResultPlatforms {
             try ResultPlatforms(["refs.platforms": Array(text.utf8)])
         }
@@ -136,7 +136,7 @@ import ContentStore
         #expect(try ResultPlatforms([:]).mismatch(requested: nil, isMultiPlatform: false) == nil)
     }
 
-    @Test func `annotations go to their place, those of a platform win`() throws {
+    @Test func `annotations reach their target, and platform-specific ones take precedence`() throws {
         let input = ExportInput(
             items: [], metadata: ["annotation.org.x": Array("frontend".utf8), "annotation.keep": Array("1".utf8)],
             attributes: [
@@ -187,12 +187,12 @@ import ContentStore
         #expect([UInt8](unpacked) == input)
     }
 
-    /// zlib's decoder with a gzip frame, as Python's `zlib.decompress`, reads one member only, and checks sum and length.
+    /// Python's `zlib.decompress` with a gzip wrapper reads only one member, and verifies its checksum and length.
     @Test(arguments: [0, 1, 6, 9], [0, 1 << 20, 9 << 20 + 1])
-    func `sections that are compressed at once make one gzip member, however the input is cut`(
+    func `sections compressed in parallel form one gzip member, however the input is split`(
         level: Int, count: Int
     ) throws {
-        // Real code and text, so that sections end at any bit.
+        // Real code and text make sections end at arbitrary bit positions.
         let program = try FileHandle(forReadingFrom: URL(fileURLWithPath: "/proc/self/exe"))
         defer { try? program.close() }
         let input = [UInt8](try program.read(upToCount: level == 9 ? min(count, 2 << 20) : count) ?? Data())
@@ -222,7 +222,7 @@ import ContentStore
     }
 
     @Test(arguments: [("compression", "nydus"), ("compression-level", "99"), ("compression-level", "x")])
-    func `a compression that does not exist is refused with what to write`(name: String, value: String) {
+    func `an unknown compression is rejected with the valid choices`(name: String, value: String) {
         #expect(throws: ExportError.self) { try LayerCompression(attributes: [name: value]) }
     }
 }

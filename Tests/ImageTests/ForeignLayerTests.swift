@@ -6,7 +6,7 @@ import ContentStore
 @testable import Exporters
 @testable import ImageSource
 
-/// Layers that registries may not distribute.
+/// Non-distributable layers.
 @Suite struct ForeignLayerTests {
     private static func blob(_ mediaType: String, urls: [String]) -> Descriptor {
         var blob = Descriptor(mediaType: mediaType, digest: Digest.of("layer".utf8), size: 5)
@@ -22,7 +22,7 @@ import ContentStore
                 MediaType.ociLayerGzip
             ),
         ])
-    func `a foreign layer stays one only if that is asked for`(
+    func `a foreign layer stays foreign only with prefer-nondist-layers`(
         type: String, usesOCITypes: Bool, foreign: String, plain: String
     ) async throws {
         try await ImageFixture.with { node in
@@ -42,13 +42,13 @@ import ContentStore
                 #expect(packed.blob.urls == (keepsForeignLayers ? ["https://vendor.example/layer"] : nil))
                 #expect(packed.blob.annotations == nil)
                 #expect(ForeignLayer.isType(packed.blob.mediaType) == keepsForeignLayers)
-                // Either way the blob can be fetched when it is needed.
+                // In both cases the blob can be fetched on demand.
                 #expect(packed.origins.map(\.urls) == [["https://vendor.example/layer"]])
             }
         }
     }
 
-    @Test func `only a few web addresses are kept`() {
+    @Test func `only a limited number of HTTP URLs is kept`() {
         let long = "https://vendor.example/" + String(repeating: "a", count: 4096)
         var blob = Self.blob(
             MediaType.dockerForeignLayer, urls: ["file:///etc/passwd", "https://a/b c", long, "http://a/b"])

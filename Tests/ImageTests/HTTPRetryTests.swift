@@ -8,13 +8,13 @@ import Testing
 @testable import Exporters
 @testable import ImageSource
 
-/// Servers of downloads that are busy for a moment.
+/// Download servers that fail temporarily.
 @Suite struct HTTPRetryTests {
     @Test(arguments: [
         LoopbackHTTPServer.Response(503, headers: [("Retry-After", "0")]), .init(500),
         .init(200, body: Array("broken".utf8), cutAfter: 2),
     ])
-    func `a download comes with the second answer`(first: LoopbackHTTPServer.Response) async throws {
+    func `a download succeeds on retry after a temporary failure`(first: LoopbackHTTPServer.Response) async throws {
         let asked = Mutex(0)
         let server = try await LoopbackHTTPServer.start { _ in
             let isFirst = asked.withLock { asked in

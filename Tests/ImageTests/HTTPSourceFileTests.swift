@@ -16,7 +16,7 @@ import Testing
             (nil, "inline; filename=dir/", "https://h/x", "x"), (nil, "inline", "https://h/my%20img.jpg", "my img.jpg"),
             (nil, nil, "https://h", "download"), (nil, nil, "https://h/a/", "a"),
         ] as [(String?, String?, String, String)])
-    func `a downloaded file has a plain name`(attribute: String?, disposition: String?, url: String, expected: String) {
+    func `the name of a downloaded file is sanitised`(attribute: String?, disposition: String?, url: String, expected: String) {
         #expect(HTTPFile.name(attribute: attribute, disposition: disposition, url: url) == expected)
     }
 
@@ -24,18 +24,18 @@ import Testing
         arguments: [
             ("0640", 0o640), ("0o640", 0o640), ("416", 0o640), ("0x1A0", 0o640), ("0", 0o600), (nil, 0o600),
         ] as [(String?, UInt32)])
-    func `permissions are read as Go writes numbers`(text: String?, expected: UInt32) throws {
+    func `permissions are parsed in Go's number syntax`(text: String?, expected: UInt32) throws {
         let attributes = try HTTPAttributes(attributes: text.map { ["http.perm": $0] } ?? [:])
         #expect(attributes.mode == expected)
     }
 
     @Test(arguments: [("http.perm", "0o10000"), ("http.perm", "0888"), ("http.uid", "-1"), ("http.gid", "staff")])
-    func `a number that makes no sense is refused with its name`(name: String, value: String) {
+    func `an invalid number is rejected with its attribute's name`(name: String, value: String) {
         let error = #expect(throws: HTTPSourceError.self) { try HTTPAttributes(attributes: [name: value]) }
         #expect(error?.description.contains("\(name)=\(value)") == true)
     }
 
-    @Test func `a definition sets what is accepted and who asks, and no other header`() throws {
+    @Test func `a definition may set only the Accept and User-Agent headers`() throws {
         let attributes = try HTTPAttributes(attributes: [
             "http.header.Accept": "text/x", "http.header.user-agent": "me", "http.header.range": "bytes=1-",
         ])

@@ -33,7 +33,7 @@ import Testing
     private static let file = LoopbackHTTPServer.Response(
         200, headers: [("ETag", "\"1\""), ("Last-Modified", "Sun, 06 Nov 1994 08:49:37 GMT")], body: Array("data".utf8))
 
-    @Test func `a file is downloaded once, then only validated, and lies in the tree as asked`() async throws {
+    @Test func `a file is downloaded once, then revalidated, and gets the requested metadata`() async throws {
         try await Self.withSource { request in
             request.header("If-None-Match") == "\"1\"" ? LoopbackHTTPServer.Response(304) : Self.file
         } _: { server, node, source in
@@ -62,7 +62,7 @@ import Testing
         }
     }
 
-    @Test func `a wrong checksum is refused, a right one that is here asks nobody`() async throws {
+    @Test func `a wrong checksum is rejected, and a cached matching one needs no request`() async throws {
         try await Self.withSource { _ in
             Self.file
         } _: { server, _, source in
@@ -78,7 +78,7 @@ import Testing
         }
     }
 
-    @Test func `a file is hashed with what a signature adds to it`() async throws {
+    @Test func `a file is hashed with the suffix that a signature requires`() async throws {
         try await Self.withSource { _ in
             Self.file
         } _: { server, _, source in
@@ -89,7 +89,7 @@ import Testing
         }
     }
 
-    @Test func `what an address gave holds for the rest of a session, and only so long`() async throws {
+    @Test func `a resolved URL stays fixed for the rest of the session only`() async throws {
         let count = Mutex(0)
         try await Self.withSource { _ in
             let number = count.withLock { count in
@@ -110,14 +110,14 @@ import Testing
         }
     }
 
-    @Test func `what an address gave to one of those who wait for a file holds for all of them`() async throws {
+    @Test func `sessions that share a download all see the same content`() async throws {
         try await Self.withSource { _ in
             Self.file
         } _: { server, _, source in
             let attributes = try HTTPAttributes(attributes: [:])
             let url = "http://\(server.host)/file"
             let (first, second) = (LoginSession(), LoginSession())
-            // The clients of shared work are one client anew each time.
+            // Shared work is presented as a new session each time.
             for sessions in [[first], [second, first], [second]] {
                 _ = try await source.resolve(
                     url, attributes: attributes, context: OperationContext(session: LoginSession()), sessions: sessions)
@@ -126,7 +126,7 @@ import Testing
         }
     }
 
-    @Test func `a file that is wanted in another way is downloaded anew, but not within a session`() async throws {
+    @Test func `a file with different metadata is downloaded again, except within a session`() async throws {
         try await Self.withSource { _ in
             Self.file
         } _: { server, _, source in
@@ -146,7 +146,7 @@ import Testing
         }
     }
 
-    @Test func `a server that knows no HEAD may say that a file is unchanged when it is asked for it`() async throws {
+    @Test func `a server without HEAD support is revalidated by a conditional GET`() async throws {
         try await Self.withSource { request in
             if request.method == "HEAD" { return LoopbackHTTPServer.Response(405) }
             return request.header("If-None-Match") == "\"1\"" ? LoopbackHTTPServer.Response(304) : Self.file
@@ -162,7 +162,7 @@ import Testing
         }
     }
 
-    @Test func `a definition that names a checksum is told it back, and nobody is asked`() async throws {
+    @Test func `a preview with a checksum returns it without a request`() async throws {
         try await Self.withSource { _ in
             Self.file
         } _: { server, _, source in
@@ -178,7 +178,7 @@ import Testing
         }
     }
 
-    @Test func `a named secret that the client lacks is told by its name`() async throws {
+    @Test func `a missing auth secret is reported by name`() async throws {
         try await Self.withSource { _ in
             Self.file
         } _: { server, _, source in
@@ -193,7 +193,7 @@ import Testing
         }
     }
 
-    @Test func `a file behind a login is not given to a build without it, even if it knows the digest`() async throws {
+    @Test func `an authenticated download is not shared with a build that only knows its digest`() async throws {
         try await Self.withSource { request in
             request.header("Authorization") == "Bearer word" ? Self.file : LoopbackHTTPServer.Response(401)
         } _: { server, _, source in
@@ -222,7 +222,7 @@ import Testing
         func hasSSHAgent(_ id: String) async throws -> Bool { false }
     }
 
-    @Test func `a missing file is told with address and status`() async throws {
+    @Test func `a missing file is reported with its URL and status`() async throws {
         try await Self.withSource { _ in
             LoopbackHTTPServer.Response(404)
         } _: { server, _, source in

@@ -11,7 +11,7 @@ import Snapshots
 @testable import Exporters
 @testable import ImageSource
 
-/// One node's stores in a temporary directory, and base images made of this machine's busybox.
+/// One node's stores in a temporary directory, and base images built from this machine's busybox.
 final class ImageFixture: Sendable {
     let directory: String
     let content: ContentStore
@@ -54,7 +54,7 @@ final class ImageFixture: Sendable {
         ImageWriter(loader: loader, registry: registry, credentials: AnonymousCredentials(), blobFetcher: fetcher)
     }
 
-    /// Pushes an image of two layers: busybox with its links, then a file that replaces and one that deletes.
+    /// Pushes a two-layer image: busybox with its links, then a layer that replaces one file and deletes another.
     func pushBase(to name: String) async throws -> BaseImage {
         let lower = try tar("lower") { root in
             try FileManager.default.createDirectory(atPath: root + "/bin", withIntermediateDirectories: true)
@@ -117,7 +117,7 @@ final class ImageFixture: Sendable {
             "/usr/bin/tar",
             ["-C", root, "--sort=name", "--mtime=@1500000000", "--owner=0", "--group=0", "-cf", archive, "."])
         let plain = [UInt8](try Data(contentsOf: URL(fileURLWithPath: archive)))
-        // Another level than ours, so that a compressed copy of our own would differ.
+        // Use a different level than the exporter's, so that recompressing would change the digest.
         _ = try DockerRegistry.output("/usr/bin/gzip", ["-1", "-n", "-k", archive])
         let packed = [UInt8](try Data(contentsOf: URL(fileURLWithPath: archive + ".gz")))
         return Layer(
@@ -126,7 +126,7 @@ final class ImageFixture: Sendable {
             diffID: Digest.of(plain), bytes: packed)
     }
 
-    /// `chain` with one more layer, in which `/app/hello` is new.
+    /// Returns `chain` with another layer that adds `/app/hello`.
     func addingLayer(to chain: LayerChain, text: String = "hello") throws -> LayerChain {
         let work = try snapshots.prepare(over: chain)
         let directory = work.path + "/app"

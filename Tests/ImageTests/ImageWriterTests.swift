@@ -22,7 +22,7 @@ import Testing
             metadata: ["frontend.note": Array("n".utf8), "other": [1]], attributes: attributes)
     }
 
-    /// A node with a pulled base image and one layer over it.
+    /// Runs `body` with a node that has a pulled base image and one layer on top.
     private static func withImage(
         _ body: (DockerRegistry, ImageFixture, ImageFixture.BaseImage, LayerChain) async throws -> Void
     ) async throws {
@@ -35,10 +35,10 @@ import Testing
         }
     }
 
-    @Test func `a pushed image is pulled elsewhere with the same tree, its base blobs byte for byte`() async throws {
+    @Test func `a pushed image pulls to the same tree on another node, with unchanged base blobs`() async throws {
         try await Self.withImage { registry, node, base, chain in
             let name = "\(registry.host)/app:1"
-            // The blobs of the base image need not be here: the registry has them.
+            // The base image's blobs need not be local, because the registry has them.
             for layer in base.layers { try node.content.delete(layer.digest) }
             let response = try await node.exporter().exportImage(
                 Self.input(chain, base: base.config, ["name": name + ",\(registry.host)/other/app:2", "push": "true"]))
@@ -84,7 +84,7 @@ import Testing
         }
     }
 
-    @Test func `with rewrite-timestamp no file of this build is newer than the epoch, and the base image stays`()
+    @Test func `rewrite-timestamp clamps the build's file times to the epoch and keeps the base layers`()
         async throws
     {
         try await Self.withImage { registry, node, base, chain in
@@ -98,14 +98,14 @@ import Testing
             try Data(node.content.read(layer.digest)).write(to: URL(fileURLWithPath: file))
             let listing = try DockerRegistry.output("/usr/bin/tar", ["--full-time", "--utc", "-tvf", file])
             #expect(listing.split(separator: "\n").allSatisfy { $0.contains("1970-01-01 00:16:40") }, "\(listing)")
-            // Without the base image all of it is the build's.
+            // Without a base config, all layers count as the build's own.
             let whole = try await node.exporter().assemble(Self.input(chain, base: nil, attributes), kind: .oci)
             #expect(Set(whole.parts[0].layers.map(\.digest)).isDisjoint(with: base.layers.map(\.digest)))
             #expect(whole.created == "1970-01-01T00:16:40Z")
         }
     }
 
-    @Test func `an image was created when its last step ended`() async throws {
+    @Test func `an image's creation time is the end of its last step`() async throws {
         try await Self.withImage { registry, node, base, chain in
             var chain = chain
             chain.layers[chain.layers.count - 1].created = 1_800_000_000_250_000_000
@@ -114,7 +114,7 @@ import Testing
         }
     }
 
-    @Test func `platforms that share a directory may not overwrite each other's files`() async throws {
+    @Test func `platforms that share a directory cannot overwrite each other's files`() async throws {
         try await Self.withImage { registry, node, base, chain in
             let exporter = FilesystemWriter(
                 snapshots: node.snapshots, content: node.content, workDirectory: node.directory + "/work")
@@ -190,7 +190,7 @@ import Testing
         }
     }
 
-    @Test func `content of tar=false arrives with documents last`() async throws {
+    @Test func `with tar=false, manifests are written after the blobs`() async throws {
         try await Self.withImage { registry, node, base, chain in
             let exporter = node.exporter()
             let image = try await exporter.assemble(Self.input(chain, base: base.config, [:]), kind: .oci)
@@ -203,7 +203,7 @@ import Testing
         }
     }
 
-    @Test func `several platforms make an index, which docker refuses`() async throws {
+    @Test func `several platforms produce an index, which the docker exporter rejects`() async throws {
         try await Self.withImage { registry, node, base, chain in
             var input = Self.input(chain, base: base.config, ["name": "\(registry.host)/multi:1", "push": "true"])
             var second = input.items[0]
@@ -223,7 +223,7 @@ import Testing
         }
     }
 
-    @Test func `base blobs that no peer has come from their registry`() async throws {
+    @Test func `base blobs that no peer has are pulled from their registry`() async throws {
         try await Self.withImage { registry, node, base, chain in
             for layer in base.layers { try node.content.delete(layer.digest) }
             let exporter = node.exporter(fetcher: { _ in false })
@@ -233,7 +233,7 @@ import Testing
         }
     }
 
-    @Test func `a push to a registry that is not there names image and registry`() async throws {
+    @Test func `a push to an unreachable registry names the image and the registry`() async throws {
         try await Self.withImage { registry, node, base, chain in
             let name = "127.0.0.1:\(try DockerRegistry.freePort())/app:1"
             let error = await #expect(throws: ExportError.self) {
@@ -244,7 +244,7 @@ import Testing
         }
     }
 
-    @Test func `a tree is exported as an archive and as a directory`() async throws {
+    @Test func `files are exported as an archive and as a directory`() async throws {
         try await Self.withImage { registry, node, base, chain in
             let exporter = FilesystemWriter(
                 snapshots: node.snapshots, content: node.content, workDirectory: node.directory + "/work")

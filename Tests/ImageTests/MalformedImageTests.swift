@@ -5,7 +5,7 @@ import Testing
 @testable import Exporters
 @testable import ImageSource
 
-/// Documents that one tool reads so and another otherwise, and numbers that nothing has.
+/// Ambiguous image documents and invalid numbers.
 @Suite struct MalformedImageTests {
     /// Documents in memory.
     private struct Documents: BlobProvider {
@@ -44,7 +44,7 @@ import Testing
         (#"{"schemaVersion":2,"config":7,"layers":[]}"#, "ImageManifest expected"),
         ("[]", "DocumentKind expected"), ("", "DocumentKind expected"),
     ])
-    func `are refused with image, digest and fault`(text: String, fault: String) async throws {
+    func `a malformed document is rejected with the image, digest and reason`(text: String, fault: String) async throws {
         try await ImageFixture.with { node in
             var documents = Documents()
             let root = documents.add(text)

@@ -6,7 +6,7 @@ import Testing
 
 @testable import Exporters
 
-/// How a provenance learns the blobs of an image's layers.
+/// Adding an image's layer blobs to its provenance.
 @Suite struct ProvenanceLayersTests {
     private struct Layer: Decodable { var digest: Digest }
 
@@ -15,7 +15,7 @@ import Testing
         Descriptor(mediaType: MediaType.ociLayerGzip, digest: Digest.of([$0]), size: 5)
     }
 
-    /// The layers of `predicate` after the blobs were added.
+    /// Returns the layers of `predicate` after the blobs were added.
     private func layers(_ predicate: String, at place: [String]) throws -> [String: [[Digest]]] {
         var text = ProvenanceLayers(chain: chain, blobs: blobs).added(to: Array(predicate.utf8))
         for name in place + ["layers"] { text = try #require(RawJSONObject(text)?.members[name]) }
@@ -24,7 +24,7 @@ import Testing
         }
     }
 
-    @Test func `outputs whose layers are all in the image get their blobs, in both forms`() throws {
+    @Test func `outputs whose layers are all in the image get their blobs, in both SLSA versions`() throws {
         let names = """
             {"step0:0": ["\(Digest.of([1]))"], "step1:0": ["\(Digest.of([1]))", "\(Digest.of([2]))"],
              "step2:0": ["\(Digest.of([3]))"]}
@@ -40,7 +40,7 @@ import Testing
     }
 
     @Test(arguments: ["{}", "[1]", "", #"{"runDetails":{"metadata":{"buildkit_metadata":{"vcs":{}}}}}"#])
-    func `a predicate that names no layers stays as it is`(predicate: String) {
+    func `a predicate without layers is unchanged`(predicate: String) {
         let text = Array(predicate.utf8)
         #expect(ProvenanceLayers(chain: chain, blobs: blobs).added(to: text) == text)
     }

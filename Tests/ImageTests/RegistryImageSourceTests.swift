@@ -15,7 +15,7 @@ import Testing
 @testable import ImageSource
 
 @Suite struct RegistryImageSourceTests {
-    @Test func `a pulled image has its tree, its digests and its blobs' names`() async throws {
+    @Test func `a pulled image has the expected files, digests and blob descriptors`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         try await ImageFixture.with { node in
@@ -44,7 +44,7 @@ import Testing
         }
     }
 
-    @Test func `layers that are here are not pulled again, nor is a known digest resolved`() async throws {
+    @Test func `cached layers are not pulled again, and a known digest is not resolved again`() async throws {
         let registry = try await DockerRegistry.start()
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
@@ -58,7 +58,7 @@ import Testing
         }
     }
 
-    @Test func `a blob or document that is damaged on the disk is fetched again`() async throws {
+    @Test func `a blob or manifest that is damaged on disk is fetched again`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         try await ImageFixture.with { node in
@@ -77,7 +77,7 @@ import Testing
         }
     }
 
-    @Test func `a blob that a mirror has damaged comes from the registry itself`() async throws {
+    @Test func `a blob that a mirror corrupts is pulled from the registry`() async throws {
         let bytes = (0..<100_000).map { UInt8(truncatingIfNeeded: $0 >> 3) }
         let mirror = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(200, body: bytes.reversed())
@@ -98,7 +98,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `an image whose layer is not that of its configuration is refused, and its blob kept`() async throws {
+    @Test func `a layer with the wrong diff id is rejected, and its blob is kept`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         try await ImageFixture.with { node in
@@ -119,7 +119,7 @@ import Testing
         }
     }
 
-    @Test func `peers are asked for blobs before the registry`() async throws {
+    @Test func `blobs are requested from peers before the registry`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         try await ImageFixture.with { node in
@@ -139,7 +139,7 @@ import Testing
         }
     }
 
-    @Test func `a layer limit keeps the first layers and a wrong checksum is refused`() async throws {
+    @Test func `a layer limit keeps the lowest layers, and a wrong checksum is rejected`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         try await ImageFixture.with { node in
@@ -157,7 +157,7 @@ import Testing
         }
     }
 
-    @Test func `a missing image is told as BuildKit tells it`() async throws {
+    @Test func `a missing image is reported with BuildKit's message`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         try await ImageFixture.with { node in

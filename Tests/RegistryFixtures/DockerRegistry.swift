@@ -14,10 +14,10 @@ package final class DockerRegistry: Sendable {
 
     private static let startTimeout = Duration.seconds(20)
 
-    /// Starts the registry; with a password only that user gets in (HTTP Basic).
+    /// Starts the registry; with a password, it admits only that user (HTTP Basic).
     ///
-    /// With a network namespace it listens there, on `address`. With `tls`, a directory of PEM files as `Certificates`
-    /// makes it, it speaks TLS and HTTP/2, and wants a client certificate.
+    /// With a network namespace, it listens on `address` in that namespace. With `tls`, a directory from
+    /// `certificates`, it uses TLS and HTTP/2 and requires a client certificate.
     package static func start(
         user: String? = nil, password: String? = nil, address: String = "127.0.0.1", namespace: String? = nil,
         tls: String? = nil
@@ -48,7 +48,7 @@ package final class DockerRegistry: Sendable {
         let command = inNamespace(namespace, ["/usr/bin/docker-registry", "serve", directory + "/config.yml"])
         process.executableURL = URL(fileURLWithPath: command[0])
         process.arguments = Array(command.dropFirst())
-        // Its access log, one line a request.
+        // The access log, with one line per request.
         let log = directory + "/access.log"
         _ = FileManager.default.createFile(atPath: log, contents: nil)
         process.standardOutput = try FileHandle(forWritingTo: URL(fileURLWithPath: log))
@@ -68,7 +68,7 @@ package final class DockerRegistry: Sendable {
         name.map { ["/usr/bin/nsenter", "--net=/run/netns/\($0)"] + command } ?? command
     }
 
-    /// Makes `ca.pem`, and `server` and `client` certificates with their keys, in a new directory.
+    /// Creates `ca.pem`, and `server` and `client` certificates with their keys, in a new directory.
     package static func certificates() throws -> String {
         let directory = FileManager.default.temporaryDirectory.path + "/peerbuild-tls-" + UUID().uuidString
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
@@ -86,7 +86,7 @@ package final class DockerRegistry: Sendable {
         return directory
     }
 
-    /// Whether the registry can ask for a password on this machine.
+    /// Whether this machine has the tools for password authentication.
     package static var canAuthenticate: Bool { FileManager.default.isExecutableFile(atPath: "/usr/bin/htpasswd") }
 
     private init(host: String, directory: String, process: Process) {
@@ -95,7 +95,7 @@ package final class DockerRegistry: Sendable {
         self.process = process
     }
 
-    /// How often each blob was read, by the registry's own access log; the last lines may come a moment late.
+    /// Counts the reads of each blob in the access log; the latest requests may appear with a short delay.
     package func blobReads() throws -> [String: Int] {
         let log = try String(contentsOfFile: directory + "/access.log", encoding: .utf8)
         var reads: [String: Int] = [:]
@@ -106,14 +106,14 @@ package final class DockerRegistry: Sendable {
         return reads
     }
 
-    /// Ends the registry and keeps its storage and its log.
+    /// Stops the registry and keeps its storage and log.
     package func halt() {
         guard process.isRunning else { return }
         process.terminate()
         process.waitUntilExit()
     }
 
-    /// Ends the registry and removes its storage.
+    /// Stops the registry and removes its storage.
     package func stop() {
         halt()
         try? FileManager.default.removeItem(atPath: directory)
@@ -130,7 +130,7 @@ package final class DockerRegistry: Sendable {
         throw Failure(description: "docker-registry does not listen after \(Self.startTimeout)")
     }
 
-    /// A port that nobody listens on now.
+    /// Returns a currently unused port.
     package static func freePort() throws -> UInt16 {
         let socket = socket(AF_INET, Int32(SOCK_STREAM.rawValue), 0)
         defer { close(socket) }
@@ -164,7 +164,7 @@ package final class DockerRegistry: Sendable {
         return address
     }
 
-    /// Standard output of a program that has to succeed.
+    /// Runs a program that must succeed, and returns its standard output.
     package static func output(_ path: String, _ arguments: [String]) throws -> String {
         let process = Process()
         let pipe = Pipe()

@@ -1,9 +1,10 @@
 internal import Foundation
 internal import Synchronization
 
-/// GitHub's cache service as its clients know it, with the blob storage behind it.
+/// A fake of GitHub's cache service and its blob storage.
 ///
-/// Entries are reserved, uploaded, finished, and never written twice; the newest with a prefix is found.
+/// Entries are reserved, uploaded and finalised, and are never written twice. A lookup returns the newest entry with a
+/// prefix.
 package final class GitHubCacheServer: Sendable {
     package struct Entry {
         package var key: String
@@ -12,11 +13,11 @@ package final class GitHubCacheServer: Sendable {
         var isDone = false
     }
 
-    /// May write the caches of the main branch.
+    /// A token that may write the caches of the main branch.
     package static let token: String = {
         let claims = #"{"ac":"[{\"Scope\":\"refs/heads/main\",\"Permission\":3}]","nbf":1,"exp":4102444800}"#
         let payload = Data(claims.utf8).base64EncodedString().replacing("=", with: "").replacing("+", with: "-")
-        // BuildKit insists on a validity period, and on an algorithm in the header.
+        // BuildKit requires a validity period, and an algorithm in the header.
         return "eyJhbGciOiJIUzI1NiJ9.\(payload.replacing("/", with: "_")).sig"
     }()
 

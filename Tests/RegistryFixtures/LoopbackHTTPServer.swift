@@ -2,7 +2,7 @@ internal import Foundation
 internal import Glibc
 internal import Synchronization
 
-/// A small HTTP/1.1 server on loopback whose answers a closure makes; it remembers what it was asked.
+/// A small HTTP/1.1 server on loopback that gets its responses from a closure and records all requests.
 package final class LoopbackHTTPServer: Sendable {
     package struct Request: Sendable {
         package var method: String
@@ -20,9 +20,9 @@ package final class LoopbackHTTPServer: Sendable {
         package var status: Int
         package var headers: [(String, String)]
         package var body: [UInt8]
-        /// Bytes of the body after which the connection is cut; nil sends all.
+        /// The number of body bytes after which the connection is closed; nil sends all.
         package var cutAfter: Int?
-        /// Bytes of the body after which nothing more is said, and the connection stays; -1 keeps the head back, too.
+        /// The number of body bytes after which the server hangs; -1 also withholds the headers.
         package var silentAfter: Int?
 
         package init(
@@ -51,7 +51,7 @@ package final class LoopbackHTTPServer: Sendable {
     private let answer: @Sendable (Request) -> Response
     private let state = Mutex(State())
 
-    /// Everything asked so far, in order.
+    /// All requests so far, in order.
     package var requests: [Request] { state.withLock(\.requests) }
 
     private init(listener: Int32, port: UInt16, answer: @escaping @Sendable (Request) -> Response) {
@@ -89,7 +89,7 @@ package final class LoopbackHTTPServer: Sendable {
         for connection in connections { shutdown(connection, Int32(SHUT_RDWR)) }
     }
 
-    // MARK: Connections, a thread each
+    // MARK: Connections, one thread each
 
     private func accept() {
         while true {
@@ -126,7 +126,7 @@ package final class LoopbackHTTPServer: Sendable {
 
         init(_ socket: Int32) { self.socket = socket }
 
-        /// The next request; nil at the end.
+        /// Reads the next request; returns nil at the end.
         func request() -> Request? {
             while true {
                 if let end = received.firstRange(of: Array("\r\n\r\n".utf8)) {
@@ -161,7 +161,7 @@ package final class LoopbackHTTPServer: Sendable {
             return true
         }
 
-        /// Sends an answer; false when the connection ends with it.
+        /// Sends a response; returns false if the connection ends with it.
         func send(_ response: Response, isHead: Bool) -> Bool {
             var head = "HTTP/1.1 \(response.status) \(Self.words[response.status] ?? "Status")\r\n"
             for (name, value) in response.headers { head += "\(name): \(value)\r\n" }

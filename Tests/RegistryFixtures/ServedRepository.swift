@@ -1,16 +1,16 @@
 internal import Foundation
 
-/// A git repository in a temporary directory, which a small HTTP server gives out as files.
+/// A git repository in a temporary directory, served over git's dumb HTTP protocol.
 package final class ServedRepository: Sendable {
     package let directory: String
     package let server: LoopbackHTTPServer
 
-    /// The address of the repository.
+    /// The URL of the repository.
     package var url: String { "http://\(server.host)/r.git" }
-    /// The same as a source of a definition.
+    /// The LLB source identifier of the repository.
     package var identifier: String { "git://\(server.host)/r.git" }
 
-    /// Makes an empty repository whose branch is `main`; only requests that `admits` accepts are answered.
+    /// Creates an empty repository with the branch `main`; it serves only requests that `admits` accepts.
     package static func start(
         objectFormat: String = "sha1", admits: @escaping @Sendable (LoopbackHTTPServer.Request) -> Bool = { _ in true }
     ) async throws -> ServedRepository {
@@ -34,7 +34,7 @@ package final class ServedRepository: Sendable {
         self.server = server
     }
 
-    /// Runs git in the repository and gives what it prints, without the last line break.
+    /// Runs git in the repository and returns its output without the final newline.
     @discardableResult
     package func git(_ arguments: String...) throws -> String {
         let settings = ["user.name=test", "user.email=test@localhost", "tag.gpgSign=false", "commit.gpgSign=false"]
@@ -43,7 +43,7 @@ package final class ServedRepository: Sendable {
         return output.trimmingCharacters(in: .newlines)
     }
 
-    /// Commits these files, by their paths, at `time`, in seconds since 1970, and gives the hash.
+    /// Commits files, given by path, at `time` in Unix seconds, and returns the commit id.
     @discardableResult
     package func commit(_ files: [String: String], at time: Int = 1_700_000_101) throws -> String {
         for (path, text) in files {
@@ -64,10 +64,10 @@ package final class ServedRepository: Sendable {
         return try git("rev-parse", "HEAD")
     }
 
-    /// Makes what was changed visible to those who only read files.
+    /// Updates the index files that the dumb protocol needs.
     package func publish() throws { try git("update-server-info") }
 
-    /// Ends the server and removes the repository.
+    /// Stops the server and removes the repository.
     package func stop() async throws {
         try await server.stop()
         try FileManager.default.removeItem(atPath: directory)

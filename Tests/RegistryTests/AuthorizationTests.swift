@@ -7,7 +7,7 @@ import Synchronization
 import Testing
 
 @Suite struct AuthorizationTests {
-    /// A registry that wants a bearer token from its own token server.
+    /// Starts a registry that requires a bearer token from its own token server.
     private static func tokenRegistry() async throws -> (server: LoopbackHTTPServer, body: [UInt8]) {
         let body = Array("private".utf8)
         let realm = Mutex("")
@@ -42,7 +42,7 @@ import Testing
     }
 
     @Test(arguments: [RegistryCredentials(username: "me", secret: "secret"), RegistryCredentials(username: "", secret: "id/token")])
-    func `a token is fetched once a scope and used for every request`(login: RegistryCredentials) async throws {
+    func `a token is fetched once per scope and reused for every request`(login: RegistryCredentials) async throws {
         let (server, body) = try await Self.tokenRegistry()
         let client = RegistryFixture.client()
         let asked = Mutex<[String]>([])
@@ -63,7 +63,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a refused login is told with the token server's words and the remedy`() async throws {
+    @Test func `rejected credentials are reported with the token server's message and a remedy`() async throws {
         let (server, body) = try await Self.tokenRegistry()
         let client = RegistryFixture.client()
         let credentials = ClosureCredentials { _ in RegistryCredentials(username: "me", secret: "wrong") }
@@ -78,7 +78,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a challenge of an unknown kind is sent no login`() async throws {
+    @Test func `credentials are not sent for an unknown challenge scheme`() async throws {
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(401, headers: [("WWW-Authenticate", "Digest realm=x")])
         }
@@ -94,7 +94,7 @@ import Testing
     }
 
     @Test(.enabled(if: DockerRegistry.canAuthenticate, "htpasswd is not installed"))
-    func `a real registry with Basic authentication accepts the right password only`() async throws {
+    func `a real registry with Basic authentication accepts only the right password`() async throws {
         let registry = try await DockerRegistry.start(user: "me", password: "secret")
         defer { registry.stop() }
         let client = RegistryFixture.client()

@@ -39,12 +39,12 @@ import Testing
         ("windows(10.0.17763)/amd64", ["windows(10.0.20348.5)/amd64"]),
         ("windows(10.0.26200)/amd64", ["windows(10.0.20348.5)/amd64"]),
     ])
-    func `what cannot run is not chosen`(wanted: String, offered: [String]) throws {
+    func `a platform that cannot run is not chosen`(wanted: String, offered: [String]) throws {
         let platform = try #require(Platform(wanted))
         #expect(Self.index(offered).manifest(for: platform) == nil)
     }
 
-    @Test func `a manifest without platform is the last choice and an attestation none`() throws {
+    @Test func `a manifest without a platform is the last choice, and an attestation is never chosen`() throws {
         let platform = try #require(Platform("linux/amd64"))
         #expect(Self.index([nil, "linux/amd64"]).manifest(for: platform)?.digest == Digest.of([1]))
         var index = Self.index([nil])

@@ -5,7 +5,7 @@ import Registry
 import RegistryFixtures
 import Testing
 
-/// A client with short waits, and what tests push.
+/// A client with short timeouts, and content for tests to push.
 struct RegistryFixture {
     static func client(
         _ hosts: [String: RegistryHostConfiguration] = [:], answerTimeout: Duration = .seconds(30),
@@ -38,7 +38,7 @@ struct RegistryFixture {
         Descriptor(mediaType: type, digest: Digest.of(bytes), size: Int64(bytes.count))
     }
 
-    /// Manifest JSON of an image with that config and layer.
+    /// Returns the manifest JSON of an image with this config and layer.
     static func manifest(config: Descriptor, layer: Descriptor) -> [UInt8] {
         let text = """
             {"schemaVersion":2,"mediaType":"\(MediaType.ociManifest)","config":{"mediaType":"\(MediaType.ociConfig)",\

@@ -60,7 +60,7 @@ import Testing
             blobTimeout: .seconds(30))
         try await Self.repository(committing, client).upload(Self.blob) { BlobSource(Self.bytes) }
         try await Self.repository(fetching, client).download(Self.blob) { _ in }
-        // Also as a mirror: the registry behind it is not asked.
+        // The same holds for a mirror: the registry behind it is not queried.
         try await Self.repository(committing, client).download(Self.blob) { _ in }
         #expect(committing.requests.map(\.method) == ["HEAD", "POST", "PUT"])
         client.shutdown()
@@ -78,7 +78,7 @@ import Testing
         for server in [mirror, server] { try await server.stop() }
     }
 
-    @Test func `an immutable tag accepts its own manifest again, also after a lost response, and no other`()
+    @Test func `an immutable tag accepts only its own manifest again, even after a lost response`()
         async throws
     {
         let stored = Mutex<Digest?>(nil)

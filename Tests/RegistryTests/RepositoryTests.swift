@@ -6,7 +6,7 @@ import RegistryFixtures
 import Testing
 
 @Suite struct RepositoryTests {
-    @Test func `what is pushed to a real registry is pulled back equal`() async throws {
+    @Test func `content pushed to a real registry is pulled back unchanged`() async throws {
         try await RegistryFixture.withRegistry { registry, client in
             let layer = (0..<3_000_000).map { UInt8(truncatingIfNeeded: $0 &* 31 ^ $0 >> 7) }
             let config = Array(#"{"os":"linux"}"#.utf8)
@@ -33,7 +33,7 @@ import Testing
         }
     }
 
-    @Test func `a blob of another repository of the same registry is mounted, not sent`() async throws {
+    @Test func `a blob from another repository of the same registry is mounted instead of uploaded`() async throws {
         try await RegistryFixture.withRegistry { registry, client in
             let bytes = Array("shared layer".utf8)
             let blob = RegistryFixture.blob(bytes)
@@ -51,7 +51,7 @@ import Testing
         }
     }
 
-    @Test func `a missing tag is told with image, host and status`() async throws {
+    @Test func `a missing tag is reported with the image, host and status`() async throws {
         try await RegistryFixture.withRegistry { registry, client in
             let reference = try Reference(parsing: "\(registry.host)/nothing:here")
             let repository = client.repository(of: reference, credentials: AnonymousCredentials())
@@ -62,7 +62,7 @@ import Testing
         }
     }
 
-    @Test func `a port where nobody listens is told as connection refused`() async throws {
+    @Test func `a closed port is reported as connection refused`() async throws {
         let port = try DockerRegistry.freePort()
         let client = RegistryFixture.client()
         let reference = try Reference(parsing: "127.0.0.1:\(port)/app:1")
@@ -74,7 +74,7 @@ import Testing
         client.shutdown()
     }
 
-    @Test func `a registry without TLS that is spoken to with TLS is told as such`() async throws {
+    @Test func `a TLS connection to a plain HTTP registry is reported as a TLS error`() async throws {
         try await RegistryFixture.withRegistry { registry, other in
             let client = RegistryFixture.client([registry.host: RegistryHostConfiguration(http: false)])
             let reference = try Reference(parsing: "\(registry.host)/app:1")
@@ -86,7 +86,7 @@ import Testing
         }
     }
 
-    @Test func `an insecure access falls back to plain HTTP`() async throws {
+    @Test func `insecure access falls back to plain HTTP`() async throws {
         try await RegistryFixture.withRegistry { registry, other in
             let client = RegistryFixture.client([registry.host: RegistryHostConfiguration(http: false)])
             let bytes = Array("x".utf8)
@@ -114,7 +114,7 @@ import Testing
         }
     }
 
-    @Test func `mirrors are asked first and a mirror that lacks the image is passed over`() async throws {
+    @Test func `mirrors are tried first, and a mirror without the image is skipped`() async throws {
         try await RegistryFixture.withRegistry { registry, plain in
             let bytes = Array("mirrored".utf8)
             let blob = RegistryFixture.blob(bytes)
@@ -134,7 +134,7 @@ import Testing
     }
 
     @Test(arguments: [nil, 40_000] as [Int?])
-    func `wrong bytes of a mirror are read anew from the registry, and the mirror is told of`(
+    func `a corrupt blob from a mirror is downloaded from the registry, and the mirror is reported`(
         cutAfter: Int?
     )
         async throws
@@ -161,7 +161,7 @@ import Testing
         #expect(mirror.requests.count == 1)
         #expect(server.requests.last?.header("Range") == nil)
 
-        // Without the registry its mirror's fault is part of the message.
+        // If the registry is down too, the message includes the mirror's error.
         try await server.stop()
         let error = await #expect(throws: RegistryError.self) { try await repository.download(blob) { _ in } }
         #expect(error?.description.contains("cannot reach \(server.host)") == true)
@@ -170,7 +170,7 @@ import Testing
         try await mirror.stop()
     }
 
-    @Test func `a broken download goes on at the byte where it broke`() async throws {
+    @Test func `an interrupted download resumes at the same offset`() async throws {
         let bytes = (0..<100_000).map { UInt8(truncatingIfNeeded: $0) }
         let server = try await LoopbackHTTPServer.start { request in
             guard let range = request.header("Range"), let start = Int(range.dropFirst(6).dropLast()) else {
@@ -185,14 +185,14 @@ import Testing
         try await repository.download(RegistryFixture.blob(bytes)) { await pieces.add($0) }
         #expect(await pieces.bytes == bytes)
         #expect(server.requests.count == 2)
-        // How much of the first answer came through is the kernel's business.
+        // The kernel determines how much of the first response arrived.
         let range = try #require(server.requests.last?.header("Range"))
         #expect((1...40_000).contains(Int(range.dropFirst("bytes=".count).dropLast()) ?? 0))
         client.shutdown()
         try await server.stop()
     }
 
-    @Test func `a layer that its registry may not have comes from where its descriptor says, without the login`()
+    @Test func `a foreign layer is downloaded from its descriptor's URL, without credentials`()
         async throws
     {
         let bytes = Array("foreign".utf8)
@@ -219,7 +219,7 @@ import Testing
         try await elsewhere.stop()
     }
 
-    @Test func `a registry with a certificate of its own authority is spoken to as a named client`() async throws {
+    @Test func `a registry with a private CA is accessed with a client certificate`() async throws {
         let files = try DockerRegistry.certificates()
         defer { try? FileManager.default.removeItem(atPath: files) }
         let registry = try await DockerRegistry.start(tls: files)
@@ -255,7 +255,7 @@ import Testing
         }
     }
 
-    @Test func `bytes with another digest are refused`() async throws {
+    @Test func `a blob with the wrong digest is rejected`() async throws {
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(200, body: Array("evil".utf8))
         }
@@ -271,7 +271,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a server error is tried again, with a bound, and its words are passed on`() async throws {
+    @Test func `a server error is retried a bounded number of times, and its message is reported`() async throws {
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(
                 503, headers: [("Content-Type", "application/json")],

@@ -4,7 +4,7 @@ import RegistryFixtures
 import Synchronization
 import Testing
 
-/// A registry, token server or mirror that accepts connections and then says nothing.
+/// A registry, token server or mirror that accepts connections and then hangs.
 @Suite struct SilenceTests {
     private static let blob = RegistryFixture.blob(Array("layer".utf8))
 
@@ -13,7 +13,7 @@ import Testing
     }
 
     @Test(arguments: [-1, 3])
-    func `is given up after two tries with a clear word, before its answer and within`(silentAfter: Int) async throws {
+    func `a registry that hangs before or during a response times out twice`(silentAfter: Int) async throws {
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(200, body: Array("layer".utf8), silentAfter: silentAfter)
         }
@@ -31,7 +31,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `is named when it is the token server`() async throws {
+    @Test func `a token server that hangs is named in the error`() async throws {
         let tokens = try await LoopbackHTTPServer.start { _ in LoopbackHTTPServer.Response(200, silentAfter: -1) }
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(401, headers: [("WWW-Authenticate", "Bearer realm=\"http://\(tokens.host)/\"")])
@@ -47,7 +47,7 @@ import Testing
         try await tokens.stop()
     }
 
-    @Test func `is passed over when it is a mirror`() async throws {
+    @Test func `a mirror that hangs is skipped`() async throws {
         let mirror = try await LoopbackHTTPServer.start { _ in LoopbackHTTPServer.Response(200, silentAfter: -1) }
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(200, body: Array("layer".utf8))

@@ -46,7 +46,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a revoked token is replaced, and a registry that rejects all tokens is not asked forever`() async throws
+    @Test func `a revoked token is replaced, and retries end if the registry rejects all tokens`() async throws
     {
         let issued = Mutex(0)
         let valid = Mutex(1)
@@ -85,7 +85,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `after a redirect the other registry gets its own credentials only`() async throws {
+    @Test func `after a redirect, the other registry receives only its own credentials`() async throws {
         let other = try await LoopbackHTTPServer.start { request in
             if request.target.hasPrefix("/token") { return Self.token("other") }
             return request.header("Authorization") == "Bearer other"
@@ -105,7 +105,7 @@ import Testing
     }
 
     @Test(arguments: ["401", "403", "unreachable"])
-    func `the client's token is used when the node gets none that works, and counts as credentials`(
+    func `the client's token is used if the node's is rejected, and counts as credentials`(
         failure: String
     ) async throws {
         let realm = failure == "unreachable" ? "http://127.0.0.1:\(try DockerRegistry.freePort())/" : nil

@@ -26,7 +26,7 @@ internal import Transfer
         fclose(file)
     }
 
-    /// A member of an archive, as hostile as wanted.
+    /// Returns an archive entry, which may be malicious.
     private func member(
         _ name: String, _ type: TarEntry.Kind, link: String = "", content: [UInt8] = [],
         device: (UInt32, UInt32) = (0, 0),
@@ -41,7 +41,7 @@ internal import Transfer
     }
 
     @Test(arguments: ["gnu", "pax", "ustar"], ["", "gzip", "zstd"])
-    func `archives of GNU tar are read`(format: String, compression: String) async throws {
+    func `archives written by GNU tar are imported`(format: String, compression: String) async throws {
         let store = try TestStore()
         let path = store.root
         let long = String(repeating: "d/", count: 60) + String(repeating: "n", count: 90)
@@ -70,9 +70,9 @@ internal import Transfer
     @Test(arguments: [
         "gnu", "pax --sparse-version=0.0", "pax --sparse-version=0.1", "pax --sparse-version=1.0",
     ])
-    func `all forms of sparse files that GNU tar has are read`(form: String) async throws {
+    func `all of GNU tar's sparse formats are imported`(form: String) async throws {
         let store = try TestStore()
-        // 50 extents: the old form has four in the header and 21 in each block behind it.
+        // 50 extents: the old format has four in the header and 21 in each following block.
         shell(
             """
             cd \(store.root); truncate -s 4M s
@@ -84,7 +84,7 @@ internal import Transfer
         #expect(output("cmp \(store.root)/s \(view.path)/s && echo same") == "same\n")
     }
 
-    @Test func `a file's last name says its owner, mode and time`() async throws {
+    @Test func `the last hard link of a file determines its owner, mode and time`() async throws {
         let store = try TestStore()
         let attribute = ExtendedAttribute(name: Array("user.k".utf8), value: Array("v".utf8))
         var first = TarEntry(name: Array("a".utf8), kind: .file)
@@ -96,21 +96,21 @@ internal import Transfer
         let archive = TarWriter.header(first) + TarWriter.header(second) + TarWriter.endMark
         let layer = try await store.archives.importLayer(tar: Bytes(archive))
         let view = try store.snapshots.view(of: LayerChain([layer]))
-        // So do containerd 1.6.20 and buildah 1.28.2; umoci 0.4.7 and GNU tar 1.34 keep what the first name says.
+        // containerd 1.6.20 and buildah 1.28.2 do the same; umoci 0.4.7 and GNU tar 1.34 use the first name's header.
         #expect(output("cd \(view.path); stat -c '%a %u:%g %Y %h' a b") == "640 8:9 10 2\n640 8:9 10 2\n")
         #expect(output("getfattr --only-values -n user.k \(view.path)/b") == "v")
     }
 
-    @Test func `an archive may end with its last file's content`() async throws {
+    @Test func `an archive may end without padding after its last file`() async throws {
         let store = try TestStore()
-        // As `umoci insert` 0.4.7 writes layers: neither padding nor end mark. containerd and podman take them.
+        // `umoci insert` 0.4.7 writes layers without padding and end marker. containerd and podman accept them.
         let archive = member("f", .file, content: Array("text".utf8)).prefix(516)
         let layer = try await store.archives.importLayer(tar: Bytes(Array(archive)))
         let view = try store.snapshots.view(of: LayerChain([layer]))
         #expect(output("cat \(view.path)/f") == "text")
     }
 
-    @Test func `user attributes of what cannot have any are passed over`() async throws {
+    @Test func `user attributes are skipped on file types that cannot have them`() async throws {
         let store = try TestStore()
         let attribute = ExtendedAttribute(name: Array("user.k".utf8), value: Array("v".utf8))
         let archive =
@@ -120,7 +120,7 @@ internal import Transfer
         #expect(try store.snapshots.manifest(of: layer.id).entries.map(\.attributes) == [[], []])
     }
 
-    @Test func `our archives are read by tar and umoci`() throws {
+    @Test func `exported archives are read by tar and umoci`() throws {
         let store = try TestStore()
         let chain = try tortureChain(store)
         writeFile(store.root + "/0.tar", try store.exported(chain.layers[0].id))
@@ -128,7 +128,7 @@ internal import Transfer
         shell(
             "cd \(store.root); tar tvf 1.tar > list; grep -q '\\.wh\\.old' list; grep -q 'opaque/.wh.2' list; ! grep -q .wh..wh..opq list"
         )
-        // GNU tar: the lower layer has nothing that only OCI knows.
+        // GNU tar can extract the lower layer, which uses no OCI-specific features.
         shell("mkdir \(store.root)/x; tar --xattrs --xattrs-include='*' -xpf \(store.root)/0.tar -C \(store.root)/x")
         let base = LayerChain([chain.layers[0]])
         expectSame(treeDump(store.root + "/x"), try store.dump(base))
@@ -144,7 +144,7 @@ internal import Transfer
         #expect(names(store.root + "/bundle/rootfs") == names(view.path))
     }
 
-    @Test func `parents that are missing look as they do below, and links may lead there`() async throws {
+    @Test func `omitted parents are inherited from lower layers, including symbolic links`() async throws {
         let store = try TestStore()
         let base = try store.layer("mkdir -m 1777 tmp; mkdir -p usr/lib; ln -s usr/lib lib; echo 1 > f; chown 5:6 f")
         let archive =
@@ -157,7 +157,7 @@ internal import Transfer
                 == "1777 directory\n777 symbolic link\nB1\n5:6\n")
     }
 
-    @Test func `links in an archive cannot lead out of it`() async throws {
+    @Test func `links in an archive cannot escape the layer`() async throws {
         let store = try TestStore()
         let archive =
             member("evil", .symlink, link: "/etc") + member("evil/peerbuild-escaped", .file, content: [1])
@@ -169,7 +169,7 @@ internal import Transfer
         #expect(names.sorted() == ["etc", "etc/peerbuild-escaped", "evil", "peerbuild-escaped", "up"])
     }
 
-    @Test func `hostile archives are refused and leave nothing`() async throws {
+    @Test func `malicious archives are rejected and leave no files`() async throws {
         let store = try TestStore()
         let redirect = ExtendedAttribute(name: Array("trusted.overlay.redirect".utf8), value: Array("/etc".utf8))
         let hostile: [(String, [UInt8])] = [
@@ -198,14 +198,14 @@ internal import Transfer
         }
         #expect(try store.snapshots.list().isEmpty)
         #expect(output("ls \(store.root)/store/staging") == "")
-        // overlayfs' own attributes are dropped.
+        // overlayfs attributes are dropped.
         let layer = try await store.archives.importLayer(
             tar: Bytes(member("d", .file, attributes: [redirect]) + TarWriter.endMark))
         #expect(try store.snapshots.manifest(of: layer.id).entries[0].attributes.isEmpty)
     }
 
     @Test(arguments: UInt64(0)..<200)
-    func `flipped bits and cuts never do more than fail`(seed: UInt64) async throws {
+    func `bit flips and truncation cause errors, never crashes`(seed: UInt64) async throws {
         var random = SplitMix64(seed: seed)
         let store = try TestStore()
         var archive = member("d", .directory) + member("d/f", .file, content: Array(repeating: 3, count: 700))
@@ -220,17 +220,17 @@ internal import Transfer
         #expect(output("ls \(store.root)/store/staging") == "")
     }
 
-    @Test func `whiteouts meet names and opaque directories as OCI has it`() async throws {
+    @Test func `whiteouts and opaque directories follow the OCI specification`() async throws {
         let store = try TestStore()
         let base = try store.layer("mkdir d e; echo 1 > d/a; echo 2 > e/b; echo 3 > f")
-        // In any order; a whiteout beside a directory of its name replaces it.
+        // The order does not matter; a whiteout beside a directory of the same name replaces the lower one.
         let archive =
             member("d/new", .file) + member(".wh.d", .file) + member("e/x", .file) + member("e/.wh..wh..opq", .file)
             + member("e/.wh.b", .file) + member(".wh.f", .file) + member(".wh..wh.plnk", .directory) + TarWriter.endMark
         let layer = try await store.archives.importLayer(tar: Bytes(archive), over: base)
         let view = try store.snapshots.view(of: base.appending(layer))
         #expect(output("cd \(view.path); find . -mindepth 1 | sort") == "./d\n./d/new\n./e\n./e/x\n")
-        // Said one by one, as the layer may be put on another tree.
+        // Deletions are listed individually, because the layer may be applied to another tree.
         let entries = try store.snapshots.manifest(of: layer.id).entries
         #expect(!entries.contains { $0.kind == .directory(isOpaque: true) })
         #expect(entries.filter(\.isWhiteout).map(\.displayPath) == ["/d/a", "/e/b", "/f"])

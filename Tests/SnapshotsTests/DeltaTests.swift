@@ -6,7 +6,7 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// A layer that changed in many small places comes by what is new of its chunks.
+/// Delta transfers of layers that changed in many small places.
 @Suite struct DeltaTests {
     private struct Versions {
         let holder: TestStore
@@ -15,7 +15,8 @@ internal import Transfer
         let new: LayerChain
     }
 
-    /// 16 MB, and the same with 4 KiB changed in every 400 KB, a file moved by some bytes, and a new one.
+    /// Creates a 16 MB layer, and a version with 4 KiB changed every 400 KB, a file shifted by a few bytes, and a new
+    /// file.
     private func versions(holderHasOld: Bool = false) async throws -> Versions {
         let (holder, puller) = (try TestStore(), try TestStore())
         let old = try holder.layer(
@@ -40,21 +41,21 @@ internal import Transfer
     }
 
     @Test(arguments: [false, true])
-    func `small changes all over a layer cost little more than themselves`(holderHasOld: Bool) async throws {
+    func `scattered small changes transfer little more than their own size`(holderHasOld: Bool) async throws {
         let versions = try await versions(holderHasOld: holderHasOld)
         let layer = versions.new.layers[0].id
         let tally = PullTally()
         try await versions.puller.puller.pull(
             layer, from: [memoryHolder(1, layer, versions.holder.snapshots)], observer: tally.observer)
         expectSame(try versions.puller.dump(versions.new), try versions.holder.dump(versions.new))
-        // 30 stretches of 4 KiB and 21 of some bytes, each with a piece on either side, and the new file.
+        // 30 ranges of 4 KiB and 21 of a few bytes, each with a piece on either side, plus the new file.
         #expect(tally.values.content < 50_000 + 30 * 10_000 + 21 * 8_000, "\(tally.values)")
         #expect(tally.values.content + tally.values.deduplicated == 16_450_005, "\(tally.values)")
         #expect(tally.values.liars.isEmpty && tally.values.failed.isEmpty)
     }
 
     @Test(arguments: [false, true])
-    func `a part of a layer comes by what is new of it`(holderHasOld: Bool) async throws {
+    func `a partial pull transfers only the changed pieces`(holderHasOld: Bool) async throws {
         let versions = try await versions(holderHasOld: holderHasOld)
         let whole = try versions.holder.snapshots.manifest(of: versions.new.layers[0].id)
         let footprint = try #require(try TreeFootprint(of: [ContentSelector(path: "/d")], in: [whole]))
@@ -67,10 +68,10 @@ internal import Transfer
     }
 
     @Test(arguments: [false, true])
-    func `old files that are damaged cost their chunks, nothing else`(holderHasOld: Bool) async throws {
+    func `damaged base files only cause their chunks to be transferred in full`(holderHasOld: Bool) async throws {
         let versions = try await versions(holderHasOld: holderHasOld)
         let layer = versions.new.layers[0].id
-        // The lengths stay: pieces of what is read now are asked for, or do not fit.
+        // The lengths are unchanged, so pieces of the damaged data are either requested or fail to match.
         shell(
             """
             cd \(versions.puller.snapshots.contentPath(of: versions.old.layers[0].id))
@@ -83,9 +84,9 @@ internal import Transfer
         #expect(tally.values.liars.isEmpty)
     }
 
-    /// A release changes a byte in every 64 of a library, so that no piece stays equal, and the library's name.
+    /// The new release changes the library's name and one byte in every 64, so that no piece stays equal.
     @Test(arguments: ["", "a damaged patch", "a holder that knows no patches"])
-    func `a new release of a program costs a fraction of it, also under a new name`(fault: String) async throws {
+    func `a new release of a binary transfers a fraction of its size, even if renamed`(fault: String) async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let old = try holder.layer(
             """
@@ -112,8 +113,8 @@ internal import Transfer
         if fault.isEmpty { #expect(tally.values.wire < 1_500_000, "\(tally.values)") }
     }
 
-    /// The end of the new file lies megabytes behind the end of the old one.
-    @Test func `a program that has grown all over costs a fraction of it`() async throws {
+    /// The new file is megabytes longer than the old one.
+    @Test func `a binary that has grown throughout transfers a fraction of its size`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let old = try holder.layer("seq 9999 > LICENSE; head -c 4500000 /dev/urandom | base64 -w 500 > program")
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
@@ -126,13 +127,13 @@ internal import Transfer
     }
 
     @Test(arguments: ["outline", "pieces", "nothing"])
-    func `a holder that lies about pieces, or does not know them, gives the layer by whole chunks`(
+    func `a pull falls back to whole chunks if a holder sends wrong outlines or none`(
         what: String
     ) async throws {
         let versions = try await versions()
         let layer = versions.new.layers[0].id
         let tally = PullTally()
-        // Only while outlines are exchanged.
+        // Tamper only while outlines are exchanged.
         let outlines = Counter()
         let holder = memoryHolder(1, layer, versions.holder.snapshots) { message in
             guard let decoded = try? TransferMessage(decoding: message) else { return message }
@@ -141,7 +142,7 @@ internal import Transfer
                 outlines.value.add(1, ordering: .relaxed)
                 if what == "nothing" { return nil }
                 guard what == "outline" else { return message }
-                // The first piece is said to be the second.
+                // Give the first piece the key of the second.
                 pieces[0] = ChunkOutline.Piece(length: pieces[0].length, key: pieces[1].key)
                 return TransferMessage.outline(request: request, pieces).encoded()
             case .pack(let pack)

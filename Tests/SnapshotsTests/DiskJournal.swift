@@ -5,19 +5,19 @@ internal import Synchronization
 
 @testable internal import Snapshots
 
-/// Watches the calls that make things durable, and says what a power cut at any of them would leave that must not be.
+/// Records the system calls that make data durable, and reports states that a power failure must not leave.
 ///
-/// A name may reach the disk at any moment after its rename, content only by fsync or syncfs: so when a name appears, what
-/// is behind it has to be on the disk, or a mark has to be there that says that it is not.
+/// A name may reach the disk at any time after its rename, but content only through fsync or syncfs. So when a name
+/// appears, its content must be on disk, or a marker must say that it is not.
 final class DiskJournal: Sendable {
     private struct State {
-        /// When each file was last changed, by inode, as of its fsync, or of a syncfs.
+        /// The change time of each file at its last fsync or syncfs, by inode.
         var synced: [ino_t: [Int]] = [:]
-        /// Names in a directory, by inode, as of the same.
+        /// The names in each directory at its last fsync or syncfs, by inode.
         var listed: [ino_t: Set<String>] = [:]
-        /// What appeared and whose name is not known to be on the disk, by its directory.
+        /// The new names that are not known to be on disk, by directory.
         var unsafeNames: [String: Set<String>] = [:]
-        /// Layers that appeared with a mark, and that no syncfs has come after.
+        /// The layers that were published with a marker and not yet covered by a syncfs.
         var marked: Set<String> = []
         var faults: [String] = []
         var renames = 0
@@ -28,9 +28,9 @@ final class DiskJournal: Sendable {
 
     var faults: [String] { state.withLock { $0.faults } }
     var renames: Int { state.withLock { $0.renames } }
-    /// Marks that were taken away.
+    /// The number of markers that were removed.
     var marksTaken: Int { state.withLock { $0.marksTaken } }
-    /// Names that a power cut now could take away again.
+    /// The names that a power failure could still lose.
     var unsafeNames: Set<String> { state.withLock { $0.unsafeNames.values.reduce(into: []) { $0.formUnion($1) } } }
 
     var calls: DiskCalls {
@@ -42,8 +42,8 @@ final class DiskJournal: Sendable {
             return result
         }
         calls.syncFileSystem = { descriptor in
-            // As it is before: what changes meanwhile may be left out. The kernel's times of changes cannot be compared
-            // with any clock, some are finer than its tick.
+            // Record the state before the sync, which may miss concurrent changes. The kernel's change times cannot be
+            // compared with a clock, because some are finer than its tick.
             let paths = Self.all(below: Self.directory(of: descriptor))
             var whole = State()
             for path in paths { Self.note(path, &whole) }
@@ -98,7 +98,7 @@ final class DiskJournal: Sendable {
         String(decoding: link("/proc/self/fd/\(descriptor)"), as: UTF8.self)
     }
 
-    /// What a descriptor names, or what that lies in.
+    /// Returns the directory that a descriptor refers to, or that contains its file.
     private static func directory(of descriptor: Int32) -> String {
         var status = stat()
         let path = path(of: descriptor)
@@ -119,12 +119,12 @@ final class DiskJournal: Sendable {
         }
     }
 
-    /// Whether the file or directory is on the disk as it is now.
+    /// Whether the current state of a file or directory is on disk.
     private static func isSynced(_ path: String, _ state: State) -> Bool {
         var status = stat()
         guard lstat(path, &status) == 0 else { return false }
         let kind = status.st_mode & S_IFMT
-        // What has no content of its own is on the disk with its directory.
+        // Entries without content become durable with their directory.
         guard kind == S_IFREG || kind == S_IFDIR else { return true }
         if kind == S_IFDIR { return state.listed[status.st_ino] == Set(entries(of: path)) }
         return state.synced[status.st_ino] == changed(status)

@@ -6,7 +6,7 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Large layers from peers are in use before they are on the disk.
+/// Large pulled layers, which are used before they are synced.
 @Suite struct DurabilityTests {
     private func pulled(files: Int) async throws -> (holder: TestStore, puller: TestStore, layer: Digest) {
         let (holder, puller) = (try TestStore(), try TestStore())
@@ -32,10 +32,10 @@ internal import Transfer
         return path
     }
 
-    @Test func `a layer that the same kernel still has is written back and not read again`() async throws {
+    @Test func `without a reboot, an unsynced layer is synced but not verified again`() async throws {
         let (_, puller, layer) = try await pulled(files: 40)
         _ = mark(layer, in: puller, "cat /proc/sys/kernel/random/boot_id")
-        // It would be noticed if the layer were read.
+        // Verification would detect this change.
         shell("echo other > \(puller.snapshots.contentPath(of: layer))/f7")
         let again = try SnapshotStore(root: puller.root + "/store")
         #expect(again.contains(layer))
@@ -43,7 +43,7 @@ internal import Transfer
         #expect(again.contains(layer))
     }
 
-    @Test func `after a power cut a whole layer stays, and a torn one is pulled to its end`() async throws {
+    @Test func `after a power failure, an intact layer is kept and a torn one is pulled again`() async throws {
         let (holder, puller, layer) = try await pulled(files: 40)
         _ = mark(layer, in: puller, "echo another-boot")
         let whole = try SnapshotStore(root: puller.root + "/store")
@@ -61,7 +61,7 @@ internal import Transfer
         try await becomesDurable(torn)
     }
 
-    @Test func `a mark is there before a large layer, and a small layer needs none`() async throws {
+    @Test func `a large layer is marked before it is published, and a small layer needs no marker`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         for (files, isMarked) in [(40, true), (3, false)] {
             let chain = try holder.layer("for i in $(seq \(files)); do echo $i > f$i; done")

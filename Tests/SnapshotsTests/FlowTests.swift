@@ -8,27 +8,27 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Holders that serve others first, and peers that keep each other waiting.
+/// Busy holders, and peers that stall.
 @Suite struct FlowTests {
-    /// Of pullers: short, and long beside the pulse of `BusyHolder`.
+    /// The pullers' timeouts: short, but much longer than the interval between `BusyHolder`'s notices.
     private static let limits: TransferLimits = {
         var limits = TransferLimits()
         limits.silence = .seconds(1)
         return limits
     }()
-    /// Of holders.
+    /// The holders' timeouts.
     private static let hasty: TransferLimits = {
         var limits = TransferLimits()
         limits.servedIdle = .milliseconds(50)
         return limits
     }()
 
-    /// A layer of 1 MiB in four requests of one length: files of one chunk each, which do not compress.
+    /// Creates a 1 MiB layer of incompressible single-chunk files, which is pulled in four equal requests.
     private func evenLayer(_ store: TestStore) throws -> LayerChain {
         try store.layer("i=0; while [ $i -lt 16 ]; do head -c 65536 /dev/urandom > $i; i=$((i + 1)); done")
     }
 
-    @Test func `pulls wait for their turn for longer than a silence may last`() async throws {
+    @Test func `pulls wait for a busy holder beyond the idle timeout`() async throws {
         let holder = try TestStore()
         let chain = try evenLayer(holder)
         let layer = chain.layers[0].id
@@ -42,14 +42,14 @@ internal import Transfer
                 }
             }
             group.addTask { try await busy.release(after: Self.limits.silence * 3 / 2, streams: 2) }
-            // The first failure ends the others.
+            // The first failure cancels the other tasks.
             for try await _ in group {}
         }
         for puller in pullers { expectSame(try puller.dump(chain), try holder.dump(chain)) }
         #expect(tally.values.failed.isEmpty && tally.values.liars.isEmpty)
     }
 
-    @Test func `a holder that has stopped saying that it is busy is given up`() async throws {
+    @Test func `a holder that stops sending busy notices times out`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore(transferLimits: Self.limits))
         let layer = try evenLayer(holder).layers[0].id
         let frozen = LayerHolder(id: 1) {
@@ -65,12 +65,12 @@ internal import Transfer
         #expect(tally.values.failed == [1] && tally.values.liars.isEmpty)
     }
 
-    @Test func `another holder is asked while one is busy`() async throws {
+    @Test func `another holder is used while one is busy`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore(transferLimits: Self.limits))
         let chain = try evenLayer(holder)
         let layer = chain.layers[0].id
         let tally = PullTally()
-        // Never released: what it was asked for comes from the other one.
+        // This holder is never released, so its share comes from the other one.
         let busy = BusyHolder(layer, holder.snapshots)
         try await puller.puller.pull(
             layer, from: [busy.holder(1), memoryHolder(2, layer, holder.snapshots)], observer: tally.observer)
@@ -78,7 +78,7 @@ internal import Transfer
         #expect(tally.values.given == [2: 1 << 20] && tally.values.failed.isEmpty && tally.values.liars.isEmpty)
     }
 
-    @Test func `the only holder that sends one pack again and again is named`() async throws {
+    @Test func `a sole holder that keeps repeating one pack is reported`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore(transferLimits: Self.limits))
         let layer = try evenLayer(holder).layers[0].id
         let tally = PullTally()
@@ -94,7 +94,7 @@ internal import Transfer
         #expect(tally.values.liars == [1])
     }
 
-    @Test func `a busy word behind an answer is a breach of the rules`() async throws {
+    @Test func `a busy notice after a reply is a protocol violation`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore(transferLimits: Self.limits))
         let layer = try evenLayer(holder).layers[0].id
         let tally = PullTally()
@@ -110,7 +110,7 @@ internal import Transfer
         #expect(tally.values.liars == [1])
     }
 
-    @Test func `a puller that asks for nothing is served no more, and its layer can be removed`() async throws {
+    @Test func `an idle puller is disconnected, and its layer is unpinned`() async throws {
         let holder = try TestStore()
         let layer = try evenLayer(holder).layers[0].id
         let (near, far) = MemoryStream.pair()
@@ -121,7 +121,7 @@ internal import Transfer
         try holder.snapshots.remove(layer)
     }
 
-    @Test func `a blob does not come from a peer that is silent, nor go to one that takes nothing`() async throws {
+    @Test func `a blob transfer times out if the peer stops sending or receiving`() async throws {
         let directory = TestStore.freshDirectory()
         defer { FileTree.remove(directory) }
         let store = try ContentStore(root: directory + "/blobs")
@@ -138,7 +138,7 @@ internal import Transfer
         silent.reset()
     }
 
-    @Test func `a blob's puller asks elsewhere, or waits for its turn`() async throws {
+    @Test func `a blob pull from a busy peer either fails at once or waits, as requested`() async throws {
         let directory = TestStore.freshDirectory()
         defer { FileTree.remove(directory) }
         let (holder, store) = (try ContentStore(root: directory + "/a"), try ContentStore(root: directory + "/b"))
@@ -161,13 +161,13 @@ internal import Transfer
     }
 }
 
-/// A holder with one slot, which is taken at first; it tells streams that they wait, as `PeerLinks` does.
+/// A holder whose only slot is initially taken; like `PeerLinks`, it sends busy notices to waiting streams.
 private final class BusyHolder: Sendable {
     private static let pulse = Duration.milliseconds(20)
 
     private struct State {
         var isTaken = true
-        /// Words that each stream was told.
+        /// The number of notices sent to each stream.
         var told: [Int: Int] = [:]
         var streams = 0
     }
@@ -181,7 +181,7 @@ private final class BusyHolder: Sendable {
         self.store = store
     }
 
-    /// The holder, as one that pulls sees it.
+    /// Returns the holder as a puller sees it.
     func holder(_ id: UInt64) -> LayerHolder {
         LayerHolder(id: id) {
             let (near, far) = MemoryStream.pair()
@@ -213,7 +213,7 @@ private final class BusyHolder: Sendable {
         }
     }
 
-    /// Frees the slot when so many streams have waited at least that long.
+    /// Frees the slot once `streams` streams have waited for at least `duration`.
     func release(after duration: Duration, streams: Int) async throws {
         let words = Int(duration / Self.pulse)
         while state.withLock({ $0.told.values.count { $0 > words } < streams }) {

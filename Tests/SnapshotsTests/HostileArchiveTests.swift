@@ -6,21 +6,21 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Archives whose layers are made to break the node that reads them; `HostileTarTests` has those that break the reader.
+/// Archives that attack the layer import; `HostileTarTests` covers attacks on the tar reader.
 @Suite struct HostileArchiveTests {
-    @Test func `directories that names imply count as entries`() throws {
+    @Test func `implicit parent directories count towards the entry limit`() throws {
         func add(_ depth: Int, to layout: inout ArchiveLayout) throws {
             let name = (0..<depth).map { "\(depth)-\($0)/" }.joined() + "p"
             try layout.add(TarEntry(name: Array(name.utf8), kind: .fifo), content: nil)
         }
         var layout = ArchiveLayout(over: MergedTree(), entriesMax: 100)
         try add(59, to: &layout)
-        // The same ones again are no more of them.
+        // Repeated directories are not counted again.
         try add(59, to: &layout)
         #expect(throws: ArchiveError.self) { try add(50, to: &layout) }
     }
 
-    @Test func `paths, link targets and attributes have a limit together`() throws {
+    @Test func `paths, link targets and attributes share one size limit`() throws {
         let attribute = ExtendedAttribute(name: Array("user.a".utf8), value: [UInt8](repeating: 1, count: 400))
         func member(_ name: String, link: Int = 0, attributes: Int = 0) -> TarEntry {
             var member = TarEntry(name: Array(name.utf8), kind: link > 0 ? .symlink : .fifo)
@@ -47,7 +47,7 @@ internal import Transfer
         }
     }
 
-    @Test func `links lead no deeper than a path can be long`() throws {
+    @Test func `symbolic links cannot create a path beyond the maximum length`() throws {
         let long = Array(repeatElement(String(repeating: "d", count: 200), count: 15).joined(separator: "/").utf8)
         func link(_ name: String, _ kind: TarEntry.Kind, to target: [UInt8]) -> TarEntry {
             var member = TarEntry(name: Array(name.utf8), kind: kind)
@@ -56,19 +56,19 @@ internal import Transfer
         }
         var layout = ArchiveLayout(over: MergedTree())
         try layout.add(link("l", .symlink, to: long), content: nil)
-        // Another name of the link, where it leads to: there it leads as far again.
+        // A hard link to the symbolic link, at its own target, doubles the depth.
         try layout.add(link("l/l", .hardlink, to: Array("l".utf8)), content: nil)
         #expect(throws: ArchiveError.self) {
             try layout.add(link("l/l/l", .hardlink, to: Array("l".utf8)), content: nil)
         }
     }
 
-    @Test func `all forms of archives are read`() throws {
+    @Test func `all sample archive formats are imported`() throws {
         let layers = try ArchiveSamples.all().map { try SnapshotDecoding.layer(ofArchive: $0) }
         let holes = layers.flatMap(\.entries).filter { $0.path == Array("holes".utf8) }
         let sizes = holes.map { entry -> Int64 in if case .file(let size, _) = entry.kind { size } else { -1 } }
         #expect(sizes == [140_005, 140_002, 140_002])
-        // The same data at the same places.
+        // The data and its offsets are identical.
         #expect(Set(holes.suffix(2).map(\.kind)).count == 1)
         let extended = try #require(layers.flatMap(\.entries).first(where: { $0.gid == .max }))
         #expect(extended.modified == FileTime(seconds: -2, nanoseconds: 750_000_000))
@@ -76,7 +76,7 @@ internal import Transfer
     }
 
     @Test(arguments: UInt64(0)..<12)
-    func `any change behind a right checksum gives a layer or an error`(seed: UInt64) throws {
+    func `mutated headers with valid checksums yield a layer or an error`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         for archive in ArchiveSamples.all() {
             for _ in 0..<10 {

@@ -6,12 +6,12 @@ internal import Testing
 @testable internal import Snapshots
 
 @Suite struct InventoryTests {
-    @Test func `the totals follow each layer that comes and goes, and read nothing`() throws {
+    @Test func `the totals track added and removed layers without reading the disk`() throws {
         let store = try TestStore()
         let one = try store.layer("printf 12345 > a").layers[0]
         let two = try store.layer("printf 123 > b; touch -d @7 b").layers[0]
         #expect(store.snapshots.totals == (layers: 2, bytes: 8))
-        // The directory is out of reach for whoever would list it.
+        // Move the directory away, so that listing it would fail.
         shell("mv \(store.root)/store/layers \(store.root)/aside")
         #expect(store.snapshots.totals == (layers: 2, bytes: 8))
         shell("mv \(store.root)/aside \(store.root)/store/layers")
@@ -24,7 +24,7 @@ internal import Testing
         #expect(try store.snapshots.bytes(of: two.id) == 3)
     }
 
-    @Test func `a store that is opened knows its layers, and their sizes as soon as somebody tells them`() throws {
+    @Test func `a reopened store lists its layers, and knows their sizes once they are set`() throws {
         let store = try TestStore()
         let one = try store.layer("printf 12345 > a").layers[0]
         let two = try store.layer("printf 123 > b").layers[0]
@@ -37,7 +37,7 @@ internal import Testing
         #expect(again.totals == (layers: 2, bytes: 8))
     }
 
-    @Test func `a comparison with the disk finds what was changed by hand`() throws {
+    @Test func `a recount detects layers that were changed by hand`() throws {
         let store = try TestStore()
         let one = try store.layer("printf 12345 > a").layers[0]
         let layers = store.root + "/store/layers"
@@ -46,14 +46,14 @@ internal import Testing
         #expect(store.snapshots.totals == (layers: 0, bytes: 0))
         shell("mv \(store.root)/aside \(layers)/\(one.id.hex)")
         #expect(try store.snapshots.recount() == [one.id])
-        // One that was half deleted is made anew.
+        // A partly deleted layer is recreated.
         let fixed = try store.layer("printf 12345 > a; touch -d @7 a").layers[0]
         shell("rm \(layers)/\(fixed.id.hex)/manifest")
         #expect(try store.layer("printf 12345 > a; touch -d @7 a").layers[0] == fixed)
         #expect(store.snapshots.contains(fixed.id))
     }
 
-    @Test func `pulls look into the layers that were made or used last, each once`() {
+    @Test func `pulls search the most recently used layers, each once`() {
         var inventory = LayerInventory()
         let layers = (0..<3_000).map { Digest.of("\($0)".utf8) }
         inventory.found(Array(layers[..<10]))

@@ -7,7 +7,7 @@ internal import Testing
     private let one = Digest.of([1])
     private let two = Digest.of([2])
 
-    @Test func `a layer is pinned until each pin was taken back`() {
+    @Test func `a layer stays pinned until every pin is released`() {
         var uses = LayerPinCounts()
         uses.pin([one, two])
         uses.pin([one])
@@ -17,7 +17,7 @@ internal import Testing
         #expect(!uses.isPinned(one))
     }
 
-    @Test func `a pin that is taken back twice is a bug`() async {
+    @Test func `releasing a pin twice traps`() async {
         await #expect(processExitsWith: .failure) {
             var uses = LayerPinCounts()
             uses.pin([Digest.of([1])])

@@ -24,14 +24,14 @@ internal import Transfer
         upper = try LayerManifest(entries: [Self.directory("b", isOpaque: true), .whiteout(Array("c".utf8))])
     }
 
-    @Test func `a path shows what the uppermost layer has or hides there`() {
+    @Test func `a path resolves to the uppermost layer that has or hides it`() {
         let stack = LayerStack([lower, upper])
         #expect(stack.entry(at: Array("a/x".utf8)) == Self.fifo("a/x"))
         #expect(stack.entry(at: Array("b".utf8)) == Self.directory("b", isOpaque: true))
         for hidden in ["b/x", "c", "none"] { #expect(stack.entry(at: Array(hidden.utf8)) == nil, "\(hidden)") }
     }
 
-    @Test func `directories that differ in their time alone were touched`() throws {
+    @Test func `directories that differ only in their time count as touched`() throws {
         let above = try LayerManifest(entries: [
             Self.directory("a", seconds: 2), Self.directory("b"), Self.directory("new", seconds: 2),
         ])
@@ -39,7 +39,7 @@ internal import Transfer
         #expect(LayerStack([]).touchedDirectories(of: above).isEmpty)
     }
 
-    @Test func `a whiteout is stray where no layer below has its directory`() throws {
+    @Test func `a whiteout is stray if no lower layer has its directory`() throws {
         let above = try LayerManifest(entries: [
             Self.directory("a"), .whiteout(Array("a/x".utf8)), Self.directory("new"), .whiteout(Array("new/x".utf8)),
         ])

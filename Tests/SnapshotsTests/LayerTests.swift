@@ -7,7 +7,7 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Two layers with all that a layer can hold.
+/// Creates two layers with every kind of entry.
 func tortureChain(_ store: TestStore) throws -> LayerChain {
     let base = try store.layer(
         """
@@ -32,7 +32,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
 }
 
 @Suite struct LayerTests {
-    @Test func `a torture tree survives commit, pull and archive`() async throws {
+    @Test func `a tree with every kind of entry survives commit, pull and archive`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try tortureChain(holder)
         #expect(chain.layers.count == 2)
@@ -46,7 +46,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         for layer in chain.layers {
             let moved = try await transfer(layer.id, from: holder.snapshots, to: puller.puller)
             #expect(moved.bytes <= layer.bytes)
-            // Holes do not travel.
+            // Holes are not transferred.
             #expect(moved.wire < 200_000)
         }
         expectSame(try puller.dump(chain), before)
@@ -62,11 +62,11 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         #expect(try holder.merged(chain) == holder.scanned(chain))
     }
 
-    @Test func `nothing written means no layer`() throws {
+    @Test func `a snapshot without changes produces no layer`() throws {
         let store = try TestStore()
         let base = try store.layer("mkdir -p a/b; echo x > a/b/c")
         #expect(try store.layer(over: base, "cat a/b/c > /dev/null; ls -lR > /dev/null") == base)
-        // Copied up, and as before in the end.
+        // The file is copied up, but ends up unchanged.
         let touched = try store.layer(
             over: base, "t=$(stat -c %y a/b); touch a/b/new; rm a/b/new; touch -d \"$t\" a/b")
         #expect(touched == base)
@@ -76,7 +76,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         #expect(try store.layer(over: base, "chmod 700 .") != base)
     }
 
-    @Test func `equal changes are equal layers`() throws {
+    @Test func `equal changes produce equal layers`() throws {
         let (first, second) = (try TestStore(), try TestStore())
         let script = "mkdir d; echo 1 > d/f; ln d/f d/g; touch -d @1000000000.5 d/f d"
         let left = try first.layer(script)
@@ -97,7 +97,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         }
     }
 
-    @Test func `two hundred layers can be stacked and written over`() throws {
+    @Test func `a writable snapshot can be mounted on two hundred layers`() throws {
         let store = try TestStore()
         var chain = LayerChain.scratch
         for number in 0..<200 {
@@ -109,7 +109,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         #expect(try store.merged(chain) == store.scanned(chain))
     }
 
-    @Test func `sockets are left out and hide what was there`() throws {
+    @Test func `sockets are omitted, and hide the lower entry that they replaced`() throws {
         let store = try TestStore()
         let base = try store.layer("echo x > s")
         let top = try store.layer(
@@ -119,7 +119,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         #expect(try store.scanned(top).isEmpty)
     }
 
-    @Test func `a snapshot that is busy is detached`() throws {
+    @Test func `a busy snapshot is unmounted lazily`() throws {
         let store = try TestStore()
         let work = try store.snapshots.prepare(over: .scratch)
         shell("echo 1 > '\(work.path)/f'")

@@ -13,7 +13,7 @@ internal import Transfer
         truncate -s 4M sparse; echo data >> sparse; head -c 200000 /dev/zero > zeros
         """
 
-    /// A command that runs `change` and restores the time of `path`.
+    /// Returns a command that runs `change` and restores the time of `path`.
     private static func keepingTime(of path: String, _ change: String) -> String {
         "t=$(stat -c %y \(path)); \(change); touch -h -d \"$t\" \(path)"
     }

@@ -4,8 +4,8 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// What merges, diffs and layers say of deletions and of files that nobody changed (client/mergediff_test.go of BuildKit
-/// v0.33 has the reference's answers).
+/// Deletions and unchanged files in merges, diffs and layers; client/mergediff_test.go in BuildKit v0.33 is the
+/// reference.
 @Suite struct MergeDiffTests {
     private func deletions(_ store: TestStore, _ chain: LayerChain) throws -> [String] {
         let entries = try store.snapshots.manifest(of: try #require(chain.layers.last).id).entries
@@ -18,7 +18,7 @@ internal import Transfer
         return try store.merged(chain).map { String($0.displayPath.dropFirst()) }
     }
 
-    @Test func `a directory that was made anew lists what it lost, and hides nothing else`() throws {
+    @Test func `a recreated directory has whiteouts for its old entries and hides nothing else`() throws {
         let store = try TestStore()
         let base = try store.layer(
             "mkdir -p d/sub/deep e; touch d/old d/kept d/sub/y d/becomes-dir e/z; mkdir d/becomes-file; touch f")
@@ -26,7 +26,7 @@ internal import Transfer
             "rm -r d f; mkdir -p d/sub d/becomes-dir; touch d/kept d/new d/sub/n d/becomes-file; mkdir f; rm -r e; mkdir e"
         let changed = try store.layer(over: base, script)
         #expect(try deletions(store, changed) == ["/d/old", "/d/sub/deep", "/d/sub/y", "/e/z"])
-        // Over a base that has more in these directories.
+        // Apply it to a base that has more entries in these directories.
         let other = try store.layer(over: base, "touch d/other d/sub/other e/other")
         let merged = try store.trees.merge([other, try store.trees.diff(lower: base, upper: changed)])
         #expect(
@@ -36,7 +36,7 @@ internal import Transfer
             ])
     }
 
-    @Test func `files that were moved away and back are in no diff, nor the directories that they were in`() throws {
+    @Test func `a diff omits files that were moved away and back, and their directories`() throws {
         let store = try TestStore()
         let base = try store.layer("mkdir a b c; echo 1 > a/f; echo 2 > b/f; echo 3 > f; ln b/f b/g")
         let upper = try store.layer(
@@ -44,12 +44,12 @@ internal import Transfer
         let difference = try store.trees.diff(lower: base, upper: upper)
         #expect(try names(store, difference) == ["c"])
         #expect(try store.trees.diff(lower: base, upper: store.layer(over: base, "touch a")) == .scratch)
-        // For the next step of a build the time of a directory counts.
+        // A directory's time does matter for the next step of a build.
         #expect(try store.layer(over: base, "touch a") != base)
         #expect(try names(store, store.trees.diff(lower: .scratch, upper: upper)).count == 7)
     }
 
-    @Test func `what was made and removed in the upper part of a merge is removed below its diff too`() throws {
+    @Test func `the diff of a merge keeps the deletions of its upper part`() throws {
         let store = try TestStore()
         let (a, b, c) = (try store.layer("echo A > A"), try store.layer("echo B > B"), try store.layer("echo C > C"))
         let abc = try store.trees.merge([a, b, c])
@@ -60,7 +60,7 @@ internal import Transfer
         #expect(try names(store, store.trees.merge([lower, difference])) == ["B", "E"])
     }
 
-    @Test func `a merge of more layers than overlayfs takes is the same tree, also over another one`() throws {
+    @Test func `a merge beyond the overlayfs layer limit gives the same tree, on any base`() throws {
         let store = try TestStore()
         let below = try store.layer("mkdir d x; echo old > d/old; echo old > x/old; echo gone > gone")
         let gone = try store.trees.diff(lower: below, upper: store.layer(over: below, "rm gone"))

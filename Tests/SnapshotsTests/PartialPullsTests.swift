@@ -8,20 +8,20 @@ internal import Testing
 @Suite struct PartialPullsTests {
     private let layer = Digest.of([1])
 
-    @Test func `one pulls a layer and the others wait until it ends`() async {
+    @Test func `concurrent pulls of a layer wait for the first to end`() async {
         let pulls = PartialPulls(root: "/none")
         #expect(await !pulls.waitForRunningPull(layer))
         #expect(await !pulls.waitForRunningPull(Digest.of([2])))
         await withTaskGroup(of: Bool.self) { group in
             for _ in 0..<3 { group.addTask { await pulls.waitForRunningPull(layer) } }
-            // A waiter that comes after the end gets the turn, and ends it for those that wait for it.
+            // A waiter that arrives after the end acquires the lock, and releases it for its own waiters.
             pulls.end(layer)
             for await hasWaited in group where !hasWaited { pulls.end(layer) }
         }
         #expect(await !pulls.waitForRunningPull(layer))
     }
 
-    @Test func `a cancelled task does not wait for another's pull`() async {
+    @Test func `a cancelled task does not wait for another pull`() async {
         let pulls = PartialPulls(root: "/none")
         #expect(await !pulls.waitForRunningPull(layer))
         await withTaskGroup(of: Bool.self) { group in
@@ -31,7 +31,7 @@ internal import Testing
         }
     }
 
-    @Test func `what has come of a layer is removed unless a pull goes on with it`() async throws {
+    @Test func `a partial pull can be removed unless it is running`() async throws {
         let root = TestStore.freshDirectory()
         defer { FileTree.remove(root) }
         let pulls = PartialPulls(root: root)

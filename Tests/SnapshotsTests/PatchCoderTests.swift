@@ -4,7 +4,7 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// zstd's own decoder judges the frames that are made of `PatchSearch`'s matches.
+/// Verifies the frames built from `PatchSearch`'s matches with zstd's own decoder.
 @Suite struct PatchCoderTests {
     private let coder = ZstdCoder()
 
@@ -14,7 +14,7 @@ internal import Transfer
         return words.withUnsafeBytes { Array($0[..<count]) }
     }
 
-    /// The length of the patch, after it has been decoded to the pack again; nil if it is no shorter than the pack.
+    /// Returns the patch's length after checking that it decodes to the pack; nil if it is not shorter than the pack.
     private func patchBytes(of pack: [UInt8], after base: [UInt8]) throws -> Int? {
         let frame: [UInt8]? = try coder.encode(pack.count, level: 1, prefixBytes: base.count) {
             $0.copyBytes(from: base + pack)
@@ -33,7 +33,7 @@ internal import Transfer
     }
 
     @Test(arguments: UInt64(0)..<8)
-    func `every mix of new, old and repeated bytes comes back, whatever the lengths`(seed: UInt64) throws {
+    func `any mix of new, old and repeated bytes round-trips`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         let block = PatchSearch.blockBytes
         for count in [65, 1_000, block - 1, block, block + 1, block + 6, block + 17, 3 * block + 500] {
@@ -52,7 +52,7 @@ internal import Transfer
         }
     }
 
-    @Test func `the largest pack finds its bytes in the largest base, also with the shortest matches`() throws {
+    @Test func `the largest pack finds even the shortest matches in the largest base`() throws {
         var random = SplitMix64(seed: 1)
         let base = noise(PatchBase.bytesMax, &random)
         var pack = Array(base[12_345...].prefix(TransferMessage.packBytesMax))

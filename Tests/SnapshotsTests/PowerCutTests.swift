@@ -10,15 +10,14 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Whatever the moment of a power cut, no name stands for content that is not on the disk, and what somebody was told is
-/// stored stays stored.
+/// At any moment of a power failure, no name refers to unsynced content, and acknowledged data stays stored.
 @Suite struct PowerCutTests {
     private static let few = "mkdir d; echo 1 > d/a; ln d/a d/b; ln -s a d/l; head -c 300000 /dev/urandom > big"
-    /// More than are synced one by one.
+    /// More files than are synced individually.
     private static let many = "mkdir d; for i in $(seq 40); do echo $i > d/f$i; done"
 
     @Test(arguments: [few, many])
-    func `a committed layer is on the disk before it has a name, and its name before anybody hears of it`(
+    func `a committed layer is synced before it is named, and its name before the commit returns`(
         script: String
     ) throws {
         let journal = DiskJournal()
@@ -30,7 +29,7 @@ internal import Transfer
     }
 
     @Test(arguments: [few, many])
-    func `so is one that was imported`(script: String) async throws {
+    func `an imported layer is synced before it is named`(script: String) async throws {
         let journal = DiskJournal()
         let (source, store) = (try TestStore(), try TestStore(disk: journal.calls))
         let layer = try source.layer(script).layers[0].id
@@ -44,8 +43,8 @@ internal import Transfer
         #expect(journal.faults == [] && journal.unsafeNames == [])
     }
 
-    /// syncfs(2) reports a failure once to each descriptor that was open at the time, since Linux 5.8.
-    @Test func `a commit hears of a failed write-back although another caller has heard of it first`() throws {
+    /// Since Linux 5.8, syncfs(2) reports a failure once to each descriptor that was open at the time.
+    @Test func `a commit detects a failed write-back that another caller has already seen`() throws {
         let opened = Mutex<Set<Int32>>([])
         var disk = DiskCalls.system
         disk.syncFileSystem = { descriptor in
@@ -56,14 +55,14 @@ internal import Transfer
         let store = try TestStore(disk: disk)
         let work = try store.snapshots.prepare(over: .scratch)
         shell("cd \(work.path); \(Self.many)")
-        // The failure happens now. Other tests open and close descriptors meanwhile, but none of this store.
+        // The failure happens now. Other tests open and close descriptors meanwhile, but none in this store.
         let root = store.snapshots.root
         opened.withLock { $0 = Set((0..<4_096).filter { DiskJournal.path(of: $0) == root }) }
         #expect(throws: SnapshotError.self) { try store.snapshots.commit(work) }
         #expect(try store.snapshots.list().isEmpty)
     }
 
-    @Test func `a small layer from a peer is on the disk before it has a name`() async throws {
+    @Test func `a small pulled layer is synced before it is named`() async throws {
         let journal = DiskJournal()
         let (holder, store) = (try TestStore(), try TestStore(disk: journal.calls))
         let layer = try holder.layer(Self.few).layers[0].id
@@ -72,7 +71,7 @@ internal import Transfer
         #expect(journal.faults == [] && journal.unsafeNames == [])
     }
 
-    @Test func `a large layer from a peer has a mark on the disk until it is there itself`() async throws {
+    @Test func `a large pulled layer has a durable marker until it is synced`() async throws {
         let journal = DiskJournal()
         let (holder, store) = (try TestStore(), try TestStore(disk: journal.calls))
         let layer = try holder.layer(Self.many).layers[0].id
@@ -87,7 +86,7 @@ internal import Transfer
         #expect(journal.faults == [] && journal.unsafeNames == [])
     }
 
-    @Test func `a blob is on the disk before it has a name, and its name before anybody hears of it`() throws {
+    @Test func `a blob is synced before it is named, and its name before the commit returns`() throws {
         let journal = DiskJournal()
         let root = TestStore.freshDirectory()
         defer { FileTree.remove(root) }

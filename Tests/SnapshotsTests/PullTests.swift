@@ -7,9 +7,9 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Pulls from several holders, with what can go wrong.
+/// Pulls from several holders, including failures.
 @Suite struct PullTests {
-    /// 12 MB that do not compress, in files of all sizes.
+    /// Creates 12 MB of incompressible files of all sizes.
     private func mixedLayer(_ store: TestStore) throws -> LayerChain {
         try store.layer(
             """
@@ -30,7 +30,7 @@ internal import Transfer
             observer: tally.observer)
         expectSame(try puller.dump(chain), try holder.dump(chain))
         #expect(sent.allSatisfy { $0.value.load(ordering: .relaxed) > 500_000 })
-        // Who gave how much.
+        // Every holder contributed.
         #expect(tally.values.given.keys.sorted() == [0, 1, 2], "\(tally.values)")
         #expect(tally.values.given.allSatisfy { $0.value > 400_000 }, "\(tally.values)")
         #expect(tally.values.given.values.reduce(0, +) == tally.values.content)
@@ -38,7 +38,7 @@ internal import Transfer
     }
 
     @Test(arguments: 0..<10)
-    func `a link cut at any tenth is gone on with, over a restart`(tenth: Int) async throws {
+    func `a pull interrupted at any point resumes after a restart`(tenth: Int) async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try mixedLayer(holder)
         let layer = chain.layers[0].id
@@ -59,8 +59,8 @@ internal import Transfer
         try await LayerPuller(into: again).pull(
             layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: rest.observer)
         expectSame(try puller.dump(chain), try holder.dump(chain))
-        // Every pack that came whole is there. What had left the holder and did not come is lost: one pack that was open
-        // and the window; a cut takes both, as the end of a connection does.
+        // Every complete pack was kept. As when a connection ends, the data in flight is lost: one open pack and the
+        // window.
         #expect(rest.values.resumed == cut.values.content, "\(rest.values)")
         let pack = whole / 8 + Int64(FastCDC.chunkBytesMax)
         let lost = pack + Int64(MemoryStream.windowBytes + TransferMessage.payloadBytesMax)
@@ -68,7 +68,7 @@ internal import Transfer
         #expect(output("ls \(puller.root)/store/pulls") == "")
     }
 
-    @Test func `a torn write is seen when a pull goes on`() async throws {
+    @Test func `a resumed pull detects a torn write`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try mixedLayer(holder)
         let layer = chain.layers[0].id
@@ -94,7 +94,7 @@ internal import Transfer
         #expect(tally.values.resumed > 0)
     }
 
-    @Test func `a holder that lies is named and its share comes from the other`() async throws {
+    @Test func `a holder that sends corrupt data is reported, and another sends its share`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try mixedLayer(holder)
         let layer = chain.layers[0].id
@@ -111,7 +111,7 @@ internal import Transfer
         #expect(tally.values.liars == [1])
     }
 
-    @Test func `a holder that dies in the middle is replaced and not blamed`() async throws {
+    @Test func `a holder that dies during a pull is replaced and not reported as corrupt`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try mixedLayer(holder)
         let layer = chain.layers[0].id
@@ -126,7 +126,7 @@ internal import Transfer
         #expect(tally.values.liars.isEmpty && tally.values.failed == [1])
     }
 
-    @Test func `a holder that falls silent is replaced`() async throws {
+    @Test func `a holder that stalls is replaced`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try mixedLayer(holder)
         let layer = chain.layers[0].id
@@ -135,7 +135,7 @@ internal import Transfer
         try await puller.puller.pull(
             layer, from: [memoryHolder(2, layer, holder.snapshots), silent], observer: tally.observer)
         #expect(puller.snapshots.contains(layer) && tally.values.liars.isEmpty)
-        // And as the only one it is given up.
+        // If it is the only holder, the pull fails.
         let (other, alone) = (try TestStore(), PullTally())
         await #expect(throws: PullFailure.self) {
             try await other.puller.pull(layer, from: [silent], observer: alone.observer)
@@ -143,7 +143,7 @@ internal import Transfer
         #expect(alone.values.liars.isEmpty)
     }
 
-    @Test func `what other layers have does not travel`() async throws {
+    @Test func `chunks that other local layers have are not transferred`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let old = try mixedLayer(holder)
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
@@ -162,7 +162,7 @@ internal import Transfer
         expectSame(try puller.dump(new), try holder.dump(new))
         #expect(tally.values.content < 3 * Int64(FastCDC.chunkBytesMax), "\(tally.values)")
         #expect(tally.values.deduplicated > 11_000_000)
-        // What is damaged in the old layer is no source.
+        // Damaged chunks of the old layer are not reused.
         let third = try TestStore()
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: third.puller)
         shell(
@@ -175,7 +175,7 @@ internal import Transfer
         #expect(damaged.values.content > 6_000_000)
     }
 
-    @Test func `a holder cannot remove what it serves, and says so when it has`() async throws {
+    @Test func `a layer cannot be removed while it is served`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try mixedLayer(holder)
         let layer = chain.layers[0].id
@@ -189,7 +189,7 @@ internal import Transfer
         #expect(refused.value.load(ordering: .relaxed) > 10)
     }
 
-    @Test func `a part of a layer comes alone, and is what the whole has there`() async throws {
+    @Test func `a partial pull transfers only its part, which matches the whole layer`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try holder.layer(
             """
@@ -206,7 +206,7 @@ internal import Transfer
         let holders = [memoryHolder(1, whole.id, holder.snapshots)]
         let asked = try await puller.puller.manifest(of: whole.id, from: holders)
         #expect(asked == whole)
-        // Once: the next that reads a part of the layer knows what is in it.
+        // The manifest is fetched once, and cached for the next partial pull.
         #expect(try await puller.puller.manifest(of: whole.id, from: []) == whole)
         #expect(!puller.snapshots.contains(whole.id))
         #expect(throws: SnapshotError.self) { try puller.snapshots.manifest(of: whole.id) }
@@ -223,7 +223,7 @@ internal import Transfer
         #expect(output("cd \(right.path) && find . | sort | xargs") == "\(Self.partPaths)\n")
         left.release()
         right.release()
-        // The whole, afterwards, does without what is here.
+        // A later pull of the whole layer reuses the local part.
         let rest = PullTally()
         try await puller.puller.pull(whole.id, from: holders, observer: rest.observer)
         expectSame(try puller.dump(chain), try holder.dump(chain))
@@ -233,9 +233,9 @@ internal import Transfer
     private static let partPaths =
         ". ./0 ./a ./a/b ./a/b/wanted ./a/b/wanted/link ./a/b/wanted/x ./a/b/wanted/y ./way ./way2"
 
-    @Test func `a manifest of 10 GB and a zstd bomb are refused, and take no memory`() async throws {
+    @Test func `a 10 GB manifest and a zstd bomb are rejected without allocating memory`() async throws {
         let puller = try TestStore()
-        // 1 GiB of zeros in 33 KB, in a frame that doesn't say how long it is, and in one that does.
+        // 1 GiB of zeros in 33 KB: one frame without a declared length, and one with it.
         shell("cd \(puller.root); truncate -s 1G zeros; zstd -q < zeros > silent; zstd -q zeros -o honest; rm zeros")
         func bomb(_ name: String) throws -> [TransferMessage] {
             let bytes = try #require(try readFile(puller.root + "/" + name))
@@ -266,7 +266,7 @@ internal import Transfer
         #expect(Self.peakKilobytes - before < 100_000)
     }
 
-    /// The most memory that this process has had.
+    /// The peak memory use of this process.
     private static var peakKilobytes: Int {
         var usage = rusage()
         getrusage(__rusage_who_t(RUSAGE_SELF.rawValue), &usage)

@@ -8,9 +8,9 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Random changes through real overlays, against the model and each way a layer can travel.
+/// Random changes through real overlays, compared with the model and after each kind of transfer.
 @Suite struct RandomTreeTests {
-    /// Changes a mounted tree at random: few names, so that they meet often.
+    /// Changes a mounted tree at random, using few names so that they often collide.
     private func scramble(_ path: String, _ random: inout SplitMix64, steps: Int) {
         func name() -> String {
             let depth = Int.random(in: 1...3, using: &random)
@@ -60,7 +60,7 @@ internal import Transfer
     }
 
     @Test(arguments: UInt64(100)..<116)
-    func `a difference applied to the lower tree gives the upper one`(seed: UInt64) throws {
+    func `applying a diff to the lower tree gives the upper tree`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         let store = try TestStore()
         let base = try chain(store, &random, over: .scratch, layers: 1)
@@ -68,7 +68,7 @@ internal import Transfer
         let upper = try chain(store, &random, over: base, layers: 2)
         let difference = try store.trees.diff(lower: lower, upper: upper)
         let result = try store.trees.merge([lower, difference])
-        // A directory whose own metadata do not differ keeps its time.
+        // A directory whose own metadata is unchanged keeps its time.
         func timeless(_ entries: [LayerEntry]) -> [LayerEntry] {
             entries.map { entry in
                 var entry = entry
@@ -78,12 +78,12 @@ internal import Transfer
         }
         #expect(try timeless(store.scanned(result)) == timeless(store.scanned(upper)))
         #expect(try timeless(store.merged(result)) == timeless(store.merged(upper)))
-        // By itself too, where its whiteouts have nothing to hide.
+        // The diff must also mount alone, where its whiteouts hide nothing.
         #expect(try store.scanned(difference) == store.merged(difference))
         let alone = try store.snapshots.prepare(over: difference)
         #expect(output("ls -lR '\(alone.path)' 2>&1 | grep '?'") == "")
         store.snapshots.discard(alone)
-        // Built on it, the layers are the difference.
+        // For a chain built on the lower one, the diff is the added layers.
         let above = try chain(store, &random, over: upper, layers: 2)
         let layers = try store.trees.diff(lower: upper, upper: above)
         #expect(layers.layers.count <= above.layers.count - upper.layers.count)
@@ -93,21 +93,21 @@ internal import Transfer
     }
 
     @Test(arguments: UInt64(200)..<212)
-    func `merging is applying one tree's changes after the other's`(seed: UInt64) throws {
+    func `a merge applies the changes of each tree in order`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         let store = try TestStore()
         let base = try chain(store, &random, over: .scratch, layers: 1)
         let left = try chain(store, &random, over: base, layers: 2)
         let right = try chain(store, &random, over: base, layers: 1)
         let merged = try store.trees.merge([left, right])
-        // With the shared layer there twice, as the model can and overlayfs cannot.
+        // The shared layer appears twice, which the model allows but overlayfs does not.
         let twice = LayerChain(left.layers + right.layers)
         #expect(try store.scanned(merged) == store.merged(twice))
         #expect(try store.scanned(twice) == store.merged(twice))
     }
 
     @Test(arguments: UInt64(300)..<308)
-    func `layers keep their ids in archives and pulls, and content digests ignore the split`(seed: UInt64) async throws
+    func `layer ids survive archives and pulls, and content digests ignore layer boundaries`(seed: UInt64) async throws
     {
         var random = SplitMix64(seed: seed)
         let (store, other) = (try TestStore(), try TestStore())

@@ -5,9 +5,9 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Damage that is not in a chunk is not published again.
+/// Repair of damage outside of chunks, which must not be published again.
 @Suite struct RepairTests {
-    /// Damages a layer that has come from a peer, and expects that it is whole once it was set aside and came again.
+    /// Damages a pulled layer, and expects it to be intact after quarantine and another pull.
     private func expectRepair(
         of script: String, damagedBy damage: String, naming expected: Set<String>
     ) async throws -> PullTally.Values {
@@ -45,7 +45,7 @@ internal import Transfer
         """
 
     @Test(arguments: [500_000, 3_900_000])
-    func `a sparse file with bytes in a hole is made anew`(offset: Int) async throws {
+    func `a sparse file with data in a hole is recreated`(offset: Int) async throws {
         let values = try await expectRepair(
             of: Self.sparse, damagedBy: write("BAD", to: "sparse", at: offset), naming: ["sparse hole"])
         // The other file is kept.
@@ -59,7 +59,7 @@ internal import Transfer
         #expect(values.resumed > 900_000 && values.content <= 2 * Int64(FastCDC.chunkBytesMax), "\(values)")
     }
 
-    @Test func `attributes that do not belong to a file or directory go, and the others stay`() async throws {
+    @Test func `repair removes unexpected attributes and keeps the others`() async throws {
         let values = try await expectRepair(
             of: "mkdir d hidden; echo 1 > d/a; echo 2 > b; setfattr -n user.own -v 1 b d",
             damagedBy: """
@@ -70,7 +70,7 @@ internal import Transfer
         #expect(values.content == 0, "\(values)")
     }
 
-    @Test func `what is of another type, hard-linked otherwise or not of the layer is made anew`() async throws {
+    @Test func `repair fixes wrong file types, wrong hard links and unexpected entries`() async throws {
         _ = try await expectRepair(
             of: """
                 mkdir e; echo 1 > e/inside; echo 2 > a; ln -s one link
@@ -85,7 +85,7 @@ internal import Transfer
             ])
     }
 
-    @Test func `a layer whose manifest is damaged comes again whole`() async throws {
+    @Test func `a layer with a damaged manifest is pulled again in full`() async throws {
         let values = try await expectRepair(
             of: "head -c 100000 /dev/urandom > a; echo 2 > b",
             damagedBy: "echo x >> ../manifest; echo more > surplus; setfattr -n user.more -v 1 b",

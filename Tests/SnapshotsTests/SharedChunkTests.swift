@@ -8,19 +8,19 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Chunks that a pull takes from layers of this node.
+/// Chunks that a pull copies from local layers.
 @Suite struct SharedChunkTests {
     private static let content = "mkdir d; head -c 3000000 /dev/urandom > d/big; head -c 40000 /dev/urandom > d/small"
     private static let contentBytes: Int64 = 3_040_000
 
-    /// A layer with the content of `chain` in another place.
+    /// Creates a layer with the content of `chain` at another path.
     private func moved(_ chain: LayerChain, to name: String, in store: TestStore) throws -> Digest {
         let view = try store.snapshots.view(of: chain)
         defer { view.release() }
         return try store.layer("cp -a \(view.path)/d \(name)").layers[0].id
     }
 
-    @Test func `a collection takes no layer from which a pull copies`() async throws {
+    @Test func `garbage collection cannot evict a layer that a pull copies from`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try holder.layer(Self.content)
         let old = chain.layers[0].id
@@ -40,12 +40,12 @@ internal import Transfer
         #expect(tally.values.deduplicated == Self.contentBytes && tally.values.content == 0, "\(tally.values)")
         #expect(refused.value.load(ordering: .relaxed) == 1)
         #expect(puller.snapshots.contains(old))
-        // When the pull is over nothing holds it.
+        // After the pull, the layer is no longer pinned.
         try puller.snapshots.remove(old)
         #expect(try puller.inspector.verify(new).isEmpty)
     }
 
-    @Test func `a collection takes no old version from which a pull takes pieces`() async throws {
+    @Test func `garbage collection cannot evict the base of a delta transfer`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try holder.layer(Self.content)
         let old = chain.layers[0].id
@@ -68,15 +68,15 @@ internal import Transfer
         }
         try await puller.puller.pull(
             new, from: [memoryHolder(1, new, holder.snapshots)], observer: observer)
-        // What is unchanged, and then pieces of what changed.
+        // First the unchanged chunks are reused, then pieces of the changed ones.
         #expect(tries.value.load(ordering: .relaxed) >= 2)
         #expect(tries.value.load(ordering: .relaxed) == refused.value.load(ordering: .relaxed))
         #expect(try puller.inspector.verify(new).isEmpty && tally.values.content < 200_000, "\(tally.values)")
     }
 
-    // MARK: Indexes that lie
+    // MARK: Corrupt indexes
 
-    /// A store with the content twice, in the first layer that is looked at and in a second.
+    /// Creates a store with the content in two layers: the one that is searched first, and another.
     private func twice(_ holder: TestStore) async throws -> (puller: TestStore, first: Digest, wanted: Digest) {
         let puller = try TestStore()
         let chain = try holder.layer(Self.content)
@@ -97,10 +97,10 @@ internal import Transfer
         return tally.values
     }
 
-    /// Bytes of a record of the index, and where its fields are.
+    /// The size of an index record, and the offsets of its fields.
     private static let (headBytes, recordBytes, entryOffset, lengthOffset) = (8, 24, 8, 12)
 
-    /// Overwrites a field of 4 bytes in each record.
+    /// Overwrites a 4-byte field in each record.
     private func spoil(_ layer: Digest, at field: Int, _ bytes: [UInt8], in store: TestStore) throws {
         let path = store.snapshots.directory(of: layer).chunksPath
         var index = try #require(try readFile(path))
@@ -114,7 +114,7 @@ internal import Transfer
         try FileDescriptor.create(path, content: bytes)
     }
 
-    @Test func `a record of another length is no source, and the next layer is`() async throws {
+    @Test func `an index record with the wrong length is skipped in favour of the next layer`() async throws {
         let holder = try TestStore()
         let (puller, first, wanted) = try await twice(holder)
         try spoil(first, at: Self.lengthOffset, [1, 2, 0, 0], in: puller)
@@ -122,7 +122,7 @@ internal import Transfer
         #expect(values.content == 0 && values.deduplicated == Self.contentBytes, "\(values)")
     }
 
-    @Test func `a record of an entry that is not there costs its bytes, nothing else`() async throws {
+    @Test func `an index record for a missing entry only causes its chunk to be transferred`() async throws {
         let holder = try TestStore()
         let (puller, first, wanted) = try await twice(holder)
         try spoil(first, at: Self.entryOffset, [0, 0, 0, 0x7F], in: puller)
@@ -131,7 +131,7 @@ internal import Transfer
     }
 
     @Test(arguments: [1, 23, 8 + 24 + 1, 8 + 24 * 2 - 1])
-    func `an index that is cut, or another file, has nothing`(bytes: Int) async throws {
+    func `a truncated or foreign index file counts as empty`(bytes: Int) async throws {
         let holder = try TestStore()
         let (puller, first, wanted) = try await twice(holder)
         let path = puller.snapshots.directory(of: first).chunksPath
@@ -148,7 +148,7 @@ internal import Transfer
         try write(Array("OTHER...".utf8) + index.dropFirst(Self.headBytes), to: path)
         ChunkIndexFile.search(path, keys: keys) { _, _ in found += 1 }
         #expect(found == 0)
-        // As it was, it has all of them.
+        // The original index has all chunks.
         try write(index, to: path)
         ChunkIndexFile.search(path, keys: keys) { _, _ in found += 1 }
         #expect(found == keys.count && found > 10)

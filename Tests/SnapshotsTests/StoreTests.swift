@@ -10,7 +10,7 @@ internal import Transfer
 @testable internal import Snapshots
 
 @Suite struct StoreTests {
-    @Test func `the sweeper leaves nothing of commits, with changes or without`() throws {
+    @Test func `background removal cleans up after commits with and without changes`() throws {
         let root = TestStore.freshDirectory()
         defer { FileTree.remove(root) }
         let store = try SnapshotStore(root: root)
@@ -24,10 +24,10 @@ internal import Transfer
         #expect(output("ls \(root)/work; ls \(root)/layers | wc -l") == "5\n")
     }
 
-    @Test func `what a crash leaves is removed at the next start`() async throws {
+    @Test func `the remains of a crash are removed at the next start`() async throws {
         let root = TestStore.freshDirectory()
         defer { FileTree.remove(root) }
-        // A process of its own, killed with a tree mounted and half a layer staged.
+        // A separate process is killed with a snapshot mounted and a layer half staged.
         await #expect(processExitsWith: .signal(SIGKILL)) { [root = root as String] in
             let store = try SnapshotStore(root: root)
             let work = try store.prepare(over: .scratch)
@@ -60,7 +60,7 @@ internal import Transfer
         shell("cd \(context); echo new > t; mv t f2")
         let changed = try store.snapshots.importDirectory(context, previous: again.digests)
         #expect(changed.filesRead == 1 && changed.layer.id != first.layer.id)
-        // The layer is the old file still: it is the inode, not the name.
+        // The layer still has the old file, because it links the inode rather than the name.
         #expect(output("cat \(store.snapshots.contentPath(of: first.layer.id))/f2") == "2\n")
         #expect(output("cat \(store.snapshots.contentPath(of: changed.layer.id))/f2") == "new\n")
         let some = try store.snapshots.importDirectory(context, including: { path, _ in path != Array("sub".utf8) })
@@ -69,7 +69,7 @@ internal import Transfer
         #expect(throws: SnapshotError.self) { try store.snapshots.importDirectory(context + "/none") }
     }
 
-    @Test func `one of two pulls at once does the work`() async throws {
+    @Test func `two concurrent pulls of a layer transfer it once`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try holder.layer("head -c 3000000 /dev/urandom > big; echo 1 > small; cp big copy")
         let layer = chain.layers[0]
@@ -79,13 +79,13 @@ internal import Transfer
             }
             return try await group.reduce(0, +)
         }
-        // And equal files travel once.
+        // Identical files are transferred once.
         #expect(bytes == 3_000_002)
         expectSame(try puller.dump(chain), try holder.dump(chain))
     }
 
     @Test(arguments: UInt64(0)..<40)
-    func `a holder that lies or dies gives no layer`(seed: UInt64) async throws {
+    func `a pull from a corrupt or failing holder stores no layer`(seed: UInt64) async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let layer = try holder.layer("head -c 600000 /dev/urandom > big; echo 1 > small").layers[0]
         await #expect(throws: PullFailure.self) {
@@ -93,7 +93,7 @@ internal import Transfer
                 var random = SplitMix64(seed: seed &+ UInt64(message.count) << 32)
                 var message = message
                 if seed.isMultiple(of: 4) {
-                    // One of the later messages is the last.
+                    // Drop the connection at one of the later messages.
                     return message.count > 100_000 || message.count < 4 ? nil : message
                 }
                 message[Int.random(in: 0..<message.count, using: &random)] ^=
@@ -103,12 +103,12 @@ internal import Transfer
         }
         #expect(!puller.snapshots.contains(layer.id))
         #expect(output("ls \(puller.root)/store/staging") == "")
-        // And the next attempt works.
+        // The next attempt succeeds.
         _ = try await transfer(layer.id, from: holder.snapshots, to: puller.puller)
         #expect(puller.snapshots.contains(layer.id))
     }
 
-    @Test func `a holder without the layer says so`() async throws {
+    @Test func `a holder reports that it lacks a layer`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         await #expect(throws: PullFailure.self) {
             _ = try await transfer(Digest.of([1]), from: holder.snapshots, to: puller.puller)
@@ -136,7 +136,7 @@ internal import Transfer
         #expect(!puller.contains(digest))
     }
 
-    @Test func `a full disk is said and leaves nothing half-written`() async throws {
+    @Test func `a full disk is reported and leaves no partial data`() async throws {
         let (holder, directory) = (try TestStore(), TestStore.freshDirectory())
         defer { FileTree.remove(directory) }
         let chain = try holder.layer("head -c 6000000 /dev/urandom > big")

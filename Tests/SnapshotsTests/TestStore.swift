@@ -11,7 +11,7 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// A store on a real file system (overlayfs cannot have its upper directory on another overlay), removed with it.
+/// A temporary store on a real file system; overlayfs cannot have its upper directory on another overlay.
 final class TestStore: Sendable {
     let root: String
     let snapshots: SnapshotStore
@@ -40,7 +40,7 @@ final class TestStore: Sendable {
         return path
     }
 
-    /// A layer with what a shell script does in the tree of `chain`.
+    /// Runs a shell script on top of `chain`, and commits its changes as a layer.
     func layer(over chain: LayerChain = .scratch, _ script: String) throws -> LayerChain {
         let work = try snapshots.prepare(over: chain)
         shell("cd '\(work.path)' && \(script)")
@@ -48,14 +48,14 @@ final class TestStore: Sendable {
         return chain.appending(layer)
     }
 
-    /// Everything about a tree, as find, getfattr and sha256sum see it.
+    /// Describes a tree completely with find, getfattr and sha256sum.
     func dump(_ chain: LayerChain) throws -> String {
         let view = try snapshots.view(of: chain)
         defer { view.release() }
         return treeDump(view.path)
     }
 
-    /// The tree as our scanner sees it through the mount, hard links as files.
+    /// Scans the mounted tree, reporting hard links as files.
     func scanned(_ chain: LayerChain) throws -> [LayerEntry] {
         let view = try snapshots.view(of: chain)
         defer { view.release() }
@@ -70,7 +70,7 @@ final class TestStore: Sendable {
         }.sorted { $0.path.lexicographicallyPrecedes($1.path) }
     }
 
-    /// The tree as `MergedTree` has it.
+    /// Lists the tree according to `MergedTree`.
     func merged(_ chain: LayerChain) throws -> [LayerEntry] {
         var entries: [LayerEntry] = []
         func visit(_ node: MergedTree.Node, _ path: [UInt8]) {
@@ -95,13 +95,13 @@ final class TestStore: Sendable {
     }
 }
 
-/// Runs a script; its failure is the test's.
+/// Runs a script, and fails the test if it fails.
 func shell(_ script: String, sourceLocation: SourceLocation = #_sourceLocation) {
     let status = system("set -e; export LC_ALL=C; \(script)")
     #expect(status == 0, "script failed: \(script)", sourceLocation: sourceLocation)
 }
 
-/// What a script prints.
+/// Runs a script and returns its output.
 func output(_ script: String) -> String {
     guard let pipe = popen("export LC_ALL=C; " + script, "r") else { return "" }
     defer { pclose(pipe) }
@@ -132,14 +132,13 @@ func treeDump(_ path: String) -> String {
         """)
 }
 
-/// Bytes to read once.
 typealias Bytes = ArchiveBytes
 
 struct StreamReset: Error {}
 
-/// Two ends of a stream in memory.
+/// One end of an in-memory stream.
 final class MemoryStream: PeerStream {
-    /// What may wait for its reader, as on a link.
+    /// The bytes that may be buffered for the reader, as on a real connection.
     static let windowBytes = 2 << 20
 
     private struct Inbox {
@@ -161,7 +160,7 @@ final class MemoryStream: PeerStream {
             }
             for continuation in waiting { continuation?.resume() }
         }
-        /// Waits until there is room, or the stream is over.
+        /// Waits until the buffer has room or the stream has ended.
         func waitForRoom() async {
             await withCheckedContinuation { continuation in
                 let isReady = inbox.withLock { inbox in
@@ -176,7 +175,7 @@ final class MemoryStream: PeerStream {
 
     private let incoming: Pipe
     private let outgoing: Pipe
-    /// Changes messages on their way out; nil drops the link.
+    /// Modifies outgoing messages; returning nil drops the connection.
     private let tamper: @Sendable ([UInt8]) -> [UInt8]?
     let sentBytes = Atomic<Int>(0)
 
@@ -241,11 +240,11 @@ final class Counter: Sendable {
     let value = Atomic<Int64>(0)
 }
 
-/// What a pull told.
+/// Collects the reports of a pull.
 final class PullTally: Sendable {
     struct Values: Sendable {
         var content: Int64 = 0
-        /// Of `content`, by holder.
+        /// The `content` bytes by holder.
         var given: [UInt64: Int64] = [:]
         var wire: Int64 = 0
         var deduplicated: Int64 = 0
@@ -273,7 +272,8 @@ final class PullTally: Sendable {
     }
 }
 
-/// A holder whose store serves through memory; `tamper` changes its messages, nil drops the link.
+/// Returns a holder that serves its store over an in-memory stream; `tamper` modifies its messages or drops the
+/// connection.
 func memoryHolder(
     _ id: UInt64, _ layer: Digest, _ store: SnapshotStore, isKnown: Bool = true, sent: Counter = Counter(),
     tamper: @escaping @Sendable ([UInt8]) -> [UInt8]? = { $0 }
@@ -290,7 +290,7 @@ func memoryHolder(
     }
 }
 
-/// Pulls a layer from one store into another, through memory.
+/// Pulls a layer from one store into another over an in-memory stream.
 func transfer(
     _ layer: Digest, from holder: SnapshotStore, to puller: LayerPuller,
     tamper: @escaping @Sendable ([UInt8]) -> [UInt8]? = { $0 }

@@ -6,7 +6,7 @@ internal import Transfer
 @testable internal import Snapshots
 
 @Suite struct VerifyTests {
-    @Test func `every kind of damage is named, and what is damaged comes from a peer`() async throws {
+    @Test func `every kind of damage is reported, and repaired from a peer`() async throws {
         let (holder, store) = (try TestStore(), try TestStore())
         let chain = try holder.layer(
             """
@@ -39,7 +39,7 @@ internal import Transfer
         #expect(tally.values.content <= Int64(FastCDC.chunkBytesMax) + 2 && tally.values.resumed > 2_500_000)
     }
 
-    @Test func `a layer in use is neither set aside nor removed`() throws {
+    @Test func `a pinned layer cannot be quarantined offline or removed`() throws {
         let store = try TestStore()
         let chain = try store.layer("echo 1 > a")
         let layer = chain.layers[0].id
@@ -52,7 +52,7 @@ internal import Transfer
         #expect(!store.snapshots.contains(layer))
     }
 
-    @Test func `layers of another format are dropped at the start, once`() throws {
+    @Test func `layers of another format are dropped once, at startup`() throws {
         let store = try TestStore()
         let layer = try store.layer("echo 1 > a").layers[0].id
         #expect(try SnapshotStore(root: store.root + "/store").droppedLayers == 0)

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import HTTP
 package import OCI
 
@@ -27,7 +28,7 @@ extension Repository {
             }
             var started: HTTPResponse?
             for other in mountSources where other != reference.repository && started == nil {
-                let query = "?mount=" + descriptor.digest.description + "&from=" + RegistryURL.queryEscaped(other)
+                let query = "?mount=" + descriptor.digest.description + "&from=" + PercentEncoding.encode(other)
                 let response = try await unlessDenied {
                     try await startUpload(query, scopes: pushScopes + ["repository:\(other):pull"], subject: subject)
                 }
@@ -110,7 +111,7 @@ extension Repository {
         _ descriptor: Descriptor, _ source: BlobSource, at location: String, subject: String,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        let url = RegistryURL.adding(query: "digest=" + RegistryURL.queryEscaped(descriptor.digest.description), to: location)
+        let url = RegistryURL.adding(query: "digest=" + PercentEncoding.encode(descriptor.digest.description), to: location)
         let body = HTTPBody(size: descriptor.size) { offset, count in
             let bytes = try source.read(offset, count)
             progress(offset + Int64(bytes.count))

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 internal import HTTP
 internal import Interfaces
 
@@ -77,7 +78,7 @@ struct TokenServer {
     }
 
     private static func form(_ fields: [(String, String)]) -> String {
-        fields.filter { !$1.isEmpty }.map { $0 + "=" + RegistryURL.queryEscaped($1) }.joined(separator: "&")
+        fields.filter { !$1.isEmpty }.map { $0 + "=" + PercentEncoding.encode($1) }.joined(separator: "&")
     }
 }
 
