@@ -30,7 +30,7 @@ package enum SnapshotDecoding {
     }
 
     private static func chunks(of member: TarEntry, from reader: inout TarReader) throws -> ChunkedContent {
-        var cutter = ContentCutter(size: member.size)
+        var cutter = ContentChunker(size: member.size)
         var position: Int64 = 0
         try reader.content(of: member) { piece, offset in
             cutter.update(zeros: offset - position)
@@ -45,7 +45,7 @@ package enum SnapshotDecoding {
     ///
     /// - Throws: `TransferError` if the length differs from the declared one.
     package static func plainBytes(of pack: ReceivedPack) throws(TransferError) -> [UInt8] {
-        ReceivedPack.inOnePiece(try pack.plainParts())
+        ReceivedPack.concatenated(try pack.plainParts())
     }
 
     /// Compresses `plain` into one zstd frame; empty if that is not shorter.

@@ -2,24 +2,27 @@ package import CacheMap
 package import ClusterModel
 internal import OCI
 
-/// A stored result: what a cache key gave.
+/// The stored result of a cache key.
 package struct CacheRecord: Hashable, Sendable {
     package var key: CacheKey
-    /// The key under which the result is known to all nodes when several keys lead to it; else `key` itself.
+    /// The key under which all nodes know the result when several keys lead to it; otherwise equal to `key`.
     package var canonicalKey: CacheKey
-    /// One tree per output of the op, by output index; nil for an output that was not made.
+    /// One layer chain per output of the op, by output index; nil for an output that was not produced.
     package var outputs: [LayerChain?]
     /// Unix time in seconds.
     package var created: Int64
     /// Unix time in seconds.
     package var lastUsed: Int64
-    /// Seconds that executing it took: what a hit saves.
+    /// The execution time in seconds, which is what a cache hit saves.
     package var cost: Double
-    /// The op in words, for `du` and `explain`.
+    /// A description of the op for `du` and `explain`.
     package var description: String
     /// The runs that the result derives from.
     package var lineage = Lineage()
-    /// The runs that an alias relies on: the alias that found the record, or those that are stored with it.
+    /// The runs that an alias depends on.
+    ///
+    /// After a lookup they belong to the alias that found the record. When storing, they apply to the aliases that are
+    /// stored with it.
     package var reads = Lineage()
 
     package init(
@@ -35,7 +38,7 @@ package struct CacheRecord: Hashable, Sendable {
         self.description = description
     }
 
-    /// Bytes of the layers that it names, each counted once.
+    /// The total size of the record's layers, with each layer counted once.
     package var bytes: Int64 {
         var seen: Set<Digest> = []
         return outputs.layers.filter { seen.insert($0.id).inserted }.totalBytes

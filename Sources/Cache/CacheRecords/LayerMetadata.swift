@@ -1,8 +1,8 @@
 package import OCI
 
-/// What a node remembers of a layer beside its content, for `du` and `prune`.
+/// The metadata of a layer, for `du` and `prune`.
 package struct LayerMetadata: Hashable, Sendable {
-    /// What made a layer, in BuildKit's words.
+    /// The origin of a layer, named like BuildKit's record types.
     package enum Kind: String, Sendable {
         case regular
         case localSource = "source.local"
@@ -15,12 +15,14 @@ package struct LayerMetadata: Hashable, Sendable {
     package var created: Int64
     /// Unix time in seconds.
     package var lastUsed: Int64
-    /// Uses that were noted: those of one result within a minute count once.
+    /// The number of recorded uses.
+    ///
+    /// Uses of one result within a minute count once.
     package var uses: Int64
     package var kind: Kind
-    /// What made it, in words; empty when nobody knows.
+    /// A description of what created the layer; empty if unknown.
     package var text: String
-    /// The layer below, when it was made.
+    /// The layer that was below this one when it was created.
     package var parent: Digest?
 
     package init(

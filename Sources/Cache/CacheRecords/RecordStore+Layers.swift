@@ -3,21 +3,21 @@ internal import ClusterModel
 package import OCI
 internal import Synchronization
 
-/// Facts of layers, beside the records: where a layer came from, how large it is, when it was made and used.
+/// Layer metadata: the origin, size, creation time and last use of each layer.
 ///
-/// They are hints: a layer without a row is none the worse, and a row without a layer is taken away when somebody compares.
+/// The metadata is only a hint. A layer without a row is still usable.
 extension RecordStore {
-    // MARK: Changes
+    // MARK: Writes
 
-    /// A use of a layer that no record tells of, such as a client's directory.
+    /// Unwritten uses of a layer that belongs to no record, such as a build context.
     struct PendingLayerUse {
         var metadata: LayerMetadata
         var count: Int64
     }
 
-    /// Notes that a layer which no record names was used; reaches the disk with a later change.
+    /// Records a use of a layer that belongs to no record; it is written with a later transaction.
     ///
-    /// `facts` are those of a layer that nobody has noted before; its time of use counts always.
+    /// `metadata` only applies to a new layer, except for the last-used time, which always applies.
     package func recordUse(of layer: Digest, _ metadata: LayerMetadata) {
         state.withLock { state in
             var use = state.layerUses[layer] ?? PendingLayerUse(metadata: metadata, count: 0)
@@ -27,7 +27,9 @@ extension RecordStore {
         }
     }
 
-    /// Notes layers that were found on the disk and have no facts yet; of the others nothing changes.
+    /// Adds metadata for layers that were found on disk without any.
+    ///
+    /// Existing metadata is kept.
     package func addMetadata(_ layers: [(layer: Digest, metadata: LayerMetadata)]) throws(RecordStoreError) {
         try transaction { (connection) throws(RecordStoreError) in
             for (layer, metadata) in layers { try Self.write(layer, metadata, uses: 0, to: connection) }
@@ -37,7 +39,7 @@ extension RecordStore {
     static func write(
         _ layer: Digest, _ metadata: LayerMetadata, uses: Int64, to connection: SQLiteConnection
     ) throws(RecordStoreError) {
-        // Who made it says most; a layer of a directory and one of a step may be equal.
+        // The first description wins: a build context and a step can produce the same layer.
         try connection.run(
             """
             INSERT INTO layers VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8) ON CONFLICT (layer) DO UPDATE SET
@@ -53,7 +55,7 @@ extension RecordStore {
             ])
     }
 
-    /// Layers that are new were made with the record: those above the first that is known.
+    /// Attributes a record's new layers to it: those above the topmost known layer.
     static func writeLayers(of record: CacheRecord, to connection: SQLiteConnection) throws(RecordStoreError) {
         for chain in record.outputs.compactMap(\.self) {
             for (index, layer) in chain.layers.enumerated().reversed() {
@@ -72,7 +74,7 @@ extension RecordStore {
         }
     }
 
-    /// Deletes the records of `keys` with their aliases, and what is known of `layers`, with one write to the disk.
+    /// Deletes the records of `keys`, their aliases and the metadata of `layers` in one transaction.
     package func delete(_ keys: [CacheKey], layers: [Digest]) throws(RecordStoreError) {
         state.withLock { state in
             for key in keys { state.touches[key] = nil }
@@ -87,9 +89,9 @@ extension RecordStore {
         }
     }
 
-    // MARK: Questions
+    // MARK: Queries
 
-    /// The sizes of all layers with facts, that which was made first first.
+    /// Returns the sizes of all layers that have metadata, oldest first.
     package func layerSizes() throws(RecordStoreError) -> [(layer: Digest, bytes: Int64)] {
         try rows("SELECT layer, bytes FROM layers ORDER BY created").compactMap { row in
             guard let layer = row[0].digest, let bytes = row[1].integer else { return nil }
@@ -97,11 +99,13 @@ extension RecordStore {
         }
     }
 
-    /// All that is known of layers; a result's use counts for each layer below it.
+    /// Returns the metadata of all layers.
     ///
-    /// Reads all records, on a connection of its own: builds go on meanwhile.
+    /// A use of a result counts for each of its layers.
+    ///
+    /// Reads all records on a separate connection, so builds are not blocked.
     package func layers() throws(RecordStoreError) -> [Digest: LayerMetadata] {
-        // A full disk takes no times of use, and this is asked when room is to be made: they wait.
+        // Garbage collection calls this on a full disk, where the flush fails. The last-used times then stay pending.
         do throws(RecordStoreError) { try flush() } catch { guard case .unusable = error else { throw error } }
         let connection = try reader()
         var layers: [Digest: LayerMetadata] = [:]
@@ -132,9 +136,9 @@ extension RecordStore {
         return layers
     }
 
-    /// The keys of all records that name each layer.
+    /// Returns the keys of all records that reference each layer.
     ///
-    /// Reads on a connection of its own: builds go on meanwhile.
+    /// Reads on a separate connection, so builds are not blocked.
     package func keysByLayer() throws(RecordStoreError) -> [Digest: [CacheKey]] {
         let connection = try reader()
         var keys: [Digest: [CacheKey]] = [:]
@@ -145,10 +149,10 @@ extension RecordStore {
         return keys
     }
 
-    /// The records whose steps took at least `seconds`, and those that have only layers of these; the last used first.
+    /// Returns the records whose steps took at least `seconds`, and those that only have layers of such records.
     ///
-    /// The keys of the former are made of those of the latter, and are not found without them. Reads on a connection of its
-    /// own: builds go on meanwhile.
+    /// The latter are included because the keys of the former derive from them. The most recently used record comes
+    /// first. Reads on a separate connection, so builds are not blocked.
     package func entries(worth seconds: Double) throws(RecordStoreError) -> [MapEntry] {
         try reader().run(
             """
@@ -165,7 +169,7 @@ extension RecordStore {
         }
     }
 
-    /// Needs no room on the disk, whatever is sorted.
+    /// Opens a connection that sorts in memory, so it needs no disk space.
     private func reader() throws(RecordStoreError) -> SQLiteConnection {
         let connection = try SQLiteConnection(path: path)
         try connection.run("PRAGMA busy_timeout=5000")
@@ -173,9 +177,9 @@ extension RecordStore {
         return connection
     }
 
-    /// Keys of records that name no layer, which no eviction of a layer deletes.
+    /// Returns the keys of records without layers, which the eviction of a layer never deletes.
     ///
-    /// With `onlyStale`, those that were last used a day or more before every record that has layers.
+    /// With `onlyStale`, returns only those that were last used at least a day before every record that has layers.
     package func keysWithoutLayers(onlyStale: Bool = false) throws(RecordStoreError) -> [CacheKey] {
         let hasLayers = "EXISTS (SELECT 1 FROM record_layers WHERE key = records.key)"
         let isStale = "last_used <= (SELECT last_used FROM records WHERE \(hasLayers) ORDER BY 1 LIMIT 1) - 86400"

@@ -1,4 +1,6 @@
-/// The few real functions that sizes of pages need, without a C library: the same on every machine.
+/// Logarithms and exponentials for page sizes.
+///
+/// They avoid the C library, so the results are equal on every machine.
 enum Logarithms {
     private static let ln2 = 0.693_147_180_559_945_3
 

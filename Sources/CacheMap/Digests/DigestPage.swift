@@ -1,10 +1,11 @@
 package import ClusterModel
 
-/// The keys of one hash prefix, as they travel in one packet; self-describing, so that readers need no settings.
+/// The keys of one hash prefix, encoded to fit one packet.
 ///
-/// Frame: depth 1 · prefix ⌈depth / 8⌉ · version (varint) · encoding 1 · body. Empty page: no body. Bloom: functions 1 ·
-/// filter (length, bytes). Golomb-Rice: count (varint) · range (varint) · parameter 1 · codes (length, bytes). A hash is
-/// looked up in a Golomb-Rice page as ⌊range · h / 2^64⌋, with h the bits behind the prefix.
+/// A page is self-describing, so readers need no settings. Frame: depth 1 · prefix ⌈depth / 8⌉ · version (varint) ·
+/// encoding 1 · body. An empty page has no body. Bloom: functions 1 · filter (length, bytes). Golomb-Rice: count
+/// (varint) · range (varint) · parameter 1 · codes (length, bytes). A hash is looked up in a Golomb-Rice page as ⌊range
+/// · h / 2^64⌋, where h is the bits after the prefix.
 package struct DigestPage: Hashable, Sendable {
     enum Content: Hashable, Sendable {
         case empty
@@ -13,21 +14,21 @@ package struct DigestPage: Hashable, Sendable {
         case rice(values: [UInt32], range: UInt32)
     }
 
-    /// Which encodings an owner may choose from; `smaller` decides for each page.
+    /// The encoding that an owner uses; `smaller` chooses per page.
     package enum Encoding: String, Hashable, Sendable, CaseIterable { case smaller, bloom, rice }
 
     private enum Tag: UInt8 { case empty, bloom, rice }
 
     let prefix: DigestPrefix
-    /// The owner's sequence at the last change in this part.
+    /// The owner's sequence at the last change to this prefix.
     let version: UInt32
     let content: Content
 
-    /// No page is longer: the payload of a 1,400 B packet.
+    /// The maximum size of a page: the payload of a 1,400 B packet.
     package static let encodedBytesMax = 1_400
-    /// Depth, prefix, version, tag, count, range, parameter and length at their longest.
+    /// The maximum sizes of depth, prefix, version, tag, count, range, parameter and length.
     static let headerBytesMax = 1 + 3 + 5 + 1 + 2 + 5 + 1 + 2
-    /// A Golomb-Rice coded key takes at least one bit; more cannot be in a page.
+    /// The maximum number of keys in a page; a Golomb-Rice coded key takes at least one bit.
     static let keysMax = encodedBytesMax * 8
 
     init(prefix: DigestPrefix, version: UInt32, content: Content) {
@@ -36,7 +37,7 @@ package struct DigestPage: Hashable, Sendable {
         self.content = content
     }
 
-    /// A page of `hashes`, which begin with `prefix`, ascending.
+    /// Creates a page from ascending `hashes` that start with `prefix`.
     init(
         of hashes: ArraySlice<UInt64>, prefix: DigestPrefix, version: UInt32, rate: FalseHitRate, encoding: Encoding
     ) {
@@ -68,7 +69,7 @@ package struct DigestPage: Hashable, Sendable {
         }
     }
 
-    /// Where a hash stands in a Golomb-Rice page.
+    /// Maps a hash to its value in a Golomb-Rice page.
     static func place(of hash: UInt64, behind prefix: DigestPrefix, range: UInt32) -> UInt32 {
         UInt32(truncatingIfNeeded: (hash << UInt64(prefix.depth)).multipliedFullWidth(by: UInt64(range)).high)
     }
@@ -84,7 +85,7 @@ package struct DigestPage: Hashable, Sendable {
         }
     }
 
-    /// Keys that surely fit a page of `bytes`, on the average of many pages.
+    /// Returns the average number of keys that fit a page of `bytes`.
     static func capacity(bytes: Int, rate: FalseHitRate, encoding: Encoding) -> Int {
         let bits = Double((bytes - headerBytesMax) * 8)
         let rice = RiceCoding.best(mean: Double(rate.oneIn)).bits
@@ -128,7 +129,7 @@ package struct DigestPage: Hashable, Sendable {
         }
     }
 
-    /// A page alone, as a fuzzer has it.
+    /// Decodes a single page, for fuzzing.
     package init(decoding bytes: [UInt8]) throws(CodecError) {
         var reader = ByteReader(bytes)
         try self.init(from: &reader)
@@ -164,7 +165,7 @@ package struct DigestPage: Hashable, Sendable {
                 let values = RiceCoding.decode(
                     codes, count: count, base: 0, end: UInt64(range), parameter: Int(parameter))
             else { throw .invalid(field: "page codes") }
-            // One form only: equal content has equal bytes.
+            // Only the canonical form is accepted, so equal content has equal bytes.
             guard RiceCoding.best(mean: Double(range) / Double(count)).parameter == Int(parameter) else {
                 throw .invalid(field: "page parameter")
             }

@@ -1,6 +1,6 @@
 package import ClusterModel
 
-/// Changes of a digest between two sequences: short hashes that came and went.
+/// The short hashes that were added to and removed from a digest between two sequences.
 ///
 /// Frame: epoch 4 · sequence 4 · flags 1 · root 4 · adds · removes. A list: count (varint), and if it is not empty:
 /// first hash 4 · parameter 1 · the others as Golomb-Rice coded gaps (length, bytes).
@@ -8,30 +8,32 @@ package struct MapDelta: Hashable, Sendable {
     package let epoch: UInt32
     /// The digest's sequence after this delta; it applies to `sequence` − 1.
     package let sequence: UInt32
-    /// Low bits of the root after this delta: shows whether it was applied exactly once.
+    /// The low bits of the root after this delta, which verify that it was applied exactly once.
     package let root: UInt32
-    /// Only the most valuable keys are published.
+    /// Whether only the most valuable keys are published.
     package let isPartial: Bool
     /// Ascending, distinct; no hash is in both.
     let adds: [UInt32]
     let removes: [UInt32]
 
-    /// Frame without lists.
+    /// The size of the frame without its lists.
     static let headerBytes = 4 + 4 + 1 + 4
-    /// Count, first hash, parameter and length of one list.
+    /// The size of a list's count, first hash, parameter and length.
     private static let listBytes = 2 + 4 + 1 + 2
-    /// Keys of one delta; below a bit each nothing fits.
+    /// The maximum number of hashes in a delta; each takes at least one bit.
     static let hashesMax = DigestPage.encodedBytesMax * 8
 
-    /// The part of a hash that deltas know it by: two of 100,000 keys share 32 bits, and owners count.
+    /// Returns the 32 bits that identify a hash in deltas.
+    ///
+    /// About two of 100,000 keys share them, so owners count keys.
     static func short(_ hash: UInt64) -> UInt32 { UInt32(truncatingIfNeeded: hash >> 32) }
 
     /// Encoded size in bytes.
     var byteCount: Int { Self.headerBytes + Self.byteCount(adds) + Self.byteCount(removes) }
 
-    /// How many hashes of the ascending `list` fit into `bytes`, and what they take.
+    /// Returns how many hashes of the ascending `list` fit into `bytes`, and their encoded size.
     static func fitting(_ list: ArraySlice<UInt32>, bytes: Int) -> (count: Int, bytes: Int) {
-        // Nobody codes a hash in less than half a bit more than its share of 32 bits: a first guess from above.
+        // Start from an upper bound: each hash takes at least one bit.
         var count = min(list.count, max(0, (bytes - listBytes) * 8))
         while count > 0 {
             let size = byteCount(Array(list.prefix(count)))
@@ -74,7 +76,7 @@ extension MapDelta {
         writer.appendBlock(RiceCoding.encode(list.dropFirst(), base: first + 1, parameter: parameter))
     }
 
-    /// A delta alone, as a fuzzer has it.
+    /// Decodes a single delta, for fuzzing.
     package init(decoding bytes: [UInt8]) throws(CodecError) {
         var reader = ByteReader(bytes)
         try self.init(from: &reader)

@@ -1,35 +1,39 @@
 internal import ClusterModel
 
-/// What this node knows of one peer's digest: pages, and the changes since.
+/// The replica of one peer's digest: its pages, and the changes since they were fetched.
 struct PeerView: Sendable {
-    /// Deltas beyond a gap that are kept for later.
+    /// The maximum number of buffered deltas after a gap.
     static let waitingMax = 64
-    /// Changes beyond the pages that are kept: their own false hits stay far below the pages'.
+    /// The maximum number of changes on top of the pages.
+    ///
+    /// Their false hits stay far below those of the pages.
     static let changesMax = 16_384
-    /// Pages of one peer, encoded about 4 MB: bounds what it can make this node keep.
+    /// The maximum number of pages per peer, about 4 MB encoded.
+    ///
+    /// It bounds the memory that a peer can occupy.
     static let pagesMax = 4_096
 
     private(set) var position: MapPosition
     private(set) var rate: FalseHitRate
     private(set) var isPartial = false
-    /// The owner's present boot has said that this is its digest.
+    /// Whether the owner's current boot has confirmed this digest.
     var isConfirmed = true
     var isLive = true
-    /// Counts the owners that went down, up to this one; 0 before it did.
+    /// Orders the owners by when they went down; 0 if this one never did.
     var downSequence: UInt64 = 0
     private(set) var pages: PageTable
-    /// Short hashes that came (true) or went since the pages.
+    /// The short hashes that were added (true) or removed since the pages were fetched.
     private(set) var changes: [UInt32: Bool] = [:]
     private var waiting: [UInt32: MapDelta] = [:]
 
-    /// Of a digest that was empty when its epoch began.
+    /// Creates the replica of a digest that was empty at the start of its epoch.
     init(epoch: UInt32) {
         position = MapPosition(epoch: epoch, sequence: 0, root: 0)
         rate = FalseHitRate(clusterSize: 1)
         pages = PageTable()
     }
 
-    /// Of a whole answer; nil unless its pages cover the hash space once.
+    /// Creates a replica from a complete response; fails unless its pages cover the hash space exactly once.
     init?(_ pages: [DigestPage], _ answer: DigestPages) {
         guard let table = PageTable(pages) else { return nil }
         position = answer.position
@@ -49,7 +53,7 @@ struct PeerView: Sendable {
 
     enum Step { case applied, known, gap, damaged, full }
 
-    /// Takes a delta of the view's own epoch.
+    /// Applies a delta of the replica's epoch.
     mutating func apply(_ delta: MapDelta) -> Step {
         guard delta.sequence > position.sequence else { return .known }
         guard delta.sequence == position.sequence + 1 else {
@@ -66,7 +70,9 @@ struct PeerView: Sendable {
         return waiting.isEmpty ? .applied : .gap
     }
 
-    /// False when the root afterwards is not the owner's: something was lost or came twice.
+    /// Applies the next delta.
+    ///
+    /// Returns false if the root then differs from the owner's, so a change was lost or duplicated.
     private mutating func advance(by delta: MapDelta) -> Bool {
         precondition(
             delta.epoch == position.epoch && delta.sequence == position.sequence + 1,
@@ -84,9 +90,9 @@ struct PeerView: Sendable {
         return UInt32(truncatingIfNeeded: position.root) == delta.root
     }
 
-    /// Puts changed pages in the place of those they overlap.
+    /// Replaces the pages that `fresh` overlaps.
     ///
-    /// False unless the result covers every hash once, with no more pages than a peer may have.
+    /// Returns false unless the result covers every hash once and stays within `pagesMax`.
     mutating func replace(_ fresh: [DigestPage], _ answer: DigestPages) -> Bool {
         guard let merged = pages.replacing(fresh), merged.pages.count <= Self.pagesMax else { return false }
         let replaced = fresh.map(\.prefix).sorted { $0.bits < $1.bits }

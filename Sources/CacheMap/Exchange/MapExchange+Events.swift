@@ -1,81 +1,89 @@
 package import ClusterModel
 
 extension MapExchange {
-    /// What happened.
+    /// An input of the state machine.
     ///
-    /// Times are given beside the event.
+    /// The current time is passed separately.
     package enum Event: Sendable {
-        /// Results are durable: their keys may be announced.
+        /// Results have become durable, so their keys may be announced.
         case added([MapEntry])
-        /// Results were used now, as their entries say: what is published above the budget follows from it.
+        /// Results were used, which affects the keys that are published when the budget is exceeded.
         case used([MapEntry])
-        /// Results will be deleted, one protocol period from now or later.
+        /// Results will be deleted, no sooner than one protocol period from now.
         case removed([CacheKey])
-        /// A user record of gossip, by its origin's present boot.
+        /// A gossip user record arrived from its origin's current boot.
         case delivered([UInt8], from: PeerID)
-        /// A datagram of one member to this one.
+        /// A datagram arrived from a member.
         case direct([UInt8], from: PeerID)
-        /// A member's ping or ack had another map root.
+        /// A member's ping or ack carried a different map root.
         case rootDiffers(PeerID)
-        /// What became of a member, and how many are live, this node included.
+        /// A member's status changed.
+        ///
+        /// `clusterSize` counts the live members, including this node.
         case member(PeerID, isLive: Bool, bootID: UInt64, clusterSize: Int)
-        /// One message of the answer to `.fetch`.
+        /// A message of the response to `.fetch` arrived.
         case fetched(FetchID, [UInt8])
-        /// The stream of `.fetch` ended, or could not be opened, or broke.
+        /// The stream of `.fetch` ended, failed, or could not be opened.
         case fetchEnded(FetchID)
-        /// A member asks by stream; `token` comes back in the answer.
+        /// A member sent a request by stream.
+        ///
+        /// The `.answer` effect repeats `token`.
         case requested(token: UInt64, [UInt8])
-        /// The instant of the last `.wake` has come. Late or early is harmless.
+        /// The time of the last `.wake` has come.
+        ///
+        /// Firing late or early is harmless.
         case timer
-        /// Exact answers of a peer that its digest was asked for.
+        /// A peer responded to queries that its digest caused.
         case answered(PeerID, confirmed: Int, denied: Int)
     }
 
-    /// What to do, in this order.
+    /// An action for the shell.
+    ///
+    /// Effects must be performed in order.
     package enum Effect: Sendable, Hashable {
-        /// Spread a user record to all members; urgent ones wait for nothing.
+        /// Gossip a user record to all members; an urgent one is sent without delay.
         case publish([UInt8], isUrgent: Bool)
         /// Send a datagram to one member.
         case direct([UInt8], to: PeerID)
-        /// Open a stream, send this, and give back each message of the answer, and the end.
+        /// Open a stream, send the request, and report each response message and the end of the stream.
         case fetch(FetchID, from: PeerID, [UInt8])
-        /// The rest of that answer is not wanted.
+        /// Cancel the fetch.
         case abandon(FetchID)
-        /// The answer to `.requested`, one message each; nil resets the stream.
+        /// Respond to `.requested` with these messages; nil resets the stream.
         case answer(token: UInt64, [[UInt8]]?)
-        /// The root over all live nodes' digests, for pings and acks.
+        /// Use this root over all live nodes' digests in pings and acks.
         case rootChanged(UInt32)
-        /// What to write down for the next start.
+        /// Persist the position for the next start.
         case save(SavedPosition)
-        /// Deliver `.timer` at this instant. Replaces the former wake.
+        /// Deliver `.timer` at this instant, replacing the previous wake.
         case wake(at: MonotonicInstant)
         case asked(HaveQuery, by: PeerID)
         case answered(HaveResponse, by: PeerID)
         case notice(MapWarning)
     }
 
-    /// Names one outgoing stream.
+    /// Identifies an outgoing stream.
     package struct FetchID: Hashable, Sendable {
         package let rawValue: UInt64
     }
 }
 
-/// What an operator should know.
+/// A protocol problem to report to the operator.
 package enum MapWarning: Hashable, Sendable {
     case malformed(from: PeerID, CodecError)
-    /// Pages that do not cover the hash space, or more than a peer may have.
+    /// The pages do not cover the hash space, or exceed the limit per peer.
     case refused(from: PeerID)
-    /// The owner's root and the one here differed: everything is fetched again.
+    /// The replica's root differed from the owner's, so the whole digest is fetched again.
     case damaged(PeerID)
-    /// Denies far more than its digest's rate explains.
+    /// The peer denies far more hits than its false hit rate explains.
     case unreliable(PeerID)
 }
 
-/// Counts since the start.
+/// Protocol counters since the node started.
 package struct MapCounters: Hashable, Sendable {
     package var deltasPublished: UInt64 = 0
     package var deltasReceived: UInt64 = 0
-    /// Deltas that came before one that they follow.
+    /// Deltas that arrived out of order.
     package var gaps: UInt64 = 0
     package var rootDifferences: UInt64 = 0
     package var fetches: UInt64 = 0

@@ -1,13 +1,13 @@
 package import ClusterModel
 package import OCI
 
-/// What was promised to others for a while: layers that must not be collected, and keys that are being collected.
+/// Tracks leases, which protect layers from garbage collection for a while, and the layers that are being evicted.
 ///
-/// Each lease has an owner, such as a build, which can release it early. Leases of the empty owner only expire.
+/// Each lease has an owner, such as a build, which can release it early. Leases with an empty owner can only expire.
 package struct LeaseTable: Sendable {
-    /// A confirmed key is kept this long, so that the requester can fetch it.
+    /// The duration of a lease, within which the requester can fetch a confirmed result.
     package static let ttl: Duration = .seconds(30)
-    /// Layers under lease; beyond it no lease is given.
+    /// The maximum number of leased layers; further leases are refused.
     package static let layersMax = 262_144
 
     private var layers: [Digest: [String: MonotonicInstant]] = [:]
@@ -15,12 +15,14 @@ package struct LeaseTable: Sendable {
 
     package init() {}
 
-    /// Pins `layers` for the lifetime of a lease; false when one of them is being collected, or too many are pinned.
+    /// Leases the layers for `ttl`; returns false if one of them is being evicted or too many are leased.
     package mutating func grant(_ wanted: [Digest], to owner: String = "", at now: MonotonicInstant) -> Bool {
         !wanted.contains(where: evicting.contains) && retain(wanted, for: owner, at: now)
     }
 
-    /// Like `grant`, but also for layers that are being collected: the collection checks `isPinned` before it deletes.
+    /// Like `grant`, but also for layers that are being evicted.
+    ///
+    /// Garbage collection checks `isPinned` before it deletes.
     package mutating func retain(_ wanted: [Digest], for owner: String, at now: MonotonicInstant) -> Bool {
         if layers.count + wanted.count > Self.layersMax { release([], at: now) }
         guard layers.count + wanted.count <= Self.layersMax else { return false }
@@ -32,7 +34,7 @@ package struct LeaseTable: Sendable {
         return true
     }
 
-    /// Ends all leases of these owners, and forgets expired ones.
+    /// Ends all leases of these owners, and drops expired ones.
     package mutating func release(_ owners: [String], at now: MonotonicInstant) {
         layers = layers.compactMapValues { leases in
             let rest = leases.filter { $0.value > now && ($0.key.isEmpty || !owners.contains($0.key)) }
@@ -40,7 +42,9 @@ package struct LeaseTable: Sendable {
         }
     }
 
-    /// Begins the collection of those that nobody has a lease on; no lease is given on them until `finish`.
+    /// Starts evicting those layers that have no lease, and returns them.
+    ///
+    /// They get no new lease until `finish`.
     package mutating func beginEviction(_ wanted: [Digest], at now: MonotonicInstant) -> [Digest] {
         let free = wanted.filter { !evicting.contains($0) && !isPinned($0, at: now) }
         evicting.formUnion(free)
@@ -48,7 +52,7 @@ package struct LeaseTable: Sendable {
         return free
     }
 
-    /// The collection of these, which `condemn` has begun, is over, whatever came of it.
+    /// Ends an eviction that `beginEviction` started, whether or not it succeeded.
     package mutating func finish(_ collected: [Digest]) {
         precondition(
             collected.allSatisfy(evicting.contains),

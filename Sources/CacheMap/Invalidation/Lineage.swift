@@ -16,7 +16,7 @@ package struct Lineage: Hashable, Sendable {
         package var key: CacheKey
         /// The newest invalidation of the key that preceded the run; 0 if there was none.
         package var generation: Int64
-        /// Tells the runs of one key apart: the end of the run in Unix nanoseconds, which remote caches preserve.
+        /// Distinguishes the runs of one key: the end of the run in Unix nanoseconds, which remote caches preserve.
         package var id: Int64
 
         package init(key: CacheKey, generation: Int64 = 0, id: Int64) {
@@ -32,7 +32,7 @@ package struct Lineage: Hashable, Sendable {
     /// The lineage of a result that no step made, such as an image.
     package init() {}
 
-    /// Of several runs of one key the oldest generation is kept, so that an invalidation of any of them applies.
+    /// Keeps the oldest generation among several runs of one key, so that an invalidation of any of them applies.
     package init(_ runs: [Run]) {
         for run in runs.sorted(by: { ($0.key, $0.generation, $0.id) < ($1.key, $1.generation, $1.id) })
         where run.key != self.runs.last?.key {
@@ -67,7 +67,7 @@ package struct Lineage: Hashable, Sendable {
         return runs.allSatisfy { run in other[run.key].map { $0.id == run.id } ?? true }
     }
 
-    /// The form on disk and on the wire: key, generation and id of each run, 48 bytes.
+    /// The stored and wire form: key, generation and id of each run, in 48 bytes.
     package var encoded: [UInt8] {
         var writer = ByteWriter(capacity: 48 * runs.count)
         for run in runs {

@@ -196,7 +196,7 @@ package struct Executor: Sendable {
                     return .givenBack(for: move.node)
                 } catch let full as Slots.Full {
                     let text = "the node's queue is full (\(full.waiting) steps); add nodes, or build later"
-                    return .failed(VertexFailure(text, blame: .unclear))
+                    return .failed(VertexFailure(text, blame: .unknown))
                 }
             }
         }

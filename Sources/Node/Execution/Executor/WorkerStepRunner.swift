@@ -80,7 +80,7 @@ package struct WorkerStepRunner: StepRunner {
         }
         guard failure.blame != .work, !failure.blame.isOfSpecialNeed else { return failure }
         let lack = await fitness.check()
-        guard failure.blame == .unclear, case .exec(let step) = execution.operation.op else { return failure }
+        guard failure.blame == .unknown, case .exec(let step) = execution.operation.op else { return failure }
         if let lack {
             failure.blame = .node(lack.fault)
         } else if case OperationError.notStarted = error, execution.resources == nil, step.network == .unset,

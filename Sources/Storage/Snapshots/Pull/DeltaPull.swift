@@ -14,11 +14,11 @@ struct DeltaPull: ChangePull {
 
     private let target: PulledLayer
     private let old: DeltaBases
-    private let part: LayerPart?
+    private let part: PartialLayer?
     private let batches: [ChangedChunks]
 
     /// Returns nil if the gain would be too small.
-    init?(_ missing: [Int], of target: PulledLayer, _ old: DeltaBases, part: LayerPart?) {
+    init?(_ missing: [Int], of target: PulledLayer, _ old: DeltaBases, part: PartialLayer?) {
         self.target = target
         self.old = old
         self.part = part
@@ -65,7 +65,7 @@ struct DeltaPull: ChangePull {
     }
 
     private func requestOutline(_ number: Int, on stream: any PeerStream) async throws {
-        try await stream.send(TransferMessage.askOutline(request: number, batches[number].ranges(part)).encoded())
+        try await stream.send(TransferMessage.getOutline(request: number, batches[number].ranges(part)).encoded())
     }
 
     private func outline(
@@ -101,7 +101,7 @@ struct DeltaPull: ChangePull {
     }
 
     private func store(_ batch: ChangedChunks, _ merge: ChunkMerge, _ new: ReceivedPack?) throws -> [Int] {
-        let bytes = ReceivedPack.inOnePiece(try new?.plainParts() ?? [])
+        let bytes = ReceivedPack.concatenated(try new?.plainParts() ?? [])
         var chunks = try PulledLayer.WholeChunks(of: target)
         var stored: [Int] = []
         for (ordinal, chunk) in zip(batch.ownOrdinals(part), merge.chunks(with: bytes)) {

@@ -3,7 +3,7 @@ internal import Synchronization
 internal import Transfer
 
 /// A callback for each sign of progress from a peer.
-typealias ProgressReport = @Sendable (ProgressWatch.Sign) -> Void
+typealias ProgressReport = @Sendable (StallDetector.Progress) -> Void
 
 /// Runs an exchange; if the peer stalls according to `limits`, resets the stream and throws `failure`.
 func withStallGuard<Value: Sendable>(
@@ -36,22 +36,22 @@ private final class ProgressMonitor: Sendable {
 
     private let clock = ContinuousClock()
     private let start = ContinuousClock().now
-    private let watch: Mutex<ProgressWatch>
+    private let watch: Mutex<StallDetector>
 
-    init(_ limits: TransferLimits) { watch = Mutex(ProgressWatch(limits, at: .zero)) }
+    init(_ limits: TransferLimits) { watch = Mutex(StallDetector(limits, at: .zero)) }
 
     private var now: MonotonicInstant { .zero + (clock.now - start) }
 
-    func note(_ sign: ProgressWatch.Sign) {
+    func note(_ sign: StallDetector.Progress) {
         let now = now
-        watch.withLock { $0.note(sign, at: now) }
+        watch.withLock { $0.record(sign, at: now) }
     }
 
     /// Returns nil if the peer has stalled.
     func timeUntilNextCheck() -> Duration? {
         let now = now
         return watch.withLock { watch in
-            watch.isStalled(at: now) ? nil : max(Self.checkIntervalMin, watch.nextLook - now)
+            watch.isStalled(at: now) ? nil : max(Self.checkIntervalMin, watch.nextCheck - now)
         }
     }
 }
