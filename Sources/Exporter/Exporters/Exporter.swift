@@ -31,7 +31,7 @@ package protocol Exporter: Sendable {
     /// All layers of `input` are on this node, and pinned.
     ///
     /// - Returns: the exporter response.
-    /// - Throws: `DamagedData`, which repeats the export, only before anything was sent to the client.
+    /// - Throws: `CorruptDataError`, which repeats the export, only before anything was sent to the client.
     func export(_ input: ExportInput, in context: ExportContext) async throws -> [String: String]
 }
 
