@@ -4,17 +4,17 @@ import Testing
 
 @testable import GitSource
 
-/// Builds that want the same repository at once.
+/// Concurrent builds that need the same repository.
 @Suite(.timeLimit(.minutes(1))) struct RepositoryStoreTests {
     private static func with(
-        patience: Duration, _ body: (_ store: RepositoryStore, _ scratch: String) async throws -> Void
+        timeout: Duration, _ body: (_ store: RepositoryStore, _ scratch: String) async throws -> Void
     ) async throws {
         let root = FileManager.default.temporaryDirectory.path + "/peerbuild-repositories-" + UUID().uuidString
         defer { try? FileManager.default.removeItem(atPath: root) }
-        try await body(try RepositoryStore(root: root, patience: patience), root + "/scratch")
+        try await body(try RepositoryStore(root: root, timeout: timeout), root + "/scratch")
     }
 
-    /// A fetch that only makes the directory, after `work`.
+    /// Returns a request whose fetch runs `work` and then only creates the directory.
     private static func need(
         showing progress: @escaping @Sendable (String) -> Void = { _ in },
         _ work: @escaping @Sendable () async throws -> Void
@@ -29,10 +29,10 @@ import Testing
             progress: { progress($0.id) })
     }
 
-    @Test func `a build says what it waits for, leaves when it is cancelled, and another one's fetch goes on`()
+    @Test func `a build reports its wait for another fetch, and cancelling it leaves that fetch running`()
         async throws
     {
-        try await Self.with(patience: .seconds(60)) { store, scratch in
+        try await Self.with(timeout: .seconds(60)) { store, scratch in
             let (begun, mayEnd, shown) = (Promise<Void>(), Promise<Void>(), Promise<String>())
             let first = try Self.need {
                 begun.fulfil(())
@@ -54,8 +54,8 @@ import Testing
         }
     }
 
-    @Test func `who has waited long enough fetches into a repository of its own`() async throws {
-        try await Self.with(patience: .milliseconds(1)) { store, scratch in
+    @Test func `after the wait times out, a build fetches into its own repository`() async throws {
+        try await Self.with(timeout: .milliseconds(1)) { store, scratch in
             let (begun, mayEnd) = (Promise<Void>(), Promise<Void>())
             let first = try Self.need {
                 begun.fulfil(())

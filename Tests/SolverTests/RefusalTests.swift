@@ -21,19 +21,19 @@ import Testing
     }
 
     /// The node that has the held step gives it back.
-    private func refuse(_ world: inout SolverHarness, _ blame: FailureCause, _ number: Int) throws {
+    private func refuse(_ world: inout SolverHarness, _ cause: FailureCause, _ number: Int) throws {
         let held = try #require(world.holding.last)
         let node = PeerID(rawValue: UInt64(number))
         // Placement has chosen a node that is not excluded.
         world.send(.placed(held.vertex, on: node))
-        let failure = VertexFailure("reason \(number)", blame: blame)
+        let failure = VertexFailure("reason \(number)", cause: cause)
         world.send(.refused(held.vertex, Refusal(node: node, name: "n\(number)", failure: failure)))
         world.settle()
     }
 
     @Test func `what is a node's fault runs elsewhere, and the build never hears of it`() throws {
         var world = try world()
-        for number in 11..<14 { try refuse(&world, .node(.controlGroups), number) }
+        for number in 11..<14 { try refuse(&world, .node(.cgroups), number) }
         let last = try #require(world.runs.last)
         #expect(last.excluded == (11..<14).map { PeerID(rawValue: $0) })
         #expect(last.node == nil)
@@ -43,13 +43,13 @@ import Testing
 
     @Test func `when all nodes are unable the build fails with each one's reason`() throws {
         var world = try world()
-        try refuse(&world, .node(.controlGroups), 11)
+        try refuse(&world, .node(.cgroups), 11)
         try refuse(&world, .node(.disk), 12)
-        try refuse(&world, .node(.controlGroups), 13)
+        try refuse(&world, .node(.cgroups), 13)
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         let message = try #require(world.failed["b1"]).message
-        #expect(message.hasPrefix("reason 11; no node can run the step: n11, n13: no control groups"), "\(message)")
+        #expect(message.hasPrefix("reason 11; no node can run the step: n11, n13: cgroups cannot be created"), "\(message)")
         #expect(message.contains("n12: the disk"), "\(message)")
     }
 
@@ -77,11 +77,11 @@ import Testing
         var world = try deviceWorld()
         try refuse(&world, .node(.runtime), 11)
         for number in 12..<15 { try refuse(&world, .node(.device), number) }
-        #expect(!world.holding.map(\.seeksDevices).contains(false))
+        #expect(!world.holding.map(\.requiresOptionalDevices).contains(false))
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         let last = try #require(world.runs.last)
-        #expect(world.failed.isEmpty && !last.seeksDevices)
+        #expect(world.failed.isEmpty && !last.requiresOptionalDevices)
         #expect(last.excluded == [PeerID(rawValue: 11)])
         // The search is not made twice.
         try refuse(&world, .node(.device), 12)
@@ -95,29 +95,29 @@ import Testing
         world.send(.unplaceable(try #require(world.holding.last).vertex, reason: "no devices"))
         world.settle()
         #expect(world.failed.isEmpty)
-        #expect(world.runs.last?.seeksDevices == false)
+        #expect(world.runs.last?.requiresOptionalDevices == false)
     }
 
     @Test func `a step runs without an optional device after as many nodes as are asked`() throws {
         var world = try deviceWorld()
-        for number in 0..<Solver.devicesSoughtMax { try refuse(&world, .node(.device), 11 + number) }
-        #expect(world.failed.isEmpty && world.runs.last?.seeksDevices == false)
+        for number in 0..<Solver.deviceRefusalsMax { try refuse(&world, .node(.device), 11 + number) }
+        #expect(world.failed.isEmpty && world.runs.last?.requiresOptionalDevices == false)
         world.finish("a")
         #expect(world.fulfilled["b1"]?.count == 1)
     }
 
     @Test func `a failure that nobody can explain is tried on one more node`() throws {
         var world = try world()
-        try refuse(&world, .unclear, 11)
+        try refuse(&world, .unknown, 11)
         #expect(world.failed.isEmpty)
-        try refuse(&world, .unclear, 12)
+        try refuse(&world, .unknown, 12)
         #expect(world.failed["b1"]?.message == "reason 11 (the same step failed at n11 and n12)")
         #expect(world.ran.count { $0 == "a" } == 2)
     }
 
     @Test func `where there is one node its reason stands alone`() throws {
         var world = try world()
-        try refuse(&world, .unclear, 11)
+        try refuse(&world, .unknown, 11)
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         #expect(world.failed["b1"]?.message == "reason 11")

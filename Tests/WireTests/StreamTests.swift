@@ -1,7 +1,7 @@
 import ClusterModel
 import Sodium
 import Testing
-import Wire
+@testable import Wire
 
 @Suite(.serialized) struct `Streams between nodes` {
     @Test(arguments: ["127.0.0.1", "::1"]) func `messages come back`(_ host: String) async throws {
@@ -195,7 +195,7 @@ import Wire
     }
 
     @Test func `an idle link is closed on both sides and dialed again when needed`() async throws {
-        var times = LinkTimes()
+        var times = LinkTimeouts()
         times.idle = .milliseconds(100)
         try await withPair(times: times) { left, right in
             do {
@@ -217,7 +217,7 @@ import Wire
     }
 
     @Test func `pings keep a quiet stream's link alive`() async throws {
-        var times = LinkTimes()
+        var times = LinkTimeouts()
         times.ping = .milliseconds(50)
         times.silence = .seconds(2)
         try await withPair(times: times) { left, right in

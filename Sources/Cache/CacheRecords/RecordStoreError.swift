@@ -1,11 +1,11 @@
-/// Why the record store cannot be used.
+/// An error of the record store.
 package enum RecordStoreError: Error, Hashable, Sendable, CustomStringConvertible {
     case unusable(path: String, call: String, text: String)
-    /// The file is no database, or damaged.
+    /// The file is corrupt or is not a database.
     case corrupt(path: String, text: String)
-    /// A newer PeerBuild wrote it.
+    /// A newer version of PeerBuild wrote the file.
     case newer(path: String, found: Int, known: Int)
-    /// A row does not hold what the schema says.
+    /// A row does not match the schema.
     case malformedRecord(path: String, key: String, text: String)
 
     package var description: String {

@@ -1,36 +1,38 @@
 package import ClusterModel
 
-/// What the peers hold, as far as their digests tell; a hit is a hint and must be confirmed with the peer.
+/// This node's replicas of its peers' digests.
+///
+/// A hit is a hint and must be confirmed with the peer.
 package struct PeerDigests: Sendable {
-    /// What an incoming message did.
+    /// The effect of an incoming message.
     package enum Outcome: Hashable, Sendable {
         case applied
-        /// Known already, or of an epoch that is over.
+        /// The message is already known, or belongs to a past epoch.
         case ignored
         /// Deltas are missing.
         case behind
-        /// Nothing that is kept can be trusted or extended: everything is needed.
+        /// The replica cannot be trusted or extended, so the whole digest must be fetched.
         case unusable(Fault)
     }
 
     package enum Fault: Hashable, Sendable {
         /// No digest of this epoch was known.
         case unknown
-        /// The root after a delta is not the owner's.
+        /// The root after a delta differs from the owner's.
         case damaged
-        /// So many changes that pages are shorter.
+        /// So many changes have accumulated that pages are smaller.
         case full
-        /// Pages that do not cover the hash space once, or too many.
+        /// The pages do not cover the hash space exactly once, or there are too many.
         case refused
     }
 
-    /// Members that may have a digest here.
+    /// The maximum number of members with a digest here.
     package static let peersMax = 4_096
-    /// Pages of all peers together, some 200 MB.
+    /// The maximum number of pages of all peers, about 200 MB.
     ///
-    /// Digests of peers that are down make room for others.
+    /// Digests of dead peers are evicted to stay within it.
     package static let pagesMax = 196_608
-    /// Answers after which a peer's share of denials is judged.
+    /// The number of responses after which a peer's denial rate is checked.
     package static let responsesPerCheck = 200
 
     private struct Answers: Sendable {
@@ -40,20 +42,20 @@ package struct PeerDigests: Sendable {
 
     private let hashKey: MapHashKey
     private(set) var views: [PeerID: PeerView] = [:]
-    /// Pages of answers that arrive in parts.
+    /// The pages received so far of multi-part responses.
     private var partialResponses: [PeerID: [DigestPage]] = [:]
-    /// Deltas that came during a fetch.
+    /// Deltas that arrived during a fetch.
     private var deferredDeltas: [PeerID: [MapDelta]] = [:]
     private var answers: [PeerID: Answers] = [:]
     private var pageCount = 0
-    /// Times that a peer with a digest went down.
+    /// The number of times that a peer with a digest has gone down.
     private var downCount: UInt64 = 0
 
     package init(hashKey: MapHashKey) { self.hashKey = hashKey }
 
-    // MARK: In
+    // MARK: Updates
 
-    /// A delta that came by gossip from its owner's present boot.
+    /// Applies a delta that was gossiped by its owner's current boot.
     package mutating func apply(_ delta: MapDelta, from peer: PeerID) -> Outcome {
         if deferredDeltas[peer] != nil, deferredDeltas[peer, default: []].count < PeerView.waitingMax {
             deferredDeltas[peer, default: []].append(delta)
@@ -72,7 +74,7 @@ package struct PeerDigests: Sendable {
         }
     }
 
-    /// The first delta of an epoch says by its root whether the digest was empty before.
+    /// Starts a replica from the first delta of an epoch, whose root shows whether the digest was empty before.
     private mutating func begin(with delta: MapDelta, from peer: PeerID) -> Outcome {
         var fresh = PeerView(epoch: delta.epoch)
         guard delta.sequence == 1, views[peer] != nil || views.count < Self.peersMax,
@@ -84,7 +86,9 @@ package struct PeerDigests: Sendable {
         return .applied
     }
 
-    /// A fetch from `peer` begins: deltas that come meanwhile are applied behind its answer.
+    /// Starts a fetch from `peer`.
+    ///
+    /// Deltas that arrive meanwhile are applied after its response.
     package mutating func beginFetch(from peer: PeerID) {
         partialResponses[peer] = []
         deferredDeltas[peer] = []
@@ -95,9 +99,9 @@ package struct PeerDigests: Sendable {
         deferredDeltas[peer] = nil
     }
 
-    /// A part of a peer's answer to a request.
+    /// Applies one part of a peer's response.
     ///
-    /// The owner's word on itself counts whatever was known before: its sequence may be lower after a crash.
+    /// The owner's response overrides what was known before, because its sequence may be lower after a crash.
     package mutating func apply(_ answer: DigestPages, from peer: PeerID) -> Outcome {
         var pages = answer.isFirst ? [] : partialResponses[peer] ?? []
         guard pages.count + answer.pages.count <= PeerView.pagesMax else {
@@ -135,7 +139,7 @@ package struct PeerDigests: Sendable {
             return .unusable(.unknown)
         }
         view.isConfirmed = true
-        // Gossip closed the gap meanwhile: older pages would undo what it brought.
+        // If gossip has closed the gap meanwhile, older pages would undo its changes.
         if view.position.sequence <= answer.position.sequence {
             if !pages.isEmpty, !view.replace(pages, answer) || !evictPages(for: view, of: peer) {
                 return .unusable(.refused)
@@ -151,10 +155,9 @@ package struct PeerDigests: Sendable {
         return .applied
     }
 
-    /// Whether the pages of `view` have room beside those of all others.
+    /// Makes space for the pages of `view`; returns whether they fit.
     ///
-    /// Digests of peers that are down go for it, the one that has been down for longest first; none when that is not
-    /// enough.
+    /// Evicts the digests of dead peers, longest dead first. Evicts none if that would not be enough.
     private mutating func evictPages(for view: PeerView, of peer: PeerID) -> Bool {
         let excess =
             pageCount - (views[peer]?.pages.pages.count ?? 0) + view.pages.pages.count - Self.pagesMax
@@ -179,7 +182,7 @@ package struct PeerDigests: Sendable {
         precondition(views.count <= Self.peersMax, "digests of \(views.count) peers, \(Self.peersMax) at most")
     }
 
-    /// Somebody's word on where a digest stands.
+    /// Compares a reported position of `owner`'s digest with the replica.
     package mutating func observe(_ position: MapPosition, of owner: PeerID) -> Outcome {
         guard let view = views[owner] else {
             guard position.isInitial, position.epoch > 0, views.count < Self.peersMax else {
@@ -196,7 +199,9 @@ package struct PeerDigests: Sendable {
         return isSamePlace ? .unusable(.damaged) : .ignored
     }
 
-    /// A peer that is not live keeps its digest while there is room; it is not used until the peer is back.
+    /// Marks a peer as live or dead.
+    ///
+    /// A dead peer's digest is kept while there is space, but is not used.
     package mutating func setLive(_ peer: PeerID, _ isLive: Bool) {
         guard let view = views[peer], view.isLive != isLive else { return }
         views[peer]?.isLive = isLive
@@ -205,7 +210,9 @@ package struct PeerDigests: Sendable {
         views[peer]?.downSequence = downCount
     }
 
-    /// The peer runs under a new boot: its digest is not used until that has said where it stands.
+    /// Marks a peer as restarted.
+    ///
+    /// Its digest is not used until the new boot has announced its position.
     package mutating func setRestarted(_ peer: PeerID) { views[peer]?.isConfirmed = false }
 
     package mutating func forget(_ peer: PeerID) {
@@ -215,9 +222,9 @@ package struct PeerDigests: Sendable {
         endFetch(from: peer)
     }
 
-    /// Counts exact answers to questions that the peer's digest caused.
+    /// Counts a peer's responses to queries that its digest caused.
     ///
-    /// True when it denies so many more than its rate explains that its pages have to be fetched again.
+    /// Returns true if it denies far more than its false hit rate explains, so its pages must be fetched again.
     package mutating func note(confirmed: Int, denied: Int, by peer: PeerID) -> Bool {
         var count = answers[peer] ?? Answers()
         count.confirmed += confirmed
@@ -230,9 +237,9 @@ package struct PeerDigests: Sendable {
         return Double(count.denied) > (3 * rate + 0.02) * Double(count.confirmed + count.denied)
     }
 
-    // MARK: Questions
+    // MARK: Lookups
 
-    /// The live peers that say they hold each of `keys`, sorted by id.
+    /// Returns the live peers whose digests contain each of `keys`, sorted by id.
     package func holders(of keys: [CacheKey]) -> [[PeerID]] {
         let hashes = keys.map(hashKey.hash)
         var found = [[PeerID]](repeating: [], count: keys.count)
@@ -245,22 +252,22 @@ package struct PeerDigests: Sendable {
 
     package func holders(of key: CacheKey) -> [PeerID] { holders(of: [key])[0] }
 
-    /// Whether `peer` is live and says that it holds `key`.
+    /// Whether `peer` is live and its digest contains `key`.
     package func mayHold(_ peer: PeerID, _ key: CacheKey) -> Bool {
         views[peer].map { $0.isUsable && $0.mayHold(hashKey.hash(key)) } ?? false
     }
 
-    /// How far the digest of `peer` is known; nil when it cannot be used.
+    /// Returns the position of the replica of `peer`'s digest; nil if it is not usable.
     package func position(of peer: PeerID) -> MapPosition? {
         views[peer].flatMap { $0.isUsable ? $0.position : nil }
     }
 
-    /// What the digest of `peer` promises, and whether it names only its most valuable keys.
+    /// Returns the false hit rate of `peer`'s digest, and whether it only contains the most valuable keys.
     package func promise(of peer: PeerID) -> (rate: FalseHitRate, isPartial: Bool)? {
         views[peer].map { ($0.rate, $0.isPartial) }
     }
 
-    /// Digests that can be used.
+    /// The number of usable digests.
     package var usableCount: Int { views.values.count { $0.isUsable } }
 
     func request(to peer: PeerID) -> DigestRequest { views[peer]?.request ?? .everything }

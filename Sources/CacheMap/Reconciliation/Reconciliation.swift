@@ -1,18 +1,18 @@
 package import ClusterModel
 internal import OCI
 
-/// Decides when a node compares its records with those of a peer that it could not talk to.
+/// Decides when a node compares its records with those of a peer after a network partition.
 ///
-/// While the cluster is in two parts each may run the same step. When they meet again, each node asks the members that were
-/// away for their results of the keys that it recorded meanwhile, and takes those that rank before its own
-/// (`ResultRank`). Where its own rank first it asks the member to compare too, which may not have noticed that they were
-/// apart. A result only ever gives way to one of lower rank, so all end with the least.
+/// During a partition both sides may run the same step. Afterwards each node requests the peer's results for the keys
+/// that it recorded meanwhile, and adopts those that rank before its own (`ResultRank`). If its own results rank first,
+/// it asks the peer to compare too, because the peer may not have noticed the partition. A result is only replaced by
+/// one of lower rank, so all nodes converge on the lowest.
 package struct Reconciliation: Sendable {
-    /// A member may be out of reach this long before it is suspected: probes and questions have their time-outs.
-    package static let clockMarginSeconds: Int64 = 60
-    /// Comparisons with one peer that may fail in a row.
+    /// The time for which a member may be unreachable before it is suspected, given the timeouts of probes and queries.
+    package static let detectionMarginSeconds: Int64 = 60
+    /// The maximum number of consecutive failed comparisons with one peer.
     package static let attemptsMax = 20
-    /// Members whose absence is remembered; beyond it, the longest absence is forgotten.
+    /// The maximum number of tracked unreachable members; the one that has been unreachable longest is dropped.
     package static let unreachableMax = 4_096
 
     /// Times are Unix seconds of this node's clock.
@@ -20,22 +20,24 @@ package struct Reconciliation: Sendable {
         case suspected(PeerID, at: Int64)
         case refuted(PeerID)
         case died(PeerID, at: Int64)
-        /// A member is up that was not: it came back, started again, or joined; `started` is when it says that it began.
+        /// A member has returned, restarted or joined.
+        ///
+        /// `started` is the start time that it reports.
         case up(PeerID, started: Int64, at: Int64)
-        /// A peer has results that rank before this node's.
+        /// A peer requests a comparison, because its results rank before this node's.
         case requested(PeerID, since: Int64)
         case compared(PeerID, number: UInt64)
         case failed(PeerID, number: UInt64)
-        /// The pause after a failure is over.
+        /// The retry delay after a failure has passed.
         case retryDue(PeerID)
     }
 
     package enum Effect: Hashable, Sendable {
-        /// Compare what was recorded here since then; `compared` or `failed` follows.
+        /// Compare the records stored since then, and report `compared` or `failed`.
         ///
-        /// Only the latest comparison with a peer counts: an earlier one may have looked less far back.
+        /// Only the latest comparison with a peer counts, because an earlier one may have covered a shorter period.
         case compare(PeerID, since: Int64, number: UInt64)
-        /// `rested` follows.
+        /// Report `retryDue` after a delay.
         case scheduleRetry(PeerID)
     }
 
@@ -45,7 +47,7 @@ package struct Reconciliation: Sendable {
         var failures = 0
     }
 
-    /// When this node began.
+    /// The start time of this node.
     private let started: Int64
     private var unreachable: [PeerID: Int64] = [:]
     private var open: [PeerID: Comparison] = [:]
@@ -58,9 +60,9 @@ package struct Reconciliation: Sendable {
         case .suspected(let peer, let now), .died(let peer, let now): leave(peer, at: now)
         case .refuted(let peer): if open[peer] == nil { unreachable[peer] = nil }
         case .up(let peer, let began, let now):
-            // Of a member that was never seen: both were there, apart, since the later of their starts.
+            // A member that was never seen has been partitioned from this node since the later of their starts.
             let since = unreachable.removeValue(forKey: peer) ?? min(max(started, began), now)
-            return begin(peer, since: since - Self.clockMarginSeconds)
+            return begin(peer, since: since - Self.detectionMarginSeconds)
         case .requested(let peer, let since): return begin(peer, since: since)
         case .compared(let peer, let number): if open[peer]?.number == number { open[peer] = nil }
         case .failed(let peer, let number):
@@ -68,9 +70,9 @@ package struct Reconciliation: Sendable {
             precondition(failures < Self.attemptsMax, "comparison \(number) with \(peer) failed \(failures) times")
             open[peer]?.failures = failures + 1
             guard failures + 1 < Self.attemptsMax else {
-                // It may come back in a better state.
+                // Try again when the member next returns.
                 if let since = open.removeValue(forKey: peer)?.since {
-                    remember(peer, since: since + Self.clockMarginSeconds)
+                    remember(peer, since: since + Self.detectionMarginSeconds)
                 }
                 return []
             }
@@ -92,8 +94,8 @@ package struct Reconciliation: Sendable {
     }
 
     private mutating func leave(_ peer: PeerID, at now: Int64) {
-        // What could not be compared yet still has to be.
-        let since = open.removeValue(forKey: peer).map { $0.since + Self.clockMarginSeconds } ?? now
+        // An unfinished comparison must still be made.
+        let since = open.removeValue(forKey: peer).map { $0.since + Self.detectionMarginSeconds } ?? now
         remember(peer, since: min(since, unreachable[peer] ?? .max))
     }
 
@@ -107,20 +109,20 @@ package struct Reconciliation: Sendable {
     }
 }
 
-/// Which of two results of one key counts: the least.
+/// Orders the results of one cache key; the lowest rank wins.
 ///
-/// Nodes that could not talk to each other may both have run a step. The rule is a total order on what a result itself
-/// says, so that all nodes choose alike, whoever they hear of first: the one that was made earlier, then the one whose
-/// trees' names are smaller. Clocks need not agree; a wrong one only makes the other result count.
+/// Partitioned nodes may both have run a step. The order is total and depends only on the results, so all nodes choose
+/// the same one regardless of arrival order: the older result wins, then the one with the smaller layer digests. Clocks
+/// need not agree; a wrong clock only makes the other result win.
 package struct ResultRank: Hashable, Sendable, Comparable {
-    /// Nanoseconds since 1970; 0 for results that no step made, such as images.
+    /// Nanoseconds since 1970; 0 for results that no step produced, such as images.
     let created: Int64
-    /// Names all trees of the result.
+    /// A digest of all outputs of the result.
     let id: Digest
 
     package init(_ outputs: [LayerChain?]) {
         created = outputs.flatMap { $0?.layers.compactMap(\.created) ?? [] }.max() ?? 0
-        // An output that is not there differs from an empty tree.
+        // A missing output differs from an empty one.
         id = Digest.of(outputs.flatMap { [UInt8($0 == nil ? 0 : 1)] + ($0?.id.bytes ?? []) })
     }
 

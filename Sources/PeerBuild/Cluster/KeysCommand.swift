@@ -8,7 +8,7 @@ struct KeysCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "keys", abstract: "Manage cluster keys",
         discussion: """
-            A command returns when all live members have the change. `keys rotate` replaces all keys in one command; \
+            A command returns when all live nodes have the change. `keys rotate` replaces all keys in one command; \
             install, use and remove are its steps.
             """,
         subcommands: [List.self, Install.self, Use.self, Remove.self, Rotate.self], defaultSubcommand: List.self)
@@ -16,7 +16,7 @@ struct KeysCommand: AsyncParsableCommand {
     struct List: AsyncParsableCommand {
         static let configuration = CommandConfiguration(commandName: "list", abstract: "List the keys of a node")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
 
         func run() async throws { try await KeysCommand.run(node, .list, format: format) }
@@ -28,7 +28,7 @@ struct KeysCommand: AsyncParsableCommand {
             discussion:
                 "The key is read from a file or standard input, because other users can see command lines.")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
         @Argument(help: "File with one key from `peerbuild keygen`, or - for standard input") var file: String
 
@@ -46,14 +46,14 @@ struct KeysCommand: AsyncParsableCommand {
             } else if let opened = FileHandle(forReadingAtPath: file) {
                 handle = opened
             } else {
-                throw ValidationError("\(file) can't be read")
+                throw ValidationError("\(file) cannot be read")
             }
             let data = try handle.read(upToCount: bytesMax) ?? Data()
             let lines = String(decoding: data, as: UTF8.self).split(whereSeparator: \.isNewline).map {
                 $0.trimmingCharacters(in: .whitespaces)
             }.filter { !$0.isEmpty && !$0.hasPrefix("#") }
             guard lines.count == 1 else {
-                throw ValidationError("\(file) holds \(lines.count) keys; give one, as `peerbuild keygen` prints it")
+                throw ValidationError("\(file) holds \(lines.count) keys; expected one key from `peerbuild keygen`")
             }
             return lines[0]
         }
@@ -62,7 +62,7 @@ struct KeysCommand: AsyncParsableCommand {
     struct Use: AsyncParsableCommand {
         static let configuration = CommandConfiguration(commandName: "use", abstract: "Encrypt with an installed key")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
         @Argument(help: "Prefix of the key's fingerprint") var key: String
 
@@ -74,7 +74,7 @@ struct KeysCommand: AsyncParsableCommand {
             commandName: "remove",
             abstract: "Retire a key; it is still accepted during its grace period (--key-grace)")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
         @Argument(help: "Prefix of the key's fingerprint") var key: String
 
@@ -86,21 +86,21 @@ struct KeysCommand: AsyncParsableCommand {
             commandName: "rotate",
             abstract: "Install and use a new key on all nodes, and retire the other keys")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
 
         func run() async throws { try await KeysCommand.run(node, .rotate, format: format) }
     }
 
     private static func run(
-        _ node: NodeOptions, _ action: Peerbuild_V1_KeysRequest.Action, key: String = "", format: OutputFormat
+        _ node: ConnectionFlags, _ action: Peerbuild_V1_KeysRequest.Action, key: String = "", format: OutputFormat
     ) async throws {
         let keys = try await node.withNode { try await $0.keys(action, key) }.map(StatusReport.Key.init)
         switch format {
         case .json: Terminal.printResult(try keys.json())
         case .table:
             let rows = keys.map { [$0.fingerprint, $0.state, "\($0.generation)", $0.retiredUntil] }
-            Terminal.printResult(TextTable.format(["KEY", "STATE", "GENERATION", "OPENS UNTIL"], rows))
+            Terminal.printResult(TextTable.format(["KEY", "STATE", "GENERATION", "ACCEPTED UNTIL"], rows))
         }
     }
 }

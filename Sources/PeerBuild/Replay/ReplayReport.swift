@@ -26,7 +26,7 @@ struct ReplayReport {
         if then != again { lines.append("  it had \(then) layers, and has \(again) now") }
         for layer in difference.layers where layer.differsBeyondTimestamps { lines += description(of: layer) }
         if !difference.settings.isEmpty {
-            lines.append("  other settings: " + Self.shown(difference.settings.joined(separator: ", ")))
+            lines.append("  changed configuration: " + Self.shown(difference.settings.joined(separator: ", ")))
         }
         // Names of nodes and steps are strangers' as well.
         return lines.map(Self.line).joined(separator: "\n")
@@ -46,12 +46,12 @@ struct ReplayReport {
     /// Where the commands ran this time.
     private var places: String {
         let commands = now.steps.filter { !$0.command.isEmpty }
-        let places = first.places
+        let places = first.placements
         let again = commands.filter { places.nodes(of: $0.command).contains($0.node ?? "") }
         let nodes = Set(commands.compactMap(\.node)).sorted().joined(separator: ", ")
         let ran = "  \(Self.count(commands.count, "command")) ran again" + (nodes.isEmpty ? "" : " at \(nodes)")
         guard !again.isEmpty else { return ran }
-        return ran + "; \(again.count) of them where it ran the first time, as no other node took it"
+        return ran + "; \(again.count) of them on the original node, because no other node was available"
     }
 
     private func description(of layer: ImageDifference.Layer) -> [String] {
@@ -65,13 +65,13 @@ struct ReplayReport {
         ]
         let files = layer.files.filter { $0.value != .time }.sorted { $0.key < $1.key }
         for (path, change) in files.prefix(Self.filesMax) {
-            lines.append("    \(Self.shown(path.description)): \(Self.words(for: change))")
+            lines.append("    \(Self.shown(path.description)): \(Self.summary(for: change))")
         }
         if files.count > Self.filesMax { lines.append("    and \(files.count - Self.filesMax) more files") }
         return lines
     }
 
-    private static func words(for change: LayerFiles.Change) -> String {
+    private static func summary(for change: LayerFiles.Change) -> String {
         switch change {
         case .missing: "missing now"
         case .added: "was not there"

@@ -19,17 +19,17 @@ package struct BlobPull: Sendable {
     ) throws(TransferError) -> (
         bytes: ArraySlice<UInt8>, isLast: Bool
     ) {
-        precondition(received != total, "blob \(digest) has all of its \(received) bytes")
+        precondition(received != total, "blob \(digest) is already complete at \(received) bytes")
         let bytes: ArraySlice<UInt8>
         switch message {
-        case .failure(let why): throw .refused(why)
+        case .failure(let reason): throw .refused(reason)
         case .head(let size, let first) where total == nil:
             total = size
             bytes = first
         case .part(let next) where total != nil:
             guard !next.isEmpty else { throw .malformedMessage("an empty part of a blob") }
             bytes = next
-        default: throw .unexpectedMessage("a message that is no part of the blob")
+        default: throw .unexpectedMessage("a message that is not part of the blob")
         }
         let size = total ?? 0
         guard Int64(bytes.count) <= size - received else { throw .malformedMessage("a blob longer than announced") }
@@ -37,7 +37,7 @@ package struct BlobPull: Sendable {
         hasher.update(bytes)
         guard received == size else { return (bytes, false) }
         let actual = hasher.finish()
-        guard actual == digest else { throw .wrongBlob(expected: digest, actual: actual) }
+        guard actual == digest else { throw .blobMismatch(expected: digest, actual: actual) }
         return (bytes, true)
     }
 }

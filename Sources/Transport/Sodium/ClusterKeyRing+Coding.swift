@@ -40,7 +40,7 @@ extension KeyRing where Key == ClusterKey {
     package init(decoding bytes: [UInt8]) throws {
         let fixed = Self.magic.count + Self.mapKeyBytes
         guard bytes.count > fixed, bytes.count <= Self.encodedBytesMax, bytes.starts(with: Self.magic) else {
-            throw KeyRingError.malformed("\(bytes.count) bytes without its mark")
+            throw KeyRingError.malformed("\(bytes.count) bytes without the magic number")
         }
         let count = Int(bytes[fixed])
         let removedAt = fixed + 1 + count * Self.entryBytes
@@ -68,13 +68,13 @@ extension KeyRing where Key == ClusterKey {
     private static func check(_ entries: [Entry], _ removed: [KeyRank]) throws {
         let names = Set(removed.map(\.fingerprint))
         guard Set(entries.map(\.fingerprint)).count == entries.count, names.count == removed.count else {
-            throw KeyRingError.malformed("a key twice")
+            throw KeyRingError.malformed("a duplicate key")
         }
         guard (entries.map(\.generation) + removed.map(\.generation)).allSatisfy({ $0 < generationsEnd }) else {
             throw KeyRingError.malformed("a generation out of range")
         }
         guard entries.filter(\.isRetired).allSatisfy({ names.contains($0.fingerprint) }) else {
-            throw KeyRingError.malformed("a key in its grace that was not removed")
+            throw KeyRingError.malformed("a retired key that is not listed as removed")
         }
         // A removed key may seal when it is all that is left.
         let installed = entries.filter { !$0.isRetired }
@@ -96,7 +96,7 @@ extension KeyRing where Key == ClusterKey {
         } catch let error as KeyRingError {
             throw SodiumError.malformed(
                 what: "\(error)", place: path,
-                remedy: "delete it and put the cluster's present key into the key file")
+                remedy: "delete it and put the cluster's current key into the key file")
         }
         kept.expire(at: now)
         let known = Set(kept.entries.map(\.fingerprint)).union(kept.removed.map(\.fingerprint))

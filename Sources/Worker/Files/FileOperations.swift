@@ -27,8 +27,8 @@ package final class FileOperations: Sendable {
                     if let limit = quota.exceededLimit {
                         throw OperationError.limitExceeded(.disk(limit), arguments: [], code: nil)
                     }
-                    if let leaveBehind = context.leaveBehind {
-                        leaveBehind(run.commitPartialResults(), run.position)
+                    if let onFailure = context.onFailure {
+                        onFailure(run.commitPartialResults(), run.position)
                     }
                     throw error
                 }

@@ -9,13 +9,13 @@ internal import Synchronization
 /// before `Solve` waits for it here.
 final class BuildRegistry: Sendable {
     /// How long a gateway call waits for its build.
-    static let gatewayPatience = Duration.seconds(3)
+    static let gatewayTimeout = Duration.seconds(3)
     /// How long `Status` waits for its build.
-    static let statusPatience = Duration.seconds(6)
+    static let statusTimeout = Duration.seconds(6)
     /// How long `Status` waits before it takes its build for an old one, which has a record.
     static let solveDelay = Duration.milliseconds(500)
     /// How long a finished build can still be asked for its status.
-    static let afterlife = Duration.seconds(10)
+    static let finishedBuildTTL = Duration.seconds(10)
     /// Cancelled builds that are remembered: their clients may be on the way here from a home that has died.
     private static let cancelledMax = 256
 
@@ -37,7 +37,7 @@ final class BuildRegistry: Sendable {
     }
 
     /// Remembers that somebody has cancelled a build of any home.
-    func noteCancelled(_ reference: String) {
+    func recordCancelled(_ reference: String) {
         cancelled.withLock { $0 = $0.filter { $0 != reference }.suffix(Self.cancelledMax - 1) + [reference] }
     }
 
@@ -57,8 +57,8 @@ final class BuildRegistry: Sendable {
     /// The build of that reference, waiting for it for a while.
     ///
     /// - Throws: `NotFound` in BuildKit's words when no `Solve` came.
-    func build(_ reference: String, within patience: Duration) async throws -> ActiveBuild {
-        guard let build = try await builds.value(named: reference, within: patience) else {
+    func build(_ reference: String, within timeout: Duration) async throws -> ActiveBuild {
+        guard let build = try await builds.value(named: reference, within: timeout) else {
             throw RPCError(code: .notFound, message: "no such job \(reference)")
         }
         return build
@@ -75,7 +75,7 @@ extension BuildRegistry: RunningBuilds {
     }
 
     func cancel(_ reference: String) async {
-        noteCancelled(reference)
+        recordCancelled(reference)
         try? await build(reference, within: .zero).cancel()
     }
 }

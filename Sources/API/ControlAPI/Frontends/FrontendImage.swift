@@ -12,7 +12,7 @@ internal import Synchronization
 /// It runs like a step of the build, confined as one, and can do no more than the client could.
 struct FrontendImage: Sendable {
     /// How long a frontend may take to end after it has given its result.
-    private static let partingPatience = Duration.seconds(10)
+    private static let shutdownTimeout = Duration.seconds(10)
     private static let kill: Int32 = 9
 
     let name: String
@@ -100,7 +100,7 @@ struct FrontendImage: Sendable {
         own.begin(handle)
         let tunnel = HTTP2Tunnel(.server, limits: APIServer.limits)
         let service = GatewayService(
-            backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, only: own)
+            backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, fixedBuild: own)
         let server = GRPCServer(transport: HTTP2ServerTransport(tunnel), services: [service, HealthService()])
         let standardError = StandardErrorTail()
         let end = await withTaskGroup(of: Void.self) { group in
@@ -120,8 +120,8 @@ struct FrontendImage: Sendable {
             }
             group.addTask { try? await server.serve() }
             group.addTask {
-                guard (try? await own.givenBack) != nil else { return }
-                try? await Task.sleep(for: Self.partingPatience)
+                guard (try? await own.returnedResult) != nil else { return }
+                try? await Task.sleep(for: Self.shutdownTimeout)
                 process.signal(Self.kill)
             }
             let end = await process.end()

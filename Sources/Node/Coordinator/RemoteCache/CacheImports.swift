@@ -25,11 +25,11 @@ actor CacheImports {
         /// What the place is called.
         let place: String
         let reader: any CacheReader
-        let found: FoundCache
+        let found: ImportedCache
         /// When the highest layer of each tree was made, by the tree's name.
         let times: [Digest: Int64]
 
-        init(place: String, reader: any CacheReader, found: FoundCache) {
+        init(place: String, reader: any CacheReader, found: ImportedCache) {
             self.place = place
             self.reader = reader
             self.found = found
@@ -65,14 +65,14 @@ actor CacheImports {
     }
 
     /// Longest wait of a whole build for sources, and how often they are looked at.
-    private static let sourcesPatience = Duration.seconds(60)
+    private static let sourcesTimeout = Duration.seconds(60)
     private static let sourcesPeriod = Duration.milliseconds(250)
 
     private let places: [Place]
     private let keys: VertexKeys
     private let loader: ImageLoader
     private let fetcher: LayerFetcher
-    private let invalidations: Invalidations
+    private let invalidations: any InvalidationProvider
     private let progress: BuildProgress
     /// What the places have, once they were read.
     private let caches = Promise<[Cache]>()
@@ -155,7 +155,7 @@ actor CacheImports {
             }
             var offer = RemoteCacheHit(
                 place: cache.place, bytes: ownBytes(of: found.values.map(\.layers)),
-                offeredInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
+                cachedInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
             offer.reads = match.reads
             return offer
         }
@@ -227,7 +227,7 @@ actor CacheImports {
         var views = await graph()
         // What another build's client still sends is no reason to wait.
         while views.contains(where: { $0.isUnreadSource && $0.builds.contains(build) }) {
-            let deadline = sourcesDeadline ?? ContinuousClock.now + Self.sourcesPatience
+            let deadline = sourcesDeadline ?? ContinuousClock.now + Self.sourcesTimeout
             sourcesDeadline = deadline
             guard ContinuousClock.now < deadline, (try? await Task.sleep(for: Self.sourcesPeriod)) != nil else {
                 return nil

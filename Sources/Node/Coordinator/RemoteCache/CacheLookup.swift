@@ -15,11 +15,11 @@ struct CacheLookup: Sendable {
         var reads = Lineage()
     }
 
-    let cache: FoundCache
+    let cache: ImportedCache
     let matches: CacheMatches
     private(set) var vertices: [VertexID: Match] = [:]
 
-    init(_ cache: FoundCache) {
+    init(_ cache: ImportedCache) {
         self.cache = cache
         matches = CacheMatches(cache.config)
     }
@@ -44,7 +44,7 @@ struct CacheLookup: Sendable {
         match.reads = Lineage(merging: inputs.filter { dependencies[$0] != .definition }.map { lineages[$0] })
         if let key {
             let results = (match.records[0] ?? []).sorted().lazy.flatMap { [cache] in cache.results(ofRecord: $0) }
-            match.lineage[key] = view.vertex.run(of: key, endedAt: results.first?.created ?? Lineage.Run.remote)
+            match.lineage[key] = view.vertex.operation.run(of: key, endedAt: results.first?.created ?? Lineage.Run.remote)
         }
         vertices[view.id] = match
     }
@@ -57,7 +57,7 @@ struct CacheLookup: Sendable {
                 guard !onlyByContent.contains(index) else { return contents }
                 return contents + [.init(selector: input.1.selector?.description ?? "", records: records(of: input.0))]
             }
-            for output in view.wantedOutputs.union(view.vertex.madeOutputs) {
+            for output in view.wantedOutputs.union(view.vertex.producedOutputs) {
                 found[output, default: []].formUnion(matches.records(key.record(output: output), inputs: inputs))
             }
         }

@@ -21,8 +21,8 @@ extension Dispatcher {
     func constraints(of work: Work, hasSecrets: Bool) throws(VertexFailure) -> [PlacementConstraints] {
         let operation = work.vertex.operation
         // Where no other node may take the step, it runs without the optional devices that are not here.
-        let seeksDevices = work.assignment.seeksDevices && !hasSecrets && !dialer.livePeers.isEmpty
-        var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, seeksDevices: seeksDevices)
+        let requiresOptionalDevices = work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
+        var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
             var seen: Set<[LabelConstraint]> = []
@@ -46,7 +46,7 @@ extension Dispatcher {
         var lastResort = coordinatorOnly
         lastResort.labels = own.labels
         return (isLoopback && !dialer.sharesLoopback ? [coordinatorOnly] : preferred) + [own]
-            + (executor.capabilities.node.slots == 0 ? [lastResort] : [])
+            + (executor.runner.node.slots == 0 ? [lastResort] : [])
     }
 
     /// Whether the coordinator repeats an image pull that failed on a peer.
@@ -58,7 +58,7 @@ extension Dispatcher {
         }
         return switch outcome {
         case .failed: true
-        case .refused(let refusal): refusal.failure.blame == .unclear
+        case .refused(let refusal): refusal.failure.cause == .unknown
         case .finished, .lost, .unplaceable, .inputLost: false
         }
     }

@@ -1,22 +1,23 @@
 internal import CacheMap
-internal import Cluster
+package import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import DashboardModel
-internal import Execution
+package import Execution
 internal import Gossip
 internal import ImageSource
 internal import Interfaces
 internal import LLB
-internal import Logging
+package import Logging
 internal import OCI
 internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
+package import Tasks
 internal import Worker
 
 /// Places a vertex and runs it there, on this node or a peer.
-struct Dispatcher: Sendable {
+package struct Dispatcher: Sendable {
     struct Work: Sendable {
         var assignment: Assignment
         var vertex: Vertex
@@ -35,9 +36,9 @@ struct Dispatcher: Sendable {
         /// Whether a client may look into what a failure leaves behind.
         var isDebuggable = false
         /// Names of nodes that get it only if no other takes it.
-        var avoided: Set<String> = []
+        var antiAffinity: Set<String> = []
         /// As in `StepRequest`.
-        var shunned: [PeerID]?
+        var excludedNodes: [PeerID]?
         /// As in `StepRequest`.
         var constraints = PlacementConstraints()
         /// The label constraints of each build that wants it.
@@ -51,7 +52,7 @@ struct Dispatcher: Sendable {
         /// Hears of the step if it runs at this node.
         var copies: CheckpointReplicator?
         /// The times that the home expects; nil for operations that are no steps.
-        var outlook: DurationEstimate?
+        var estimate: DurationEstimate?
         /// Those of all builds that want it.
         var crashes: [StepCrashes] = []
         /// Hears the seconds that it ran.
@@ -73,26 +74,43 @@ struct Dispatcher: Sendable {
     private enum Attempt {
         case ended(Outcome)
         /// It has not begun, and that node has a free slot; or that node had it, and drains.
-        case givenBack(for: PeerID)
+        case requeued(for: PeerID)
         /// As in `StepRequest.Outcome`.
         case rejected(NodeCapabilities)
     }
 
     let placer: SchedulerShell
     let nodeWait: NodeWait
-    let times: StepTimes
+    package let times: StepTimes
     let executor: Executor
     let dialer: any PeerDialer
     /// Without a cluster key anybody may be a member, so steps that use secrets, agents or credentials stay here.
     let hasClusterKey: Bool
     let logger: Logger
-    let gate = AdmissionControl()
+    let clock: any NodeClock
+    let gate: AdmissionControl
+
+    /// A step waits up to `placementTimeout` for a node that can run it.
+    package init(
+        placer: SchedulerShell, executor: Executor, dialer: any PeerDialer, clock: any NodeClock, hasClusterKey: Bool,
+        placementTimeout: Duration, jobs: TaskRegistry, logger: Logger
+    ) {
+        self.placer = placer
+        self.executor = executor
+        self.dialer = dialer
+        self.clock = clock
+        self.hasClusterKey = hasClusterKey
+        self.logger = logger
+        nodeWait = NodeWait(timeout: placementTimeout, placer: placer, clock: clock)
+        times = StepTimes(placer: placer, dialer: dialer, jobs: jobs)
+        gate = AdmissionControl(clock: clock)
+    }
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
-        var trail = StepTrail()
-        (trail.build, trail.key, trail.queued) = (work.build.id.rawValue, work.assignment.key.digest, UnixTime.now())
-        trail.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
-        work.feed.changeTrail { $0 = trail }
+        var activity = StepActivity()
+        (activity.build, activity.key, activity.queued) = (work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds)
+        activity.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
+        work.feed.updateActivity { $0 = activity }
         do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
             return .failed(VertexFailure("\(error)"))
         }
@@ -122,18 +140,18 @@ struct Dispatcher: Sendable {
         _ work: Work, within constraints: PlacementConstraints, placed: @Sendable (PeerID) async -> Void
     ) async -> Outcome {
         var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
-        request.step = SlotRequest(build: work.build.id, priority: work.build.priority, outlook: work.outlook)
+        request.step = SlotRequest(build: work.build.id, priority: work.build.priority, estimate: work.estimate)
         request.sharedMounts = work.vertex.operation.sharedCacheMounts
-        let nodes = work.avoided.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
-        var avoided = nodes.filter { work.avoided.contains(dialer.name(of: $0)) }
-        var moves = StepMoves(request, avoiding: avoided)
+        let nodes = work.antiAffinity.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
+        var antiAffinity = nodes.filter { work.antiAffinity.contains(dialer.name(of: $0)) }
+        var moves = RequeueState(request, avoiding: antiAffinity)
         var work = work
         var reported: [PeerID: NodeCapabilities] = [:]
-        while let decision = await place(moves.request, avoiding: avoided, reported) {
+        while let decision = await place(moves.request, avoiding: antiAffinity, reported) {
             await placed(decision.node)
             report(decision, of: work)
-            work.shunned = moves.placed(on: decision.node)
-            if decision.isPinned { work.shunned = nil }
+            work.excludedNodes = moves.placed(on: decision.node)
+            if decision.isPinned { work.excludedNodes = nil }
             work.constraints = decision.constraints
             let attempt = await execute(work, on: decision.node)
             if !request.sharedMounts.isEmpty { await placer.releaseMounts(of: work.assignment.vertex) }
@@ -152,16 +170,16 @@ struct Dispatcher: Sendable {
                 let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
                 work.feed.status(.done(line))
                 continue
-            case .givenBack(let node): free = node
+            case .requeued(let node): free = node
             }
             if free == decision.node {
                 guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
-                avoided.append(free)
+                antiAffinity.append(free)
                 let line = "node \(dialer.name(of: free)) drains: the step begins again at another node"
                 work.feed.status(.done(line))
                 continue
             }
-            guard !Task.isCancelled, moves.givenBack(for: free) else { return .lost(decision.node) }
+            guard !Task.isCancelled, moves.requeued(for: free) else { return .lost(decision.node) }
             let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
             work.feed.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
         }
@@ -169,11 +187,11 @@ struct Dispatcher: Sendable {
     }
 
     private func place(
-        _ request: PlacementRequest, avoiding avoided: [PeerID], _ reported: [PeerID: NodeCapabilities]
+        _ request: PlacementRequest, avoiding antiAffinity: [PeerID], _ reported: [PeerID: NodeCapabilities]
     ) async -> PlacementDecision? {
-        guard !avoided.isEmpty else { return await placer.place(request, reported: reported) }
+        guard !antiAffinity.isEmpty else { return await placer.place(request, reported: reported) }
         var elsewhere = request
-        elsewhere.constraints.excludedNodes += avoided
+        elsewhere.constraints.excludedNodes += antiAffinity
         if let decision = await placer.place(elsewhere, reported: reported) { return decision }
         return await placer.place(request, reported: reported)
     }
@@ -184,15 +202,12 @@ struct Dispatcher: Sendable {
         guard let image = operation.imageReference else { return operation.usesSecrets }
         // Nobody is there who could have it: the client need not be asked again.
         if dialer.livePeers.isEmpty { return true }
-        // A client that does not answer may have a login.
-        return
-            (try? await executor.images.hasCredentials(
-                for: image, credentials: SessionCredentials(work.session))) ?? true
+        return await executor.runner.hasCredentials(for: image, session: work.session)
     }
 
     /// Lets a node that runs a step fetch what a later one reads.
     func prefetch(_ reading: SnapshotSelection, at node: PeerID) async {
-        guard node != dialer.selfID else { return executor.prefetcher.add([reading]) }
+        guard node != dialer.selfID else { return executor.runner.prefetch([reading]) }
         do {
             let _: Google_Protobuf_Empty = try await dialer.call(.prefetch, at: node, PeerMessage.prefetch(reading))
         } catch {
@@ -230,9 +245,9 @@ struct Dispatcher: Sendable {
             isDebuggable: work.isDebuggable)
         (execution.refreshes, execution.generation) = (work.vertex.metadata.ignoreCache, work.generation)
         (execution.lineage, execution.reads) = (work.assignment.lineage, work.assignment.reads)
-        execution.shunned = work.shunned
+        execution.excludedNodes = work.excludedNodes
         execution.constraints = work.constraints
-        execution.outlook = work.outlook
+        execution.estimate = work.estimate
         execution.resetMounts = work.resetMounts
         (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
         var lost: PeerID?
@@ -245,7 +260,7 @@ struct Dispatcher: Sendable {
             return await finish(work, outcome, on: node)
         } catch {
             guard node != dialer.selfID else {
-                return .ended(failed(VertexFailure("\(error)", blame: .unclear), on: node))
+                return .ended(failed(VertexFailure("\(error)", cause: .unknown), on: node))
             }
             logger.info(
                 "a peer did not finish a step", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
@@ -265,7 +280,7 @@ struct Dispatcher: Sendable {
     }
 
     private func failed(_ failure: VertexFailure, on node: PeerID) -> Outcome {
-        guard failure.blame != .work else { return .failed(failure) }
+        guard failure.cause != .work else { return .failed(failure) }
         return .refused(Refusal(node: node, name: dialer.name(of: node), failure: failure))
     }
 
@@ -273,7 +288,7 @@ struct Dispatcher: Sendable {
         switch outcome {
         case .failed(let failure): return .ended(failed(failure, on: node))
         case .inputLost(let index): return .ended(.inputLost(index))
-        case .givenBack(let free): return .givenBack(for: free)
+        case .requeued(let free): return .requeued(for: free)
         case .rejected(let capabilities): return .rejected(capabilities)
         case .finished(let record, let merged, let moved, let seconds):
             if !merged {
@@ -298,7 +313,7 @@ struct Dispatcher: Sendable {
         let feed = work.feed
         return StepRequest.Observer(
             started: {
-                feed.changeTrail { $0.ran = UnixTime.now() }
+                feed.updateActivity { $0.ran = clock.unixNanoseconds }
                 feed.begin()
             }, log: { feed.log($0, $1) },
             progress: { [crashes = work.crashes, key = work.assignment.key] status in
@@ -316,7 +331,7 @@ extension VertexFailure {
         failure.message +=
             "; no other node is tried, as this uses the client's secrets or logins and the cluster has no key: "
             + "give its nodes one with --cluster-key-file"
-        failure.blame = .work
+        failure.cause = .work
         return failure
     }
 }

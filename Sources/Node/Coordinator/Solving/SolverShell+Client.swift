@@ -1,4 +1,4 @@
-internal import ClusterModel
+package import ClusterModel
 internal import Execution
 internal import Interfaces
 internal import Provenance
@@ -6,7 +6,7 @@ internal import Telemetry
 
 extension SolverShell {
     /// What the shell needs to know of a build that it solves for.
-    struct Client: Sendable {
+    package struct Client: Sendable {
         var identity: BuildIdentity
         var session: (any ClientSession)?
         var progress: BuildProgress
@@ -17,7 +17,7 @@ extension SolverShell {
         /// What its client may still look into.
         var failures = DebugSnapshots()
         /// Where its steps ran before, so that others run them now.
-        var firstRuns = StepPlaces()
+        var firstRuns = StepAntiAffinity()
         /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
         var resetMounts: Set<String> = []
         var limits = BuildLimits()
@@ -37,4 +37,9 @@ extension SolverShell {
         /// The nodes on which its steps were placed.
         var executors: Set<PeerID> = []
     }
+}
+
+extension SolverShell.Client {
+    /// A build without a client session, remote caches or limits.
+    package init(identity: BuildIdentity) { self.init(identity: identity, session: nil, progress: BuildProgress()) }
 }

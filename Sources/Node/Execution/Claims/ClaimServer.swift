@@ -20,6 +20,8 @@ package actor ClaimServer {
     private var waiting: [ClaimID: AsyncStream<Reply>.Continuation] = [:]
     private var count: UInt64 = 0
 
+    package init() {}
+
     /// Claims a key.
     ///
     /// The stream gives the grant, or the outcome of whoever had it, and meanwhile the node that has it; it ends without
@@ -52,7 +54,7 @@ package actor ClaimServer {
         for effect in effects {
             switch effect {
             case .grant(let id): waiting[id]?.yield(.granted)
-            case .tell(let id, let holder): waiting[id]?.yield(.held(holder))
+            case .notify(let id, let holder): waiting[id]?.yield(.held(holder))
             case .answer(let id, let outcome):
                 waiting[id]?.yield(.outcome(outcome))
                 waiting.removeValue(forKey: id)?.finish()

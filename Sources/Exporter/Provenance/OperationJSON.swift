@@ -1,0 +1,80 @@
+internal import FoundationEssentials
+internal import GoFormats
+internal import LLB
+internal import SwiftProtobuf
+
+/// LLB messages in the JSON that BuildKit's readers take: numbers for enums and long integers, and the cases of a choice
+/// one level deeper than protobuf's own JSON has them.
+enum OperationJSON {
+    /// Attributes that name a client's session, which is over when somebody reads this.
+    private static let sessionAttributes: Set<String> = ["local.session", "local.unique", "oci.session"]
+    private static let operations: Set<String> = ["exec", "source", "file", "build", "merge", "diff", "passthrough"]
+    private static let actions: Set<String> = ["copy", "mkfile", "mkdir", "rm", "symlink"]
+
+    /// An op without its inputs, which a step names itself.
+    static func node(_ operation: Pb_Op) throws -> JSONValue {
+        var operation = operation
+        operation.inputs = []
+        if case .source(var source)? = operation.op {
+            source.attrs = source.attrs.filter { !sessionAttributes.contains($0.key) }
+            source.identifier = Redaction.address(source.identifier)
+            if let address = source.attrs["git.fullurl"] { source.attrs["git.fullurl"] = Redaction.address(address) }
+            operation.op = .source(source)
+        } else if case .exec(var exec)? = operation.op, exec.meta.hasProxyEnv {
+            exec.meta.proxyEnv.httpProxy = Redaction.address(exec.meta.proxyEnv.httpProxy)
+            exec.meta.proxyEnv.httpsProxy = Redaction.address(exec.meta.proxyEnv.httpsProxy)
+            exec.meta.proxyEnv.ftpProxy = Redaction.address(exec.meta.proxyEnv.ftpProxy)
+            exec.meta.proxyEnv.allProxy = Redaction.address(exec.meta.proxyEnv.allProxy)
+            operation.op = .exec(exec)
+        }
+        return try node(of: operation).moving(operations, into: "Op").mappingMembers { name, value in
+            name == "Op" ? value.mappingMembers { $0 == "file" ? file($1) : $1 } : value
+        }
+    }
+
+    /// Any other message, as protobuf's JSON has it but for the numbers.
+    static func node(of message: some Message) throws -> JSONValue {
+        var options = JSONEncodingOptions()
+        options.alwaysPrintEnumsAsInts = true
+        options.alwaysPrintInt64sAsNumbers = true
+        options.preserveProtoFieldNames = true
+        let text: [UInt8] = try message.jsonUTF8Bytes(options: options)
+        guard let value = JSONValue(parsing: text) else { throw ProvenanceError.unreadable("invalid protobuf JSON") }
+        return value
+    }
+
+    private static func file(_ node: JSONValue) -> JSONValue {
+        node.mappingMembers { name, value in
+            guard name == "actions", case .array(let list) = value else { return value }
+            return .array(
+                list.map { action in
+                    action.moving(actions, into: "Action").mappingMembers { name, value in
+                        name == "Action" ? value.mappingMembers { owner(of: $1) } : value
+                    }
+                })
+        }
+    }
+
+    /// A user is a name or a number.
+    private static func owner(of action: JSONValue) -> JSONValue {
+        action.mappingMembers { name, value in
+            guard name == "owner" else { return value }
+            return value.mappingMembers { _, user in
+                JSONValue(["User": JSONValue(["byName": user["byName"], "byId": user["byID"]])])
+            }
+        }
+    }
+}
+
+extension JSONValue {
+    /// Moves the named members into a nested object, which is added even if it is empty.
+    fileprivate func moving(_ names: Set<String>, into name: String) -> JSONValue {
+        let moved = Member(name, .object(members.filter { names.contains($0.name) }))
+        return .object(members.filter { !names.contains($0.name) } + [moved])
+    }
+
+    fileprivate func mappingMembers(_ change: (String, JSONValue) -> JSONValue) -> JSONValue {
+        guard case .object(let members) = self else { return self }
+        return .object(members.map { Member($0.name, change($0.name, $0.value)) })
+    }
+}

@@ -1,0 +1,30 @@
+internal import Files
+internal import Foundation
+
+/// One process a root directory: an advisory lock that ends with the process, however it ends.
+final class RootLock: Sendable {
+    private let file: FileDescriptor
+
+    /// - Throws: `NodeError.rootInUse`, or `.root` when the directory cannot be made or locked.
+    init(root: String) throws {
+        do {
+            try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
+        } catch {
+            throw NodeError.root(root, "it cannot be created: \(error.localizedDescription)")
+        }
+        // New directories, those of layers too, would inherit a set-group-ID bit, as Kubernetes' fsGroup sets it.
+        var status = stat()
+        if stat(root, &status) == 0, status.st_mode & S_ISGID != 0, chmod(root, status.st_mode & 0o1777) != 0 {
+            throw NodeError.root(root, "its set-group-ID bit cannot be removed; use a subdirectory of it")
+        }
+        let path = root + "/lock"
+        do throws(SystemError) { file = try FileDescriptor.open(path, O_RDWR | O_CREAT, mode: 0o600) } catch {
+            throw NodeError.root(root, "\(error)")
+        }
+        guard flock(file.number, LOCK_EX | LOCK_NB) == 0 else {
+            let code = errno
+            guard code != EWOULDBLOCK else { throw NodeError.rootInUse(root) }
+            throw NodeError.root(root, "\(SystemError("lock", path, code: code))")
+        }
+    }
+}
