@@ -132,7 +132,7 @@ struct CoordinatorFailoverTests {
             let (coordinator, executor) = MemoryStream.pair()
             await end(coordinator)
             let link = RequesterConnection()
-            _ = try? await link.watching { try await executor.receive() }
+            _ = try? await link.detectingLoss { try await executor.receive() }
             #expect(link.isLost == isLost)
         }
     }

@@ -167,7 +167,7 @@ struct PullingTests {
             }
             #expect(moved.pulled == 300_000 && moved.prefetched == 300_000, "\(moved)")
             #expect(moved.served == [holder.selfID: 300_000])
-            #expect(prefetcher.claim(chain) == TransferredBytes())
+            #expect(prefetcher.takeStats(chain) == TransferredBytes())
         }
     }
 

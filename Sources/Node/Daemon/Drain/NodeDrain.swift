@@ -99,7 +99,7 @@ final class NodeDrain: Sendable {
                         isReplicating = true
                         group.addTask {
                             await replicator.runPass()
-                            await mounts.pass()
+                            await mounts.runPass()
                             return .passEnded
                         }
                     }
