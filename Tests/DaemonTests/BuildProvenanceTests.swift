@@ -60,8 +60,8 @@ import Testing
     @Test func `a directory's JSON files give fields in the order of their names`() throws {
         let directory = NSTemporaryDirectory() + "peerbuild-fields-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: directory) }
-        #expect(try OperatorFieldFiles.read(directory) == CustomProvenanceFields())
-        #expect(throws: ProvenanceError.self) { try OperatorFieldFiles.read("/dev/null") }
+        #expect(try ProvenanceFieldFiles.read(directory) == CustomProvenanceFields())
+        #expect(throws: ProvenanceError.self) { try ProvenanceFieldFiles.read("/dev/null") }
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         for (name, text) in [
             ("b.json", #"{"site": "b"}"#), ("a.json", #"{"site": "a", "x": 1}"#), ("c.txt", "no JSON"),
@@ -70,8 +70,8 @@ import Testing
         }
         var wanted = CustomProvenanceFields()
         try wanted.add(Array(#"{"site": "b", "x": 1}"#.utf8), from: "test")
-        #expect(try OperatorFieldFiles.read(directory) == wanted)
-        #expect(try OperatorFieldFiles.read(nil) == CustomProvenanceFields())
+        #expect(try ProvenanceFieldFiles.read(directory) == wanted)
+        #expect(try ProvenanceFieldFiles.read(nil) == CustomProvenanceFields())
     }
 
     @Test func `it names the node that ran each step`() async throws {

@@ -10,8 +10,8 @@ import Testing
     private func digest(_ number: UInt8) -> Digest { Digest.of([number]) }
 
     /// image → run → copy of a part of run, which is known by its content too.
-    private func draft() -> CacheDraft {
-        var draft = CacheDraft()
+    private func draft() -> CacheConfigBuilder {
+        var draft = CacheConfigBuilder()
         let image = draft.add(digest(1))
         let run = draft.add(
             digest(2), inputs: [[.init(link: image)]], result: .init(blobs: [digest(11), digest(12)], created: 7))
@@ -52,7 +52,7 @@ import Testing
     }
 
     @Test func `the order in which records come does not count`() throws {
-        var other = CacheDraft()
+        var other = CacheConfigBuilder()
         let content = other.add(digest(3))
         let image = other.add(digest(1))
         let run = other.add(

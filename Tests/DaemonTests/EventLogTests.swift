@@ -52,7 +52,7 @@ import Testing
             if case .log(let log) = event { late.append(String(decoding: log.bytes, as: UTF8.self)) }
         }
         #expect(states == 1)
-        #expect(late.first == String(decoding: EventLog.leftOut, as: UTF8.self))
+        #expect(late.first == String(decoding: EventLog.truncationNotice, as: UTF8.self))
         #expect((50...101).contains(late.count))
         #expect(late.suffix(40) == (960..<1_000).map { "\($0)\n" }[...])
     }

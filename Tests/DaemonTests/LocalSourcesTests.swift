@@ -120,7 +120,7 @@ import Testing
         try files.createDirectory(atPath: root + "/to", withIntermediateDirectories: true)
         try Data("text".utf8).write(to: URL(fileURLWithPath: root + "/from/deep/er/file"))
         try files.createSymbolicLink(atPath: root + "/from/up", withDestinationPath: root)
-        TreeLinks.make(of: root + "/from", in: root + "/to")
+        HardLinkTree.make(of: root + "/from", in: root + "/to")
         for (name, isShared) in [("deep", false), ("deep/er", false), ("deep/er/file", true), ("up", true)] {
             let inodes = ["from", "to"].map { Self.inode(root + "/" + $0 + "/" + name) }
             #expect((inodes[0] == inodes[1]) == isShared && inodes[1] != nil, "\(name)")

@@ -61,7 +61,7 @@ import Testing
             let result = BuildResult(references: .single(try await build.load(try Self.definition())))
             let keys = VertexKeys(
                 metadata: node.parts.metadata, snapshots: node.parts.snapshots, session: request.session)
-            let exports = try CacheExports(build: build, node: node.parts, keys: keys)
+            let exports = try RemoteCacheExports(build: build, node: node.parts, keys: keys)
             let json = try #require(try await exports.inlining(result).metadata["containerimage.inlinecache"])
             let config = try CacheConfig(inlineRecords: json, layers: [Digest.of([1]), Digest.of([2])])
             // The content of the client's directory, the copy that is found by it, and the step on that.

@@ -20,9 +20,9 @@ package enum FileSyncError: Error, Hashable, CustomStringConvertible {
         switch self {
         case .system(let call, let path, let code):
             "\(call) \(path): \(SystemError(call, code: code).rootlessLimitation ?? String(cString: strerror(code)))"
-        case .protocolViolation(let what): "the sender or receiver of files broke the protocol: \(what)"
+        case .protocolViolation(let what): "file sync protocol violation: \(what)"
         case .remote(let text): text
-        case .endedEarly: "the other side ended the transfer of files before it was complete"
+        case .endedEarly: "the peer ended the file transfer early"
         case .nameNotUTF8(let path): "file name \(path) is not UTF-8; rename it or exclude it in .dockerignore"
         }
     }

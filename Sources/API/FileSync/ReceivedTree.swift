@@ -97,7 +97,7 @@ final class ReceivedTree {
         case S_IFREG where !entry.linkname.isEmpty: links.append(entry)
         case S_IFREG: try addFile(entry, id, name, in: directory)
         case S_IFLNK, S_IFCHR, S_IFBLK, S_IFIFO: try addSpecial(entry, name, in: directory)
-        default: throw FileSyncError.protocolViolation("\(entry.path) has mode \(entry.mode), which is no kind of file")
+        default: throw FileSyncError.protocolViolation("\(entry.path) has mode \(entry.mode), which has no known file type")
         }
     }
 
@@ -215,7 +215,7 @@ final class ReceivedTree {
             return
         }
         guard let file = awaited[id], window.isRequested(id) else {
-            throw FileSyncError.protocolViolation("content of file \(id), not asked for")
+            throw FileSyncError.protocolViolation("content of file \(id) was not requested")
         }
         let target = try arriving[id] ?? open(file, id)
         guard bytes.isEmpty else {
@@ -288,7 +288,7 @@ final class ReceivedTree {
             && (!isMerging || linkTargets.contains(entry.linkname))
         guard isListedBefore, let targetDirectory = try? root.openDirectory(targetParent),
             let target = try targetDirectory.stat(targetName), target.st_mode & S_IFMT == S_IFREG
-        else { throw FileSyncError.protocolViolation("\(entry.path) links to \(entry.linkname), no file listed before it") }
+        else { throw FileSyncError.protocolViolation("\(entry.path) links to \(entry.linkname), which is not a file listed before it") }
         let (parentPath, name) = SyncPath.split(entry.path)
         let directory = try root.openDirectory(parentPath)
         let found = try directory.stat(name)

@@ -51,7 +51,7 @@ package actor SpanExporter {
             do {
                 try await collector.send(request)
                 requests.removeFirst()
-                if isFailing { logger.notice("the collector at \(collector.name) takes traces again") }
+                if isFailing { logger.notice("the collector at \(collector.name) accepts traces again") }
                 isFailing = false
             } catch {
                 guard !Task.isCancelled else { return }
@@ -74,7 +74,7 @@ package actor SpanExporter {
         isFailing = true
         logger.warning(
             """
-            the collector at \(collector.name) takes no traces by \(collector.isGRPC ? "grpc" : "http/protobuf"): \(error); \
+            the collector at \(collector.name) does not accept traces over \(collector.isGRPC ? "grpc" : "http/protobuf"): \(error); \
             builds are not affected; check OTEL_EXPORTER_OTLP_ENDPOINT and OTEL_EXPORTER_OTLP_PROTOCOL
             """)
     }
@@ -90,7 +90,7 @@ struct CollectorError: Error, CustomStringConvertible {
 extension TraceSettings.Collector {
     /// Sends one `ExportTraceServiceRequest`, on a connection of its own: between builds a node keeps nothing open.
     func send(_ request: [UInt8]) async throws {
-        try await withTimeout(timeout, orThrow: CollectorError(description: "no answer within \(timeout)")) {
+        try await withTimeout(timeout, orThrow: CollectorError(description: "no response within \(timeout)")) {
             if isGRPC { try await call(request) } else { try await post(request) }
         }
     }

@@ -89,7 +89,7 @@ package struct TraceSettings: Sendable {
         (collector.authority, collector.certificate) = (value("CERTIFICATE"), value("CLIENT_CERTIFICATE"))
         collector.key = value("CLIENT_KEY")
         if value("COMPRESSION") ?? "none" != "none" {
-            warnings.append("\(name("COMPRESSION")) has no effect: spans are sent as they are")
+            warnings.append("\(name("COMPRESSION")) has no effect: spans are sent uncompressed")
         }
         return collector
     }

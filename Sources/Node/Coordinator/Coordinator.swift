@@ -17,9 +17,9 @@ package struct Coordinator: Sendable {
     let dialer: any PeerDialer
     package let solver: SolverShell
     /// Finds free slots for the steps in this node's queue, whoever their home is.
-    package let scout: Rebalancer
+    package let rebalancer: Rebalancer
     /// Keeps and shares the run times of steps.
-    package let times: StepTimes
+    package let times: DurationSharing
     let snapshots: SnapshotStore
     let blobs: ContentStore
     var fetcher: LayerFetcher
@@ -30,22 +30,22 @@ package struct Coordinator: Sendable {
     package let contents: ContentDigests
     package let local: LocalSources
     /// Copies of them, for other homes.
-    package let copies: ContextCopies
+    package let contextReplicator: ContextReplicator
     package let downloads: HTTPSource
     /// What made the inputs that builds give each other.
-    let madeInputs = InputProvenance()
+    let inputProvenance = InputProvenance()
     let platforms: [Platform]
     /// Whether members may ask for secrets and logins of this node's clients: only those that have proved a cluster key.
     let hasClusterKey: Bool
     /// Containers that clients start by hand run beside the steps, with their tasks among the node's.
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
-    package let placer: SchedulerShell
-    private let nodeWait: NodeWait
+    package let scheduler: SchedulerShell
+    private let unplacedWaiter: UnplacedStepWaiter
     let disk: GarbageCollector
     let jobs: TaskRegistry
     /// Makes the giver of copies for the build with a reference; nil if this node gives none.
-    let resultCopies: @Sendable (String) -> CheckpointReplicator?
+    let makeCheckpointReplicator: @Sendable (String) -> CheckpointReplicator?
     let logger: Logger
 
     /// What the node's operator adds to the provenance of builds.
@@ -58,7 +58,7 @@ package struct Coordinator: Sendable {
     /// client's directory or of a running build's results, and looks for none.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: TaskRegistry, platforms: [Platform],
-        hasClusterKey: Bool, copiesContexts: Bool, placementTimeout: Duration, provenanceFields: CustomProvenanceFields,
+        hasClusterKey: Bool, replicatesContexts: Bool, placementTimeout: Duration, provenanceFields: CustomProvenanceFields,
         frontends: FrontendRestrictions,
         logger: Logger
     ) throws {
@@ -74,8 +74,8 @@ package struct Coordinator: Sendable {
         self.jobs = jobs
         (steps, disk) = (executing.runner.steps, executing.disk)
         capabilities = executing.runner.capabilities
-        resultCopies = {
-            copiesContexts
+        makeCheckpointReplicator = {
+            replicatesContexts
                 ? CheckpointReplicator(build: $0, stores: stores, executor: executing.executor, mounts: executing.mounts) : nil
         }
 
@@ -83,21 +83,21 @@ package struct Coordinator: Sendable {
         downloads = try HTTPSource(
             content: blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads",
             limits: executing.exports.runner.registry.limits)
-        copies = ContextCopies(
+        contextReplicator = ContextReplicator(
             dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
         local = try LocalSources(
-            root: stores.root + "/contexts", snapshots: snapshots, copies: copiesContexts ? copies : nil,
+            root: stores.root + "/contexts", snapshots: snapshots, contextReplicator: replicatesContexts ? contextReplicator : nil,
             integrity: integrity)
         contents = ContentDigests(snapshots: snapshots, integrity: integrity, dialer: cluster)
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)
         let (executor, clock) = (executing.executor, cluster.clock)
-        scout = Rebalancer(executor: executor, dialer: cluster, clock: clock)
-        placer = SchedulerShell(executor: executor, dialer: cluster, clock: clock)
+        rebalancer = Rebalancer(executor: executor, dialer: cluster, clock: clock)
+        scheduler = SchedulerShell(executor: executor, dialer: cluster, clock: clock)
         let dispatcher = Dispatcher(
-            placer: placer, executor: executor, dialer: cluster, clock: clock, hasClusterKey: hasClusterKey,
+            scheduler: scheduler, executor: executor, dialer: cluster, clock: clock, hasClusterKey: hasClusterKey,
             placementTimeout: placementTimeout, jobs: jobs, logger: logger)
-        (nodeWait, times) = (dispatcher.nodeWait, dispatcher.times)
+        (unplacedWaiter, times) = (dispatcher.unplacedWaiter, dispatcher.times)
         solver = SolverShell(
             dispatcher: dispatcher,
             sources: SourceIdentification(
@@ -108,7 +108,7 @@ package struct Coordinator: Sendable {
     }
 
     /// The steps of this node's builds that wait for a node, by the architecture that they need.
-    package var unplacedSteps: [String: Int] { nodeWait.waiting }
+    package var unplacedSteps: [String: Int] { unplacedWaiter.waiting }
 
     /// Answers questions of steps on other nodes for this node's clients.
     package var sessions: SessionServer {

@@ -36,7 +36,7 @@ extension Node: LocalCache {
         let keepers = try await preferredHolders()
         let contexts = await coordinator.local.usage()
         let repositories = await executing.repositories.store.usage()
-        let awaited = await coordinator.solver.awaitedHere
+        let awaited = await coordinator.solver.neededLocalLayers
         // A large store takes a while: nobody else waits for it.
         return try await BlockingThread.run { [self] in
             let versions = executing.mounts.snapshotLayers
@@ -324,7 +324,7 @@ extension Node {
 
     /// Those layers that no build of this node awaits, and no snapshot, transfer or promise needs.
     private func unneeded(_ layers: [Digest]) async -> [Digest] {
-        let awaited = await coordinator.solver.awaitedHere
+        let awaited = await coordinator.solver.neededLocalLayers
         return layers.filter {
             !stores.snapshots.isPinned($0) && !executing.records.isLeased($0) && !awaited.contains($0)
         }

@@ -77,9 +77,9 @@ package final class Node: Sendable {
 
         coordinator = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
-            platforms: settings.worker.platforms, hasClusterKey: hasClusterKey, copiesContexts: settings.cluster.replicatesContexts,
+            platforms: settings.worker.platforms, hasClusterKey: hasClusterKey, replicatesContexts: settings.cluster.replicatesContexts,
             placementTimeout: settings.cluster.placementTimeout,
-            provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), frontends: settings.frontends,
+            provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory), frontends: settings.frontends,
             logger: logger)
         builds = BuildController(
             coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID)
@@ -162,7 +162,7 @@ package final class Node: Sendable {
         await executing.records.invalidations.start { [weak solver = coordinator.solver] in await solver?.invalidated($0) }
         live.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
-        builds.audience.fulfil(live)
+        builds.observer.fulfil(live)
         await startGarbageCollector()
         await closePorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.closePorts() } }
@@ -197,7 +197,7 @@ package final class Node: Sendable {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await self.peers.cluster.run(seeds: addresses, listener: self.listener()) }
             group.addTask { await self.watchLoad() }
-            group.addTask { await self.coordinator.scout.run() }
+            group.addTask { await self.coordinator.rebalancer.run() }
             group.addTask { await self.maintainLayerMetadata() }
             group.addTask { await self.executing.disk.run() }
             group.addTask { await self.peers.keys.run() }

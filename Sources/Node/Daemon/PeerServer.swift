@@ -40,8 +40,8 @@ struct PeerServer: Sendable {
     let exports: PeerExportService
     let sessions: SessionServer
     let contents: ContentDigests
-    let copies: ContextCopies
-    let times: StepTimes
+    let copies: ContextReplicator
+    let times: DurationSharing
     let scheduler: SchedulerShell
     let history: HistoryServer
     let live: DashboardService
@@ -67,7 +67,7 @@ struct PeerServer: Sendable {
             executor: executing.executor, dialer: peers.cluster,
             clients: { [solver = coordinator.solver] in await solver.session(of: $0) })
         (exports, sessions, contents) = (executing.exports, coordinator.sessions, coordinator.contents)
-        (copies, times, scheduler) = (coordinator.copies, coordinator.times, coordinator.placer)
+        (copies, times, scheduler) = (coordinator.contextReplicator, coordinator.times, coordinator.scheduler)
         self.history = history
         self.spans = spans
         self.live = live

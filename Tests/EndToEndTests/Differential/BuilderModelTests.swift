@@ -76,8 +76,8 @@ struct BuilderModelTests {
         #expect(scenario.verdict == (executesAll ? .localCache : nil))
     }
 
-    @Test(arguments: History.Build.CacheExport.allCases, [false, true])
-    func `an imported cache gives the steps before an edit`(export: History.Build.CacheExport, executesAll: Bool) {
+    @Test(arguments: History.Build.RemoteCacheExport.allCases, [false, true])
+    func `an imported cache gives the steps before an edit`(export: History.Build.RemoteCacheExport, executesAll: Bool) {
         var scenario = Scenario()
         scenario.build { $0.cacheTo = export }
         let (cached, _) = scenario.executeAll()

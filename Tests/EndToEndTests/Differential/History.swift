@@ -73,7 +73,7 @@ struct History: Hashable, Sendable {
     }
 
     struct Build: Hashable, Sendable {
-        enum CacheExport: String, Hashable, Sendable, CaseIterable {
+        enum RemoteCacheExport: String, Hashable, Sendable, CaseIterable {
             case registryMin, registryMax, inline
 
             var hasAllStages: Bool { self == .registryMax }
@@ -91,7 +91,7 @@ struct History: Hashable, Sendable {
         var uncached: Set<Int> = []
         /// The build of an earlier round whose exported cache this one imports.
         var cacheFrom: Int?
-        var cacheTo: CacheExport?
+        var cacheTo: RemoteCacheExport?
 
         func revision(of instruction: Instruction) -> Int { revisions[instruction.id] ?? 0 }
     }

@@ -125,7 +125,7 @@ struct HistoryGenerator {
         let exporters = history.builds.filter { $0.cacheTo != nil }
         if let latest = exporters.last, chance(80) { build.cacheFrom = chance(70) ? latest.id : pick(exporters).id }
         if chance(isFirstRound ? 90 : 35, of: .remoteCache) {
-            build.cacheTo = pick(History.Build.CacheExport.allCases)
+            build.cacheTo = pick(History.Build.RemoteCacheExport.allCases)
         }
         return build
     }

@@ -99,10 +99,10 @@ final class SimulatedSlots {
 
     private func scoutLater() {
         isScouting = !movable.isEmpty
-        if isScouting { node.after(RebalancePolicy.period) { [self] in scout(.due(movable, peers: node.known)) } }
+        if isScouting { node.after(RebalancePolicy.period) { [self] in rebalancer(.due(movable, peers: node.known)) } }
     }
 
-    private func scout(_ event: RebalancePolicy.Event) {
+    private func rebalancer(_ event: RebalancePolicy.Event) {
         for effect in relief.handle(event, at: world.now) {
             switch effect {
             case .giveBack(let number, let free):
@@ -111,7 +111,7 @@ final class SimulatedSlots {
                 node.executor.end(run, .givenBack(for: free))
             case .ask(let question):
                 return node.offers(question, isWaiting: true, within: RebalancePolicy.answerLimit) {
-                    self.scout(.offered($0))
+                    self.rebalancer(.offered($0))
                 }
             }
         }

@@ -164,7 +164,7 @@ final class ActiveBuild: Sendable {
             case .failure(let error): returned.fail(error)
             }
         guard isFirst else {
-            throw RPCError(code: .failedPrecondition, message: "build \(reference) has returned already")
+            throw RPCError(code: .failedPrecondition, message: "build \(reference) has already returned a result")
         }
     }
 

@@ -32,7 +32,7 @@ final class BuildRegistry: Sendable {
     /// A reference that is in use is refused; one whose build has ended may be used again.
     func register(_ build: ActiveBuild) throws(RPCError) {
         guard builds.insert(build, named: build.reference, replacing: { $0.hasEnded }) else {
-            throw RPCError(code: .alreadyExists, message: "build \(build.reference) is under way already")
+            throw RPCError(code: .alreadyExists, message: "build \(build.reference) is already running")
         }
     }
 
@@ -69,7 +69,7 @@ final class BuildRegistry: Sendable {
 extension BuildRegistry: RunningBuilds {
     func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
         let build = try await build(reference, within: .zero)
-        guard build.recording?.created == created else { throw BuildError("build \(reference) has begun anew") }
+        guard build.recording?.created == created else { throw BuildError("build \(reference) has been restarted") }
         try await StatusStream.write(try await build.handle.events()) { try await write(try StatusLog.encoded($0)) }
         try await build.waitUntilEnded()
     }

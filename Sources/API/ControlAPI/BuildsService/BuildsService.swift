@@ -17,7 +17,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     private static let namedMax = 10
     /// Logs that break off before the user hears of it; a home that dies or a build that has just ended causes one.
     private static let silentLogFailuresMax = 5
-    private static let logUnavailableNotice = "the build's home gives no log, and may be of an older version; waiting for its end"
+    private static let logUnavailableNotice = "cannot stream the log from the build's coordinator; waiting for the build to end"
 
     let history: any BuildHistory
     let local: BuildRegistry
@@ -47,7 +47,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     func watch(
         request: Peerbuild_V1_WatchRequest, response: RPCWriter<Peerbuild_V1_WatchNews>, context: ServerContext
     ) async throws {
-        guard let live else { throw RPCError(code: .unimplemented, message: "this server shows no cluster") }
+        guard let live else { throw RPCError(code: .unimplemented, message: "this server has no dashboard stream") }
         try await cancelledByClient(context, shutdown) {
             try await withThrowingTaskGroup(of: Void.self) { group in
                 defer { group.cancelAll() }
@@ -105,7 +105,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 switch state.next(status, now: .now - start) {
                 case .follow:
                     guard .now - start < AttachState.failoverTimeout + Self.completionTimeout else {
-                        throw RPCError(code: .deadlineExceeded, message: "build \(request.ref) still runs; try again")
+                        throw RPCError(code: .deadlineExceeded, message: "build \(request.ref) is still running; try again")
                     }
                     // Each time: the build may have moved, and its earlier home may be back.
                     await running.cancel(request.ref)
@@ -113,7 +113,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 case .end:
                     guard record.error.code != RPCError.Code.cancelled.rawValue else { return .init() }
                     let end = record.hasError ? "failed" : "succeeded"
-                    throw RPCError(code: .failedPrecondition, message: "build \(request.ref) has \(end) already")
+                    throw RPCError(code: .failedPrecondition, message: "build \(request.ref) has already \(end)")
                 case .unknown: throw await unknown(request.ref)
                 case .lost: throw Self.lost(request.ref)
                 }
@@ -127,7 +127,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         guard HistoryEntry.isReference(reference), !reference.isEmpty else {
             throw RPCError(
                 code: .invalidArgument,
-                message: "a build's reference has 1 to \(HistoryEntry.referenceBytesMax) printable characters")
+                message: "a build reference must have 1 to \(HistoryEntry.referenceBytesMax) printable characters")
         }
         let entry = await history.entries(of: [reference]).first
         // A node that stops has lost the others, and would tell of too little.
@@ -185,21 +185,21 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         let names = others.suffix(Self.namedMax).map(\.reference).joined(separator: ", ")
         return RPCError(
             code: .notFound,
-            message: "no live node leads build \(reference) or has a record of it; a build whose home has died has "
-                + "none until its client gives it to another node. "
-                + (others.isEmpty ? "No build runs now" : "The newest builds that run now: \(names)"))
+            message: "no live node runs build \(reference) or has a record of it; if its coordinator has failed, "
+                + "the build reappears when its client fails over. "
+                + (others.isEmpty ? "No build is running" : "The newest running builds: \(names)"))
     }
 
     private static func loss(of reference: String) -> String {
-        "the home of build \(reference) is gone; waiting \(AttachState.failoverTimeout.components.seconds) s at most "
-            + "for its client to go on at another node"
+        "the coordinator of build \(reference) is unreachable; waiting up to "
+            + "\(AttachState.failoverTimeout.components.seconds) s for its client to fail over"
     }
 
     private static func lost(_ reference: String) -> RPCError {
         RPCError(
             code: .notFound,
-            message: "build \(reference) has lost its home, or this node has lost touch with it, and its client has "
-                + "not gone on at another node; give its command again, which reuses the finished steps that live nodes hold"
+            message: "build \(reference): the coordinator is unreachable and the client did not fail over. "
+                + "Rerun the build; completed steps are reused."
         )
     }
 }

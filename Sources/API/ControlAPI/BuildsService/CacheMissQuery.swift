@@ -95,13 +95,13 @@ package struct CacheMissQuery: Sendable {
             newest = newest ?? read
         }
         guard let newest else {
-            throw Failure(description: "the history has no build that has ended; ask again after a build")
+            throw Failure(description: "the history has no finished build; run a build first")
         }
         let names = newest.inputs.steps.filter { $0.outcome != .read }.prefix(Self.stepsMax).map { "\n  " + $0.name }
-        let place = build == nil ? "none of the last builds has a" : "the build has no"
+        let place = build == nil ? "no recent build has a" : "the build has no"
         throw Failure(
-            description: "\(place) step with \"\(step.prefix(100))\" in its name; give a part of one of these "
-                + "of build \(newest.reference), or another build with --build:" + names.joined())
+            description: "\(place) step with \"\(step.prefix(100))\" in its name; use part of one of these names "
+                + "from build \(newest.reference), or choose another build with --build:" + names.joined())
     }
 
     /// The newest first.
@@ -116,15 +116,15 @@ package struct CacheMissQuery: Sendable {
         else {
             throw Failure(
                 description: "no live node has a record of build \(reference.prefix(100)); "
-                    + "`buildx history ls` lists builds, and without a reference the last one is taken")
+                    + "`buildx history ls` lists builds, and the default is the last one")
         }
         guard entry.completed != nil else {
-            throw Failure(description: "build \(reference) still runs; ask again when it has ended")
+            throw Failure(description: "build \(reference) is still running; try again when it has finished")
         }
         guard let record = Self.record(entry) else {
             throw Failure(
-                description: "the record of build \(reference) has no inputs of steps: it had none or more than "
-                    + "\(BuildInputs.stepsMax), or an older node led it; ask about another build")
+                description: "the record of build \(reference) has no step inputs: it had no steps, or more than "
+                    + "\(BuildInputs.stepsMax); choose another build")
         }
         return record
     }
@@ -150,8 +150,8 @@ package struct CacheMissQuery: Sendable {
             blob.size <= BuildInputs.bytesMax, let bytes = await history.contents(of: blob),
             Digest.of(bytes) == record.blob, let inputs = BuildInputs(decoding: bytes) else {
             throw Failure(
-                description: "no live node gives the inputs of build \(record.entry.reference) in a form that this one "
-                    + "reads; ask again when its home is back, or ask about another build")
+                description: "cannot read the step inputs of build \(record.entry.reference) from any live node; "
+                    + "try again when its coordinator is back, or choose another build")
         }
         return BuildComparison.Build(reference: record.entry.reference, inputs: inputs, arguments: record.arguments)
     }

@@ -133,7 +133,7 @@ extension ControlService {
         guard !request.proxyNetwork else {
             throw RPCError(
                 code: .unknown,
-                message: "a recording proxy as the network of steps is not supported; build without --proxy-network")
+                message: "the recording proxy is not supported; build without --proxy-network")
         }
     }
 }
@@ -158,7 +158,7 @@ enum FrontendCacheOptions {
             guard let entries = try? JSONDecoder().decode([Entry].self, from: Data(list.utf8)) else {
                 // The list may have passwords.
                 throw BuildError(
-                    "failed to unmarshal cache-imports: its \(list.utf8.count) bytes are no list of caches in JSON")
+                    "failed to unmarshal cache-imports: its \(list.utf8.count) bytes are not a JSON list of caches")
             }
             imports = entries.map { CacheOption(type: $0.Type, attributes: $0.Attrs ?? [:]) }
         }

@@ -58,7 +58,7 @@ struct FrontendImage: Sendable {
         if let context = attributes["context:\(name)::\(Platform.host)"] ?? attributes["context:" + name] {
             guard context.hasPrefix(scheme) else {
                 throw BuildError(
-                    "the context \(name)=\(context) can't take the place of a frontend image; give docker-image://NAME")
+                    "the context \(name)=\(context) cannot replace a frontend image; use docker-image://NAME")
             }
             wanted = String(context.dropFirst(scheme.count))
         }
@@ -116,7 +116,7 @@ struct FrontendImage: Sendable {
                         standardError.add(piece.bytes)
                     }
                 }
-                tunnel.close(reason: "the frontend has ended")
+                tunnel.close(reason: "the frontend has exited")
             }
             group.addTask { try? await server.serve() }
             group.addTask {
@@ -143,12 +143,12 @@ struct FrontendImage: Sendable {
         case .released: throw CancellationError()
         }
         guard let outcome = own.returnedOutcome else {
-            throw BuildError("the frontend image \(name) ended without a result: \(reason)\(words)")
+            throw BuildError("the frontend image \(name) exited without a result: \(reason)\(words)")
         }
         let result = try outcome.get()
         // 137: it was told to end, after its patience.
         guard [.exited(0), .exited(128 + Self.kill)].contains(end) else {
-            throw BuildError("the frontend image \(name) failed after it gave its result: \(reason)\(words)")
+            throw BuildError("the frontend image \(name) failed after it returned its result: \(reason)\(words)")
         }
         return result
     }

@@ -38,7 +38,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         guard message.frontend.isEmpty || policies.isEmpty else {
             throw RPCError(
                 code: .unknown,
-                message: "source policies for one frontend are not supported; give them to the whole build")
+                message: "source policies for a single frontend are not supported; set them for the whole build")
         }
         let caches = message.cacheImports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
         return try await serve(request, context) { build, handle in
@@ -143,7 +143,7 @@ extension GatewayService {
                 try build.exposedReference(message.ref), path: message.filePath, range: range)
             guard bytes.count < APIServer.messageBytesMax else {
                 throw BuildError(
-                    "\(message.filePath) has \(bytes.count) bytes, more than a message takes; read it in ranges")
+                    "\(message.filePath) has \(bytes.count) bytes, more than fits into a message; read it in ranges")
             }
             return .with { $0.data = Data(bytes) }
         }

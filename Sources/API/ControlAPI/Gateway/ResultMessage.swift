@@ -27,7 +27,7 @@ enum ResultMessage {
         case .single(let reference): return .with { $0.ref = reference.id }
         case .platforms:
             throw RPCError(
-                code: .unknown, message: "this client takes one result, but the build makes one a platform; update it")
+                code: .unknown, message: "this client does not support multi-platform results; upgrade it")
         }
     }
 
@@ -111,7 +111,7 @@ enum AttestationMessage {
         guard message.attestation.count <= attestationsMax else {
             throw RPCError(
                 code: .invalidArgument,
-                message: "\(message.attestation.count) attestations of a platform, at most \(attestationsMax) are taken"
+                message: "\(message.attestation.count) attestations for a platform; the limit is \(attestationsMax)"
             )
         }
         var attestations: [Attestation] = []

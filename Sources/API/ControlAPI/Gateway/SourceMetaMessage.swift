@@ -23,7 +23,7 @@ enum SourceMetaMessage {
         let types = message.image.resolveAttestations
         guard types.count <= typesMax else {
             throw BuildError(
-                "\(types.count) types of attestations of \(message.source.identifier), at most \(typesMax)")
+                "\(types.count) attestation types for \(message.source.identifier); the limit is \(typesMax)")
         }
         if message.image.attestationChain || !types.isEmpty { query.attestedTypes = Set(types) }
         if message.http.hasChecksumRequest { query.hashRequest = try hashRequest(message.http.checksumRequest) }

@@ -101,7 +101,7 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
     ) async throws -> Google_Protobuf_Empty { throw Self.readOnly }
 
     private static var readOnly: RPCError {
-        RPCError(code: .unknown, message: "read-only content store; blobs go with the build records that refer to them")
+        RPCError(code: .unknown, message: "read-only content store; blobs are deleted with their build records")
     }
 
     // MARK: Values

@@ -52,7 +52,7 @@ struct DashboardHistory: RecordedBuilds {
         of reference: String, step: String, _ write: @escaping @Sendable ([UInt8]) async throws -> Void
     ) async throws {
         guard let (entry, record) = await record(of: reference) else {
-            throw BuildError("no live node leads this build or has a record of it")
+            throw BuildError("no live node runs this build or has a record of it")
         }
         let pass = { @Sendable (message: Moby_Buildkit_V1_StatusResponse) in
             let bytes = message.logs.filter { $0.vertex.hasPrefix("sha256:" + step) }.flatMap(\.msg)

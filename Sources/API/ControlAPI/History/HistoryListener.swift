@@ -106,7 +106,7 @@ enum HistoryRecord {
             bytes = try record.serializedBytes()
         }
         guard bytes.count <= HistoryEntry.documentBytesMax else {
-            throw BuildError("its record has \(bytes.count) bytes; \(HistoryEntry.documentBytesMax) are kept")
+            throw BuildError("the record has \(bytes.count) bytes; the limit is \(HistoryEntry.documentBytesMax)")
         }
         return bytes
     }

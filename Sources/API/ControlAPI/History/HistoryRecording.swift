@@ -41,7 +41,7 @@ final class HistoryRecording: Sendable {
     ) -> HistoryRecording? {
         guard !request.isInternal else { return nil }
         guard HistoryEntry.isReference(request.reference) else {
-            logger.warning("a build with a long or unprintable reference gets no record")
+            logger.warning("not recording a build whose reference is too long or unprintable")
             return nil
         }
         let recording = HistoryRecording(request, frontend, build, history, logger)
@@ -93,12 +93,12 @@ final class HistoryRecording: Sendable {
         }
         draft.record.exporterResponse[Self.interruptedKey] = isInterrupted ? "true" : nil
         let status = error.map { RecordedError.status(of: $0) }
-        await part("its log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
-        await part("its steps", &draft) { try self.addTimeline(to: &$0) }
-        if let status { await part("its error", &draft) { try self.add(status, to: &$0) } }
-        await part("the inputs of its steps", &draft) { try self.addInputs(to: &$0) }
-        await part("its image", &draft) { try await self.addImages(to: &$0) }
-        if let result { await part("its provenance", &draft) { try await self.addProvenance(of: result, to: &$0) } }
+        await part("the log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
+        await part("the timeline", &draft) { try self.addTimeline(to: &$0) }
+        if let status { await part("the error", &draft) { try self.add(status, to: &$0) } }
+        await part("the step inputs", &draft) { try self.addInputs(to: &$0) }
+        await part("the image", &draft) { try await self.addImages(to: &$0) }
+        if let result { await part("the provenance", &draft) { try await self.addProvenance(of: result, to: &$0) } }
         do {
             var entry = HistoryEntry(reference: started.ref, created: created)
             entry.completed = completed
@@ -137,7 +137,7 @@ final class HistoryRecording: Sendable {
 
     private func warn(_ what: String, _ error: any Error) {
         logger.warning(
-            "the history lacks \(what)", metadata: ["error": "\(error)"])
+            "cannot record \(what) in the build history", metadata: ["error": "\(error)"])
     }
 
     /// Adds a part to the record, or nothing of it.
@@ -146,7 +146,7 @@ final class HistoryRecording: Sendable {
     ) async {
         let before = draft
         do {
-            let timedOut = BuildError("nothing came within \(Self.partTimeout)")
+            let timedOut = BuildError("timed out after \(Self.partTimeout)")
             draft = try await withTimeout(Self.partTimeout, orThrow: timedOut) {
                 var draft = before
                 try await add(&draft)

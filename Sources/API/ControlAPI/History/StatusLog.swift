@@ -31,7 +31,7 @@ enum StatusLog {
         var offset: Int64 = 0
         while offset < record.logs.size {
             let piece = try await history.read(log, from: offset, count: history.readBytesMax)
-            guard !piece.isEmpty else { throw RPCError(code: .dataLoss, message: "the log of this build ends early") }
+            guard !piece.isEmpty else { throw RPCError(code: .dataLoss, message: "the log of this build is truncated") }
             offset += Int64(piece.count)
             for message in try reader.messages(in: piece) { try await write(message) }
         }
@@ -50,7 +50,7 @@ enum StatusLog {
             var position = 0
             while rest.count - position >= 4 {
                 let length = (0..<4).reduce(0) { $0 | Int(rest[position + $1]) << (8 * $1) }
-                guard length <= messageBytesMax else { throw BuildError("the log of this build is damaged") }
+                guard length <= messageBytesMax else { throw BuildError("the log of this build is corrupt") }
                 guard rest.count - position - 4 >= length else { break }
                 let content = rest[position + 4..<position + 4 + length]
                 messages.append(try Moby_Buildkit_V1_StatusResponse(serializedBytes: Array(content)))

@@ -60,7 +60,7 @@ extension APITLS {
         do throws(APIServerError) { _ = try context() } catch {
             return [
                 Finding(
-                    .error, .certificates, "\(error)", remedy: "name readable PEM files, and the certificate's own key")
+                    .error, .certificates, "\(error)", remedy: "use readable PEM files, and the key that matches the certificate")
             ]
         }
         return Self.diagnoseValidity(certificate: certificate, authority: authority)

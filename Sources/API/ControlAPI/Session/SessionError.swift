@@ -22,14 +22,14 @@ package enum SessionError: ClientCausedError, Hashable, Sendable, CustomStringCo
         case .missing(let id): "no active session for \(id): context deadline exceeded"
         case .ended(let id): "the client's session \(id) ended before the build did"
         case .unresponsive(let id, let seconds):
-            "the client of session \(id) hangs: it has answered no ping for \(seconds) s"
-        case .timedOut(let what, let seconds): "the client was asked for \(what) and has not answered for \(seconds) s"
+            "the client of session \(id) is unresponsive: it has not answered health checks for \(seconds) s"
+        case .timedOut(let what, let seconds): "timed out after \(seconds) s waiting for \(what) from the client"
         case .notServed(let method) where method == TunneledSession.diffCopy: "no local sources enabled"
         case .notServed(let method): "the client does not serve \(method)"
         case .refused(let message): message
         case .secretTooLarge(let id, let bytes):
             "secret \(id) has \(bytes) bytes; at most \(TunneledSession.secretBytesMax) are allowed"
-        case .invalidResponse(let method, let reason): "the client's answer to \(method) makes no sense: \(reason)"
+        case .invalidResponse(let method, let reason): "invalid response from the client to \(method): \(reason)"
         }
     }
 }

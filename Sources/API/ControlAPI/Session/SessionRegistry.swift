@@ -13,7 +13,7 @@ final class SessionRegistry: Sendable {
     /// Makes a session known; an id that is in use is refused.
     func register(_ session: TunneledSession) throws(RPCError) {
         guard sessions.insert(session, named: session.id) else {
-            throw RPCError(code: .alreadyExists, message: "session \(session.id) is open already")
+            throw RPCError(code: .alreadyExists, message: "session \(session.id) is already open")
         }
     }
 

@@ -172,7 +172,7 @@ final class PacketCall: AsyncSequence, AsyncIteratorProtocol {
         do {
             return try Packet(serializedBytes: bytes)
         } catch {
-            throw RPCError(code: .invalidArgument, message: "a packet of the file sync is damaged: \(error)")
+            throw RPCError(code: .invalidArgument, message: "invalid file sync packet: \(error)")
         }
     }
 

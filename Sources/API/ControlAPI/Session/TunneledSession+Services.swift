@@ -42,7 +42,7 @@ extension TunneledSession {
         do {
             let answer: Moby_Filesync_V1_CredentialsResponse = try await answer(
                 Moby_Filesync_V1_Auth.Method.Credentials.descriptor,
-                Moby_Filesync_V1_CredentialsRequest.with { $0.host = host }, for: "the login of \(host)")
+                Moby_Filesync_V1_CredentialsRequest.with { $0.host = host }, for: "the credentials for \(host)")
             guard !answer.username.isEmpty || !answer.secret.isEmpty else { return nil }
             return RegistryCredentials(username: answer.username, secret: answer.secret)
         } catch let error as RPCError where error.code == .unimplemented {
@@ -173,7 +173,7 @@ extension TunneledSession {
         }
         guard let answer else {
             throw SessionError.timedOut(
-                "its policy's decision about \(source.identifier)", seconds: Self.policyTimeout.components.seconds)
+                "the policy decision about \(source.identifier)", seconds: Self.policyTimeout.components.seconds)
         }
         return try Self.translated(answer)
     }

@@ -20,7 +20,7 @@ struct ResponseWriter: ClosableRPCWriterProtocol {
 
     /// Only what had no status is still open, and that is a fault of its handler.
     func finish() async {
-        connection.finish(state, Status(code: .unknown, message: "the call's handler gave no status"), [:])
+        connection.finish(state, Status(code: .unknown, message: "the handler returned no status"), [:])
     }
 
     func finish(throwing error: any Error) async {

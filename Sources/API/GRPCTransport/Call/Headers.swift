@@ -46,7 +46,7 @@ extension [HeaderField] {
             let text = value.encoded()
             guard text.utf8.allSatisfy({ $0 >= 0x20 && $0 != 0x7F }), HeaderNames.isValid(name) else {
                 throw RPCError(
-                    code: .internalError, message: "metadata '\(name)' has a character that headers can't carry")
+                    code: .internalError, message: "metadata '\(name)' has a character that is not allowed in headers")
             }
             append(HeaderField(name, text))
         }
@@ -96,7 +96,7 @@ enum RequestHead {
             let refusal = ResponseHead.onlyTrailers(
                 Status(
                     code: .unimplemented,
-                    message: "messages in \(encodingName) are not supported; send them as they are or in gzip"))
+                    message: "the message encoding \(encodingName) is not supported; use identity or gzip"))
             return .refused(refusal + [HeaderField("grpc-accept-encoding", MessageEncoding.accepted)])
         }
         let path = fields[":path"] ?? ""
@@ -174,7 +174,7 @@ enum ResponseHead {
         }
         guard RequestHead.isGRPC(fields["content-type"]) else {
             return RPCError(
-                code: .unknown, message: "the server's answer is of type '\(fields["content-type"] ?? "")', not gRPC")
+                code: .unknown, message: "the response has the content type '\(fields["content-type"] ?? "")', not gRPC")
         }
         return nil
     }

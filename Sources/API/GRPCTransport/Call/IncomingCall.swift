@@ -42,7 +42,7 @@ struct IncomingCall: Sendable {
             }
         }
         // What has its status already stays as it is.
-        connection.finish(state, Status(code: .unknown, message: "the call's handler gave no status"), [:])
+        connection.finish(state, Status(code: .unknown, message: "the handler returned no status"), [:])
     }
 }
 

@@ -109,7 +109,7 @@ enum GzipMessage {
         guard message.count <= bytesMax else { throw .tooLarge(max: bytesMax) }
         switch code {
         case Z_STREAM_END: return message
-        case Z_BUF_ERROR: throw .damaged("it ends too early")
+        case Z_BUF_ERROR: throw .damaged("unexpected end of data")
         default: throw .damaged(stream.pointee.msg.map { String(cString: $0) } ?? "zlib error \(code)")
         }
     }

@@ -9,7 +9,7 @@ extension HTTP2Connection {
             if let closing { return closing }
             guard !state.isClosed else { return RPCError(code: .cancelled, message: "the call was cancelled") }
             guard let session, let id = session.open(fields) else {
-                return RPCError(code: .unavailable, message: "the connection takes no more calls")
+                return RPCError(code: .unavailable, message: "the connection accepts no more calls")
             }
             mayHaveOutput = true
             state.id = id
@@ -49,7 +49,7 @@ extension HTTP2Connection {
 
     private static func writeError(_ state: CallState) -> RPCError {
         if case .failure(let error) = state.end { return error }
-        return RPCError(code: .cancelled, message: "the other side has ended the call")
+        return RPCError(code: .cancelled, message: "the peer has ended the call")
     }
 
     /// Ends a client's request.
@@ -145,7 +145,7 @@ extension HTTP2Connection {
                     RPCError(
                         code: .resourceExhausted, message: "a compressed message is larger than the limit of \(max)")
                 case .damaged(let reason):
-                    RPCError(code: .internalError, message: "a compressed message is damaged: \(reason)")
+                    RPCError(code: .internalError, message: "a compressed message is corrupt: \(reason)")
                 }
         }
         locked {

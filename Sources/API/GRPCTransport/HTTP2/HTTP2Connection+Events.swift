@@ -126,7 +126,7 @@ extension HTTP2Connection: SessionEvents {
             case NGHTTP2_INADEQUATE_SECURITY: .permissionDenied
             default: .internalError
             }
-        return RPCError(code: meaning, message: "the other side ended the call: \(name)")
+        return RPCError(code: meaning, message: "the peer ended the call: \(name)")
     }
 
     func pingAcknowledged() {
@@ -137,7 +137,7 @@ extension HTTP2Connection: SessionEvents {
 
     func receivedGoAway() {
         guard role == .client, closing == nil else { return }
-        closing = RPCError(code: .unavailable, message: "the other side is shutting down")
+        closing = RPCError(code: .unavailable, message: "the peer is shutting down")
     }
 
     func fill(_ room: UnsafeMutableRawBufferPointer, for stream: Int32) -> OutgoingPart {

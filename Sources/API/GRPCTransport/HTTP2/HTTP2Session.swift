@@ -119,7 +119,7 @@ final class HTTP2Session {
         return isOver ? Self.over : nil
     }
 
-    static let over = "the peer broke the protocol or has left"
+    static let over = "the peer violated the protocol or disconnected"
 
     /// Whether there is nothing more to read or to send: the last GOAWAY has gone.
     var isOver: Bool { nghttp2_session_want_read(session) == 0 && nghttp2_session_want_write(session) == 0 }

@@ -46,16 +46,16 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
             switch status {
             case .done: break
             case .needsBytes:
-                try await feed(orFail: "the other side ended the connection during the TLS handshake")
+                try await feed(orFail: "the peer ended the connection during the TLS handshake")
                 continue
-            case .end: throw TLSError(reason: "the other side ended the connection during the TLS handshake")
+            case .end: throw TLSError(reason: "the peer ended the connection during the TLS handshake")
             case .failed(let error): throw error
             }
             break
         }
         // The remote driver of buildx offers no ALPN protocol. A client that offers only others has failed above.
         guard context.isServer || locked({ speaksHTTP2 }) else {
-            throw TLSError(reason: "the other side does not speak HTTP/2 (ALPN h2)")
+            throw TLSError(reason: "the peer does not speak HTTP/2 (ALPN h2)")
         }
     }
 

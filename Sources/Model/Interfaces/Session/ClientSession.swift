@@ -63,7 +63,7 @@ extension ClientSession {
     package func checkPolicy(
         of source: Pb_SourceOp, platform: Platform?, known: ResolvedSource?
     ) async throws -> PolicyAnswer {
-        throw BuildError("session \(id) was named for source policies, but decides nothing about sources")
+        throw BuildError("session \(id) was named as the policy session, but has no policy service")
     }
 }
 

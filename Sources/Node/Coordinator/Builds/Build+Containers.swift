@@ -26,7 +26,7 @@ extension Build {
             case .none: trees.append(nil)
             case .reference(let reference):
                 trees.append(reference.isScratch ? nil : try await localTree(of: reference, in: held))
-            case .ofFailure(let id): trees.append(try await failures.localTree(id, in: held, node.fetcher))
+            case .ofFailure(let id): trees.append(try await debugSnapshots.localTree(id, in: held, node.fetcher))
             }
         }
         // The build may have entitlements that only other nodes allow.
@@ -44,7 +44,7 @@ extension Build {
         guard containers.add(container) else {
             try? await container.release()
             throw BuildError(
-                "the build is over, or has \(OpenContainers.containersMax) containers; release those that are done")
+                "the build has ended, or has \(OpenContainers.containersMax) containers already; release unused ones")
         }
         node.jobs.start { await container.serveAgents() }
         return container

@@ -24,12 +24,12 @@ final class Build: BuildHandle {
     let link = RequesterConnection()
 
     /// Caches outside the cluster that the build reads, each once, and what was made of them.
-    private let caches = Mutex<(options: Set<CacheOption>, imports: [CacheImports])>(([], []))
+    private let caches = Mutex<(options: Set<CacheOption>, imports: [RemoteCacheImports])>(([], []))
     /// Which requests its results came from, for their provenance.
     let requests: RequestLog
     /// What the client runs by hand, and what it may look into.
     let containers = OpenContainers()
-    let failures: DebugSnapshots
+    let debugSnapshots: DebugSnapshots
 
     let node: Coordinator
     private let keys: VertexKeys
@@ -56,12 +56,12 @@ final class Build: BuildHandle {
         self.node = node
         self.onEnd = onEnd
         blobs = node.blobs.lease()
-        failures = DebugSnapshots(LayerPins(node.snapshots))
+        debugSnapshots = DebugSnapshots(LayerPins(node.snapshots))
         keys = VertexKeys(metadata: node.metadata, snapshots: node.snapshots, session: request.session)
         requests = RequestLog(
             RequestLog.Call(
                 frontend: request.frontend, attributes: request.attributes,
-                inputs: node.madeInputs.requests(for: request.inputs)))
+                inputs: node.inputProvenance.requests(for: request.inputs)))
     }
 
     var id: BuildID { request.identity.id }
@@ -69,12 +69,12 @@ final class Build: BuildHandle {
     // MARK: Caches
 
     /// Caches outside the cluster that the build reads.
-    var imports: [CacheImports] { caches.withLock(\.imports) }
+    var imports: [RemoteCacheImports] { caches.withLock(\.imports) }
 
     /// Takes those caches up that the build does not read yet; nil when there are none.
     ///
     /// Clients name the same ones for the build, for its frontend, and with each definition.
-    func open(_ options: [CacheOption]) -> CacheImports? {
+    func open(_ options: [CacheOption]) -> RemoteCacheImports? {
         caches.withLock { caches in
             let new = options.filter { caches.options.insert($0).inserted }
             guard !new.isEmpty else { return nil }
@@ -86,7 +86,7 @@ final class Build: BuildHandle {
 
     func read(_ caches: [CacheOption]) async throws {
         guard self.caches.withLock({ $0.options.union(caches).count }) <= Self.cachesMax else {
-            throw BuildError("a build reads \(Self.cachesMax) caches at most; name fewer with --cache-from")
+            throw BuildError("a build can import at most \(Self.cachesMax) caches; use fewer --cache-from flags")
         }
         guard let imports = open(caches) else { return }
         await node.solver.add(imports, to: id)
@@ -96,7 +96,7 @@ final class Build: BuildHandle {
 
     func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
         guard !definition.def.isEmpty else { return .scratch }
-        let graph = try await untilStopped { [policy] in try await policy.pass(definition, policies) }
+        let graph = try await untilStopped { [policy] in try await policy.evaluate(definition, policies) }
         // Before any lookup: a cached result, or another build's run, is no way around --allow.
         for vertex in graph.vertices {
             guard case .exec(let exec) = vertex.operation.op,
@@ -108,7 +108,7 @@ final class Build: BuildHandle {
         let number = count.add(1, ordering: .relaxed).newValue
         let reference = BuildReference(id: "\(request.reference)-\(number)", definition: definition)
         references.withLock { $0[reference.id] = (graph, definition) }
-        requests.note(reference: reference.id)
+        requests.record(reference: reference.id)
         return reference
     }
 
@@ -170,7 +170,7 @@ final class Build: BuildHandle {
             var step = BuildError.FailedStep(
                 operation: vertex.operation, description: vertex.metadata.description_p,
                 unreadInput: failure.failure.unreadInput)
-            (step.inputIDs, step.mountIDs) = failures.details(of: failure.failure, operation: vertex.operation)
+            (step.inputIDs, step.mountIDs) = debugSnapshots.details(of: failure.failure, operation: vertex.operation)
             step.failedAction = failure.failure.action
             return step
         }
@@ -185,7 +185,7 @@ final class Build: BuildHandle {
             let tree = try await tree(of: reference)
             if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
             do {
-                let (_, moved) = try await CoordinatorDiskFull.explaining("its result", at: node.snapshots.root) {
+                let (_, moved) = try await CoordinatorDiskFullError.explaining("the build's result", at: node.snapshots.root) {
                     try await TransferStats.counting {
                         try await node.fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
                     }
@@ -200,12 +200,12 @@ final class Build: BuildHandle {
                 return tree.chain
             } catch let error as LayersUnavailable {
                 // The holder died after it had answered: another one is found, or the tree is made anew.
-                node.logger.warning("a result was lost; looking for it again", metadata: ["error": "\(error)"])
+                node.logger.warning("a result was lost; looking it up again", metadata: ["error": "\(error)"])
                 guard let target = references.withLock({ $0[reference.id]?.graph.target }) else { throw error }
                 await node.solver.resultLost(target, for: id)
             }
         }
-        throw BuildError("the nodes that held the result of this build are gone; submit it again")
+        throw BuildError("the nodes that held the result of this build are gone; rerun the build")
     }
 
     // MARK: Reading
@@ -248,15 +248,15 @@ final class Build: BuildHandle {
         _ query: SourceQuery, policies: [SourcePolicy] = [], shownBy vertex: Digest?
     ) async throws -> ResolvedSource {
         var query = query
-        query.source = try await policy.pass(query, policies)
+        query.source = try await policy.evaluate(query, policies)
         let resolved = try await resolveAdmitted(query, shownBy: vertex)
-        requests.note(resolved, platform: query.platform ?? .host)
+        requests.record(resolved, platform: query.platform ?? .host)
         return resolved
     }
 
     /// What the policies of this build make of its sources.
-    private var policy: BuildPolicy {
-        BuildPolicy(request: request) { try await self.resolveAdmitted($0, shownBy: nil) }
+    private var policy: SourcePolicyEvaluator {
+        SourcePolicyEvaluator(request: request) { try await self.resolveAdmitted($0, shownBy: nil) }
     }
 
     private func resolveAdmitted(_ query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {
@@ -264,7 +264,7 @@ final class Build: BuildHandle {
         var session = request.session
         if let named = SourceSession(of: source), named.id != session?.id {
             session = try await request.findSession(named.id)
-            guard session != nil else { throw SourceSessionMissing(source: source.identifier, session: named.id) }
+            guard session != nil else { throw SourceSessionMissingError(source: source.identifier, session: named.id) }
         }
         var resolved = try await node.metadata.resolve(
             source, platform: query.platform ?? .host, resolveMode: query.resolveMode, needsConfig: query.needsConfig,
@@ -273,7 +273,7 @@ final class Build: BuildHandle {
             if let vertex { progress.status(of: vertex, status) }
         }
         if !query.needsConfig { resolved.config = [] }
-        try await node.metadata.addEvidence(for: query, to: &resolved, session: session)
+        try await node.metadata.addVerificationData(for: query, to: &resolved, session: session)
         return resolved
     }
 
@@ -333,19 +333,19 @@ final class Build: BuildHandle {
         _ body: () async throws -> BuildResult
     ) async throws -> BuildResult {
         let call = RequestLog.Call(
-            frontend: name, attributes: attributes, inputs: node.madeInputs.requests(for: inputs))
+            frontend: name, attributes: attributes, inputs: node.inputProvenance.requests(for: inputs))
         let result = try await requests.recording(call, body)
-        node.madeInputs.add(result, of: call, by: request.reference)
+        node.inputProvenance.add(result, of: call, by: request.reference)
         return result
     }
 
     // MARK: The end
 
     func run(exporting result: BuildResult) async throws -> [String: String] {
-        failures.close()
+        debugSnapshots.close()
         do {
             let response = try await untilStopped { [node, keys] in
-                let caches = try CacheExports(build: self, node: node, keys: keys)
+                let caches = try RemoteCacheExports(build: self, node: node, keys: keys)
                 let scanned = try await SBOMScan(build: self, platform: node.platforms.first ?? .host)
                     .added(to: result, attributes: self.request.attributes)
                 let response = try await Export(build: self, node: node).run(try await caches.inlining(scanned))
@@ -364,7 +364,7 @@ final class Build: BuildHandle {
 
     var exportResponses: [Int: [String: String]] { exports.withLock(\.self) }
 
-    func noteExport(_ index: Int, _ response: [String: String]) { exports.withLock { $0[index] = response } }
+    func recordExport(_ index: Int, _ response: [String: String]) { exports.withLock { $0[index] = response } }
 
     /// One platform's result, wherever its layers are.
     struct Tree: Sendable {
@@ -431,7 +431,7 @@ final class Build: BuildHandle {
 
     func handOver() async {
         link.lose()
-        await stop(reason: "node \(node.dialer.name(of: node.dialer.selfID)) drains, and has handed the build over")
+        await stop(reason: "node \(node.dialer.name(of: node.dialer.selfID)) is draining and has migrated the build")
     }
 
     /// Ends the build for a reason of this node's; its client hears it.
@@ -443,14 +443,14 @@ final class Build: BuildHandle {
     private func end(failure: String? = nil) async {
         guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return }
         await containers.end()
-        failures.end()
+        debugSnapshots.end()
         await closeTimeline(failure: failure)
         if !request.isInternal {
             let recording = await InputRecording(of: self)
             inputs.withLock { $0 = recording }
         }
         await node.solver.end(id)
-        node.madeInputs.forget(request.reference)
+        node.inputProvenance.forget(request.reference)
         blobs.end()
         progress.closeOpenVertices()
         progress.log.end()

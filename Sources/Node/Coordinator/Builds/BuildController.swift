@@ -30,7 +30,7 @@ package final class BuildController: BuildBackend {
     package var worker: WorkerDescription {
         var worker = description
         worker.devices = devices()
-        worker.platforms += coordinator.placer.platforms.filter { !description.platforms.contains($0) }
+        worker.platforms += coordinator.scheduler.platforms.filter { !description.platforms.contains($0) }
         return worker
     }
 
@@ -41,7 +41,7 @@ package final class BuildController: BuildBackend {
     private let name: String
     private let state = Mutex(State())
     /// The live page; pending where there is none.
-    package let audience = Promise<any BuildObserver>()
+    package let observer = Promise<any BuildObserver>()
 
     /// `name` is what this node is called; `worker` describes the node to clients, and `devices` are those that its steps
     /// may have now.
@@ -63,37 +63,37 @@ package final class BuildController: BuildBackend {
     ///   priority or limit means nothing, or when the node stops or leads too many builds.
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         // A node's devices are for steps, if the client of the build agrees.
-        for name in request.identity.entitlements.sorted() where !name.isDevice && !coordinator.placer.isAllowed(name) {
+        for name in request.identity.entitlements.sorted() where !name.isDevice && !coordinator.scheduler.isAllowed(name) {
             var constraints = PlacementConstraints()
             constraints.entitlements = NodeCapabilities.restrictedEntitlements.filter { $0 == name }
-            let reason = await coordinator.placer.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
+            let reason = await coordinator.scheduler.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
             throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
         }
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)
         let limits = try BuildLimits(options: request.attributes)
         let build = Build(request, node: coordinator) { [weak self] build in self?.ended(build) }
-        if build.isShown, let link = try? await audience.outcome?.get().link(to: request.reference) {
+        if build.isShown, let link = try? await observer.outcome?.get().link(to: request.reference) {
             build.progress.keep(link: link)
         }
         let isNew = try state.withLock { state in
             if let reason = state.stopReason { throw BuildError(reason) }
             guard state.running.count < Self.buildsMax else {
                 throw BuildError(
-                    "\(name) leads \(Self.buildsMax) builds, and takes no more; use another node, or build later")
+                    "\(name) already runs the maximum of \(Self.buildsMax) builds; use another node, or try later")
             }
             guard state.running[request.reference] == nil else { return false }
             state.running[request.reference] = build
             return true
         }
-        guard isNew else { throw BuildError("build \(request.reference) is running already") }
+        guard isNew else { throw BuildError("build \(request.reference) is already running") }
         let imports = build.open(request.cacheImports)
         await coordinator.solver.begin(
             SolverShell.Client(
                 identity: request.identity, session: request.session, progress: build.progress,
-                findSession: request.findSession, imports: imports.map { [$0] } ?? [], failures: build.failures,
-                firstRuns: StepAntiAffinity(options: request.attributes), limits: limits, traits: request.client,
-                link: build.link, copies: request.client.hasOtherNodes ? coordinator.resultCopies(request.reference) : nil,
+                findSession: request.findSession, imports: imports.map { [$0] } ?? [], debugSnapshots: build.debugSnapshots,
+                antiAffinity: StepAntiAffinity(options: request.attributes), limits: limits, traits: request.client,
+                link: build.link, checkpoints: request.client.hasOtherNodes ? coordinator.makeCheckpointReplicator(request.reference) : nil,
                 crashes: crashes(of: build)))
         if let timeout = limits.timeout { stop(build, after: timeout) }
         return build
@@ -130,7 +130,7 @@ package final class BuildController: BuildBackend {
         coordinator.jobs.cancel(Self.timeoutJob(of: build))
         if let timeline = build.timeline {
             let saved = build.progress.updateTimeline { $0.imageBytes } &- timeline.registryBytes
-            try? audience.outcome?.get().ended(timeline, registryBytesSaved: max(0, saved))
+            try? observer.outcome?.get().ended(timeline, registryBytesSaved: max(0, saved))
         }
         state.withLock { $0.running[build.request.reference] = nil }
         guard !build.request.isInternal else { return }

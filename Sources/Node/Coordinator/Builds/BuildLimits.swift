@@ -20,7 +20,7 @@ struct BuildLimits: Hashable, Sendable {
     init(options: [String: String]) throws(BuildError) {
         if let option = BuildOption("max-parallelism", argument: "PEERBUILD_MAX_PARALLELISM", in: options) {
             guard let steps = Int(option.text), steps > 0 else {
-                throw option.error("\"\(option.text)\" is no number of steps; use 1 or more, or leave it out")
+                throw option.error("\"\(option.text)\" is not a number of steps; use 1 or more")
             }
             stepsMax = steps
         }

@@ -89,7 +89,7 @@ final class DebugSnapshots: Sendable {
             return try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
         } catch is LayersUnavailable {
             throw BuildError(
-                "the nodes that had the files of the failed step are gone, or have removed them; build again")
+                "the nodes that had the files of the failed step are gone or have evicted them; rerun the build")
         }
     }
 }

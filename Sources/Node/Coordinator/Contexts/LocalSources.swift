@@ -13,16 +13,16 @@ internal import Worker
 /// Trees of clients' directories, kept between builds so that only differences are sent.
 package actor LocalSources {
     /// Directories that are kept; beyond it, the one that was unused longest goes.
-    static let keptMax = 64
+    static let entriesMax = 64
     /// Trees that clients without a key may use at once for one name and set of patterns; further ones send everything.
     static let keylessMax = 2
     /// A smaller tree of a client without a key is not kept: sending it again is quick, and leaves no doubt.
     static let keylessEntriesMin = 256
     static let keylessBytesMin: Int64 = 4 << 20
     /// Begins the names of trees that no later process uses.
-    private static let passingPrefix = "passing-"
+    private static let temporaryPrefix = "passing-"
 
-    private struct Kept {
+    private struct Entry {
         var imported: DirectoryImport?
         var lastUsed: UInt64 = 0
         var isBusy = false
@@ -32,25 +32,25 @@ package actor LocalSources {
     private let root: String
     private let snapshots: SnapshotStore
     /// Trees on other nodes; nil for a node without any.
-    private let copies: ContextCopies?
+    private let contextReplicator: ContextReplicator?
     /// Is told of damaged files; nil outside a node.
     private let integrity: StoreIntegrity?
-    private var kept: [String: Kept] = [:]
+    private var directories: [String: Entry] = [:]
     private var uses: UInt64 = 0
 
-    init(root: String, snapshots: SnapshotStore, copies: ContextCopies? = nil, integrity: StoreIntegrity? = nil) throws
+    init(root: String, snapshots: SnapshotStore, contextReplicator: ContextReplicator? = nil, integrity: StoreIntegrity? = nil) throws
     {
         self.integrity = integrity
         self.root = root
-        self.copies = copies
+        self.contextReplicator = contextReplicator
         self.snapshots = snapshots
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
         // Those of earlier runs count too.
         for name in try FileManager.default.contentsOfDirectory(atPath: root) {
-            if name.hasPrefix(Self.passingPrefix) {
+            if name.hasPrefix(Self.temporaryPrefix) {
                 FileTree.remove(root + "/" + name)
             } else {
-                kept[name] = Kept()
+                directories[name] = Entry()
             }
         }
     }
@@ -76,29 +76,29 @@ package actor LocalSources {
         guard !session.sharedKey.isEmpty else {
             return try await keylessTree(request, name: name, session: session, progress: progress)
         }
-        await enter(name)
+        await lock(name)
         let directory = root + "/" + name
         defer {
             PersistentDirectory(path: directory).recordUse(
                 "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
-            leave(name)
+            unlock(name)
         }
         let isNew = !FileManager.default.fileExists(atPath: directory)
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
-        let copyName = Digest.of(Array(name.utf8))
+        let replicaName = Digest.of(Array(name.utf8))
         if isNew, request.comparison == .metadata {
             let baseline: Digest?
             if let seed = lastIdle(of: source) {
-                baseline = KeptContext(path: root + "/" + seed).baseline
-                TreeLinks.make(of: root + "/" + seed, in: directory)
+                baseline = CachedContext(path: root + "/" + seed).baseline
+                HardLinkTree.make(of: root + "/" + seed, in: directory)
                 TreeDiskUsage.invalidate(root + "/" + seed)
             } else {
-                baseline = await copies?.bring(copyName, into: directory, waits)
+                baseline = await contextReplicator?.restore(replicaName, into: directory, waits)
             }
-            if let baseline { try KeptContext(path: directory).setBaseline(baseline) }
+            if let baseline { try CachedContext(path: directory).setBaseline(baseline) }
         }
         let layer = try await receive(request, into: name, session: session, progress: progress)
-        copies?.give(layer, of: copyName, while: session)
+        contextReplicator?.replicate(layer, of: replicaName, while: session)
         return LayerChain([layer])
     }
 
@@ -109,7 +109,7 @@ package actor LocalSources {
         _ request: DirectoryRequest, into name: String, session: any ClientSession,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerDescriptor {
-        let context = KeptContext(path: root + "/" + name)
+        let context = CachedContext(path: root + "/" + name)
         let baseline = context.baseline
         let old = try await BlockingThread.run { [snapshots] in
             guard let baseline else { return LayerManifest?.none }
@@ -118,13 +118,13 @@ package actor LocalSources {
             try context.clear()
             return nil
         }
-        if old == nil { kept[name]?.imported = nil }
+        if old == nil { directories[name]?.imported = nil }
         var layer = try await sync(request, into: name, session: session, progress: progress)
         guard layer.id != old?.id else { return layer }
         if let old, request.comparison == .metadata {
             let suspects = try await BlockingThread.run { [snapshots, id = layer.id] in
                 // The caller notices a layer that is gone or damaged, and asks again.
-                let suspects = KeptContext.suspects(in: (try? snapshots.manifest(of: id)) ?? old, since: old)
+                let suspects = CachedContext.suspects(in: (try? snapshots.manifest(of: id)) ?? old, since: old)
                 try context.remove(suspects)
                 return suspects
             }
@@ -149,21 +149,21 @@ package actor LocalSources {
     ) async throws -> LayerDescriptor {
         let directory = root + "/" + name
         // A failure leaves a tree that is not the layer's any more.
-        let last = kept[name]?.imported.take()
+        let last = directories[name]?.imported.take()
         let writes = try snapshots.beginWrites()
         let changes = try await session.receiveDirectory(request, into: directory) { bytes in
             writes.reach(bytes)
             progress(bytes)
         }
         if changes.entries == 0, let last, snapshots.contains(last.layer.id) {
-            kept[name]?.imported = last
+            directories[name]?.imported = last
             return last.layer
         }
         // Not on this actor: the directories of other builds would wait for the disk.
         let imported = try await BlockingThread.run { [snapshots] in
             try snapshots.importDirectory(directory, previous: last?.digests, writes: writes)
         }
-        kept[name]?.imported = imported
+        directories[name]?.imported = imported
         return imported.layer
     }
 
@@ -172,21 +172,21 @@ package actor LocalSources {
         _ request: DirectoryRequest, name shared: String, session: any ClientSession,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
-        let free = (0..<Self.keylessMax).map { "\(Self.passingPrefix)\(shared)-\($0)" }
-            .first { kept[$0]?.isBusy != true }
-        let name = free ?? Self.passingPrefix + UUID().uuidString
+        let free = (0..<Self.keylessMax).map { "\(Self.temporaryPrefix)\(shared)-\($0)" }
+            .first { directories[$0]?.isBusy != true }
+        let name = free ?? Self.temporaryPrefix + UUID().uuidString
         let directory = root + "/" + name
-        await enter(name)
+        await lock(name)
         var stays = false
         defer {
             if stays {
                 PersistentDirectory(path: directory).recordUse(
                     "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
-                leave(name)
+                unlock(name)
             } else {
                 // What cannot be removed now goes at the next start.
                 FileTree.remove(directory)
-                kept[name] = nil
+                directories[name] = nil
             }
         }
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
@@ -205,37 +205,37 @@ package actor LocalSources {
 
     /// The tree of a directory that was used last, whatever its patterns, among those that no sync changes now.
     private func lastIdle(of source: String) -> String? {
-        kept.filter { $0.key.hasPrefix(source + "-") && !$0.value.isBusy }
+        directories.filter { $0.key.hasPrefix(source + "-") && !$0.value.isBusy }
             .max { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }?.key
     }
 
     /// One sync of a directory at a time.
-    private func enter(_ name: String) async {
-        if kept[name, default: Kept()].isBusy {
-            await withCheckedContinuation { kept[name, default: Kept()].waiting.append($0) }
+    private func lock(_ name: String) async {
+        if directories[name, default: Entry()].isBusy {
+            await withCheckedContinuation { directories[name, default: Entry()].waiting.append($0) }
         } else {
-            kept[name, default: Kept()].isBusy = true
+            directories[name, default: Entry()].isBusy = true
         }
     }
 
-    private func leave(_ name: String) {
+    private func unlock(_ name: String) {
         uses += 1
-        kept[name]?.lastUsed = uses
-        guard kept[name]?.waiting.isEmpty == false else {
-            kept[name]?.isBusy = false
+        directories[name]?.lastUsed = uses
+        guard directories[name]?.waiting.isEmpty == false else {
+            directories[name]?.isBusy = false
             evict()
             return
         }
-        kept[name]?.waiting.removeFirst().resume()
+        directories[name]?.waiting.removeFirst().resume()
     }
 
     private func evict() {
-        while kept.count > Self.keptMax {
-            let idle = kept.filter { !$0.value.isBusy }
+        while directories.count > Self.entriesMax {
+            let idle = directories.filter { !$0.value.isBusy }
             guard let oldest = idle.min(by: { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }) else {
                 return
             }
-            kept[oldest.key] = nil
+            directories[oldest.key] = nil
             // What cannot be removed now is found again at the next start.
             FileTree.remove(root + "/" + oldest.key)
         }
@@ -247,18 +247,18 @@ package actor LocalSources {
     package typealias Usage = (name: String, directory: PersistentDirectory, isInUse: Bool, layer: Digest?)
 
     package func usage() -> [Usage] {
-        kept.sorted { $0.key < $1.key }.map { name, tree in
-            (name, PersistentDirectory(path: root + "/" + name), tree.isBusy, KeptContext(path: root + "/" + name).baseline)
+        directories.sorted { $0.key < $1.key }.map { name, tree in
+            (name, PersistentDirectory(path: root + "/" + name), tree.isBusy, CachedContext(path: root + "/" + name).baseline)
         }
     }
 
     /// Removes a tree unless a sync changes it; returns whether it is gone.
     package func remove(_ name: String) async -> Bool {
-        guard let tree = kept[name], !tree.isBusy else { return kept[name] == nil }
+        guard let tree = directories[name], !tree.isBusy else { return directories[name] == nil }
         // Out of the way first: other syncs do not wait until it is gone, and what a crash leaves goes at the next start.
-        let aside = root + "/" + Self.passingPrefix + UUID().uuidString
+        let aside = root + "/" + Self.temporaryPrefix + UUID().uuidString
         guard rename(root + "/" + name, aside) == 0 || errno == ENOENT else { return false }
-        kept[name] = nil
+        directories[name] = nil
         return (try? await BlockingThread.run { FileTree.remove(aside) == nil }) ?? false
     }
 }

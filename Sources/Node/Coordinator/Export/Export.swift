@@ -42,7 +42,7 @@ struct Export: Sendable {
                 try await export(exporter, index: index, trees, result)
             }
             build.progress.addExport(moved)
-            build.noteExport(index, keys)
+            build.recordExport(index, keys)
             response.merge(keys) { $1 }
         }
         if asksSession { try await session().finishExport(response) }

@@ -46,7 +46,7 @@ extension Build {
 }
 
 /// The things that a build keeps for its story alone.
-struct StoryNotes: Sendable {
+struct TimelineNotes: Sendable {
     var kinds: [Digest: StepTimeline.Kind] = [:]
     var activities: [Digest: StepActivity] = [:]
     /// Nanoseconds since 1970.
@@ -55,7 +55,7 @@ struct StoryNotes: Sendable {
     /// Of the blobs of registries that it has used.
     var imageBytes: Int64 = 0
 
-    mutating func note(_ vertex: Vertex) {
+    mutating func record(_ vertex: Vertex) {
         kinds[vertex.digest] =
             switch vertex.operation.op {
             case .exec: .run

@@ -16,7 +16,7 @@ package final class BuildProgress: Sendable {
         var order: [Digest] = []
         var reports: [Digest: BuildReport.Vertex] = [:]
         var exportMoved = TransferredBytes()
-        var notes = StoryNotes()
+        var notes = TimelineNotes()
         /// Until it is shown.
         var link: String?
     }
@@ -39,7 +39,7 @@ package final class BuildProgress: Sendable {
                 guard state.vertices[vertex.digest] == nil else { return false }
                 state.vertices[vertex.digest] = progress
                 state.order.append(vertex.digest)
-                state.notes.note(vertex)
+                state.notes.record(vertex)
                 return true
             }
             if isNew { log.append(.vertex(progress)) }
@@ -178,7 +178,7 @@ package final class BuildProgress: Sendable {
     }
 
     @discardableResult
-    func updateTimeline<Value: Sendable>(_ body: (inout StoryNotes) -> Value) -> Value {
+    func updateTimeline<Value: Sendable>(_ body: (inout TimelineNotes) -> Value) -> Value {
         state.withLock { body(&$0.notes) }
     }
 

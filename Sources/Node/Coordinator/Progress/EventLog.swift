@@ -14,7 +14,7 @@ final class EventLog: Sendable {
     static let detailsMax = 100_000
     /// Bytes of step output that are kept: 32 steps with all the output that a step may have.
     static let logBytesMax = 64 << 20
-    static let leftOut = Array("[earlier output of this step is left out]\n".utf8)
+    static let truncationNotice = Array("[earlier output of this step was truncated]\n".utf8)
 
     private struct Reader {
         /// Index of the event that it is told next.
@@ -27,7 +27,7 @@ final class EventLog: Sendable {
         var details = 0
         var logBytes = 0
         /// Vertices without their earliest output.
-        var cutVertices: Set<Digest> = []
+        var truncatedVertices: Set<Digest> = []
         var isEnded = false
         var readers: [UInt64: Reader] = [:]
         var count: UInt64 = 0
@@ -61,21 +61,21 @@ final class EventLog: Sendable {
     /// Drops the older half of all details, so that this happens rarely.
     private func trim(_ state: inout State) {
         var kept: [BuildEvent] = []
-        var places: [Int: Int] = [:]
+        var indexes: [Int: Int] = [:]
         let wanted = Set(state.readers.values.map(\.next))
         for (index, event) in state.events.enumerated() {
-            if wanted.contains(index) { places[index] = kept.count }
+            if wanted.contains(index) { indexes[index] = kept.count }
             let isFull = state.details > detailsMax / 2 || state.logBytes > logBytesMax / 2
             switch event {
-            case .log(let log) where isFull && log.bytes != Self.leftOut:
+            case .log(let log) where isFull && log.bytes != Self.truncationNotice:
                 state.logBytes -= log.bytes.count
-                guard state.cutVertices.insert(log.vertex).inserted else {
+                guard state.truncatedVertices.insert(log.vertex).inserted else {
                     state.details -= 1
                     continue
                 }
                 // Its text tells of the gap, and takes the place of the first piece.
                 let text = VertexLog(
-                    vertex: log.vertex, timestamp: log.timestamp, stream: log.stream, bytes: Self.leftOut)
+                    vertex: log.vertex, timestamp: log.timestamp, stream: log.stream, bytes: Self.truncationNotice)
                 state.logBytes += text.bytes.count
                 kept.append(.log(text))
             case .status where isFull: state.details -= 1
@@ -84,7 +84,7 @@ final class EventLog: Sendable {
         }
         for number in state.readers.keys {
             let next = state.readers[number]?.next ?? 0
-            state.readers[number]?.next = places[next] ?? kept.count
+            state.readers[number]?.next = indexes[next] ?? kept.count
         }
         state.events = kept
     }
@@ -142,14 +142,14 @@ final class EventLog: Sendable {
     private func wait(_ number: UInt64) async {
         await withTaskCancellationHandler {
             await withCheckedContinuation { continuation in
-                let isNews = state.withLock { state in
+                let isReady = state.withLock { state in
                     guard let reader = state.readers[number], reader.next == state.events.count, !state.isEnded,
                         !Task.isCancelled
                     else { return true }
                     state.readers[number]?.waiter = continuation
                     return false
                 }
-                if isNews { continuation.resume() }
+                if isReady { continuation.resume() }
             }
         } onCancel: {
             state.withLock { $0.readers[number]?.waiter.take() }?.resume()

@@ -146,7 +146,7 @@ final class ProgressBroadcaster: Sendable {
         }
     }
 
-    func changeReport(_ body: (inout BuildReport.Vertex) -> Void) {
+    func updateReport(_ body: (inout BuildReport.Vertex) -> Void) {
         state.withLock { state in
             body(&state.report)
             state.hasReport = true

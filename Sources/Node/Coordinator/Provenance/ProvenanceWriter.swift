@@ -24,7 +24,7 @@ struct ProvenanceWriter: Sendable {
     /// Longest provenance of one platform.
     var bytesMax = 32 << 20
     /// Whether the client hears that a provenance is shorter than it has asked for.
-    var isConfigured = true
+    var isRequested = true
 
     /// Gives the predicate of each platform's result as JSON, by platform id; it needs nothing of the solver any more.
     typealias Writing = @Sendable () throws -> [String: [UInt8]]
@@ -38,8 +38,8 @@ struct ProvenanceWriter: Sendable {
         defer { span?.end() }
         if !options.unknown.isEmpty {
             build.progress.warn(
-                "reading the options of the provenance",
-                "\(options.unknown.joined(separator: ", ")): no such option of provenance here; it has no effect")
+                "reading the provenance options",
+                "\(options.unknown.joined(separator: ", ")): unknown provenance option; it is ignored")
         }
         let texts = try await writing(of: result, as: options)()
         build.keep(provenance: texts, options.version.predicateType, of: result)
@@ -66,7 +66,7 @@ struct ProvenanceWriter: Sendable {
     /// The provenance that the record of a build keeps, whatever the client asked for.
     func recorded(of result: BuildResult) async throws -> Writing {
         var (writer, options) = (self, ProvenanceOptions())
-        writer.isConfigured = false
+        writer.isRequested = false
         options.builderID = (try? ProvenanceOptions.of(build.request.attributes))?.builderID ?? ""
         return try await writer.writing(of: result, as: options)
     }
@@ -77,7 +77,7 @@ struct ProvenanceWriter: Sendable {
     private func writing(of result: BuildResult, as options: ProvenanceOptions) async throws -> Writing {
         if case .none = result.references { return { [:] } }
         let platforms = try ResultPlatforms(result.metadata).entries
-        let journal = await journal(isWhole: options.mode == .max)
+        let journal = await journal(isModeMax: options.mode == .max)
         var known: [String: (facts: ProvenanceCapture, reference: BuildReference)] = [:]
         for entry in platforms {
             let reference: BuildReference? =
@@ -95,7 +95,7 @@ struct ProvenanceWriter: Sendable {
 
     /// With `mode=max`, what would be too long is told as with `mode=min`, and the build's progress says so.
     private func text(
-        _ facts: ProvenanceCapture, of reference: BuildReference, _ journal: Journal, as options: ProvenanceOptions
+        _ facts: ProvenanceCapture, of reference: BuildReference, _ journal: BuildRecord, as options: ProvenanceOptions
     ) throws -> [UInt8] {
         func write(_ options: ProvenanceOptions) throws -> [UInt8] {
             do {
@@ -114,8 +114,8 @@ struct ProvenanceWriter: Sendable {
                 excess = "it would have \(whole.count >> 20) MiB, more than the \(bytesMax >> 20) MiB allowed"
             }
             options.mode = .min
-            let text = "the provenance has neither steps, source files nor build arguments, as with mode=min: "
-            if isConfigured { build.progress.warn("writing the provenance", text + excess) }
+            let text = "the provenance falls back to mode=min, without steps, source files and build arguments: "
+            if isRequested { build.progress.warn("writing the provenance", text + excess) }
         }
         let short = try write(options)
         guard short.count <= bytesMax else {
@@ -143,14 +143,14 @@ struct ProvenanceWriter: Sendable {
     // MARK: Facts
 
     /// What the results of a build have in common.
-    private struct Journal: Sendable {
+    private struct BuildRecord: Sendable {
         var run: BuildInvocation
         /// What the build read, by reference, for those that were carried out.
         var facts: [String: ProvenanceCapture] = [:]
     }
 
     /// `isWhole` asks for what only `mode=max` tells.
-    private func journal(isWhole: Bool) async -> Journal {
+    private func journal(isModeMax: Bool) async -> BuildRecord {
         var run = BuildInvocation(
             id: build.request.reference, started: build.progress.started, finished: UnixTime.now(),
             platform: node.platforms.first ?? .host, dockerfileVersion: DockerfileBuild.version)
@@ -162,8 +162,8 @@ struct ProvenanceWriter: Sendable {
             run.placements[digest] = BuildInvocation.StepPlacement(node: vertex.node, outcome: vertex.outcome.rawValue)
         }
         let outcomes = await node.solver.outcomes(for: build.id)
-        if isWhole { run.outputs = await outputs(outcomes) }
-        var journal = Journal(run: run)
+        if isModeMax { run.outputs = await outputs(outcomes) }
+        var journal = BuildRecord(run: run)
         var pins: [Digest: ProvenanceCapture.Pin] = [:]
         for (id, graph) in build.graphs {
             guard let target = graph.target, outcomes[target.vertex]?.result != nil else { continue }
@@ -186,7 +186,7 @@ struct ProvenanceWriter: Sendable {
     ) async -> [Digest: [[BuildInvocation.Layer]?]] {
         guard outcomes.count <= Self.stepsMax else { return [:] }
         var results = outcomes.compactMapValues { $0.result ?? $0.key.flatMap(node.solver.recorded) }
-        let missing = isConfigured ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
+        let missing = isRequested ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
         await withTaskGroup(of: (Digest, VertexResult?).self) { group in
             for (index, (vertex, key)) in missing.enumerated() {
                 if index >= Self.concurrentLookupsMax, let (done, result) = await group.next() {
@@ -215,7 +215,7 @@ struct ProvenanceWriter: Sendable {
 
     private func facts(
         of reference: BuildReference, in result: BuildResult, for platform: Platform, of platforms: [Platform],
-        _ journal: Journal
+        _ journal: BuildRecord
     ) -> ProvenanceCapture {
         let origin = build.requests.origin(of: reference.id)
         var facts = journal.facts[reference.id] ?? ProvenanceCapture()

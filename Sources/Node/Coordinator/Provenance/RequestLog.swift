@@ -60,10 +60,10 @@ final class RequestLog: Sendable {
         return position.number
     }
 
-    func note(reference id: String) { scopes.withLock { $0[current].references.append(id) } }
+    func record(reference id: String) { scopes.withLock { $0[current].references.append(id) } }
 
     /// Notes an image that was looked up; a layout is noted where a graph reads it.
-    func note(_ source: ResolvedSource, platform: Platform) {
+    func record(_ source: ResolvedSource, platform: Platform) {
         guard let name = source.source.imageName, let digest = source.digest,
             let reference = try? Reference(parsing: name)
         else { return }

@@ -95,19 +95,19 @@ struct CacheMatches: Sendable {
     }
 
     let config: CacheConfig
-    private let places: [Digest: [Int]]
+    private let indexes: [Digest: [Int]]
 
     init(_ config: CacheConfig) {
         self.config = config
-        places = Dictionary(grouping: config.records.indices) { config.records[$0].digest }
+        indexes = Dictionary(grouping: config.records.indices) { config.records[$0].digest }
     }
 
     /// Whether any record has this digest, whatever its inputs.
-    func has(_ digest: Digest) -> Bool { places[digest] != nil }
+    func has(_ digest: Digest) -> Bool { indexes[digest] != nil }
 
     /// The records of a digest that depends on nothing: a source, or content.
     func roots(_ digest: Digest) -> Set<Int> {
-        Set((places[digest] ?? []).filter { config.records[$0].inputs.isEmpty })
+        Set((indexes[digest] ?? []).filter { config.records[$0].inputs.isEmpty })
     }
 
     /// The records of the content that matching records of one operation grew from, by input.
@@ -128,7 +128,7 @@ struct CacheMatches: Sendable {
     func records(_ digest: Digest, inputs: [[Term]]) -> Set<Int> {
         guard !inputs.isEmpty else { return roots(digest) }
         return Set(
-            (places[digest] ?? []).filter { index in
+            (indexes[digest] ?? []).filter { index in
                 let wanted = config.records[index].inputs
                 return wanted.count == inputs.count
                     && zip(wanted, inputs).allSatisfy { keys, terms in

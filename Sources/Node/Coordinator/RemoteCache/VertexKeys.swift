@@ -43,7 +43,7 @@ actor VertexKeys {
     /// `bring` gets what is read of a tree that is elsewhere; nil when it does not come.
     func keys(
         of view: Solver.View, trees: [Int: Assignment.Input], directories: Set<Int>,
-        bring: @Sendable (SnapshotSelection) async -> LayerChain? = { _ in nil }
+        fetch: @Sendable (SnapshotSelection) async -> LayerChain? = { _ in nil }
     ) async -> Keys {
         var keys = Keys()
         if let known = operations[view.id] {
@@ -58,7 +58,7 @@ actor VertexKeys {
             var part: LayerChain? = tree.chain
             if !tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
                 // Nothing has to come for what a cache has said.
-                part = learned[view.id]?[index] == nil ? await bring(SnapshotSelection(tree: tree, selections: read)) : nil
+                part = learned[view.id]?[index] == nil ? await fetch(SnapshotSelection(tree: tree, selections: read)) : nil
             }
             guard let part else { continue }
             digests[index] = await digest(read, of: part, isLocalSource: directories.contains(index))

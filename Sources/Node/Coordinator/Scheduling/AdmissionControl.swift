@@ -14,16 +14,16 @@ struct AdmissionControl: Sendable {
     static let verticesMax = 512
 
     /// The home's builds and their graphs bound the vertices that wait.
-    private let places: Slots
+    private let slots: Slots
 
     init(clock: any NodeClock) {
-        places = Slots(
+        slots = Slots(
             count: Self.verticesMax, spare: SlotQueue.spareSlots(beside: Self.verticesMax), waitingMax: .max,
             clock: clock)
     }
 
     /// Calls `body` when it is the work's turn; throws `CancellationError` when the task is cancelled before.
-    func passing<T: Sendable>(_ work: Dispatcher.Work, _ body: @Sendable () async -> T) async throws -> T {
+    func admitting<T: Sendable>(_ work: Dispatcher.Work, _ body: @Sendable () async -> T) async throws -> T {
         var request = SlotRequest(build: work.parallelism.build, priority: work.build.priority)
         // Only steps count against the build's limit.
         if case .exec = work.vertex.operation.op {
@@ -36,10 +36,10 @@ struct AdmissionControl: Sendable {
                 if case .limit(let steps) = wait {
                     "waiting for another step of this build, whose max-parallelism is \(steps)"
                 } else {
-                    "waiting for one of the \(Self.verticesMax) steps that the build's home node has under way"
+                    "waiting: the coordinator has reached its limit of \(Self.verticesMax) steps in progress"
                 }
             feed.status(ProgressStatus(line, isDone: isOver))
         }
-        return try await places.withSlot(request, notice: notice) { _ in await body() }
+        return try await slots.withSlot(request, notice: notice) { _ in await body() }
     }
 }

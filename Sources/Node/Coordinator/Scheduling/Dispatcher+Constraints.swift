@@ -52,7 +52,7 @@ extension Dispatcher {
     /// Whether the coordinator repeats an image pull that failed on a peer.
     ///
     /// The coordinator has resolved the image. The peer may lack the route, the name or the certificate of its registry.
-    func isLeftToCoordinator(_ work: Work, after outcome: Outcome) -> Bool {
+    func retriesAtCoordinator(_ work: Work, after outcome: Outcome) -> Bool {
         guard work.vertex.operation.imageReference != nil, !work.assignment.excluded.contains(dialer.selfID) else {
             return false
         }
@@ -70,7 +70,7 @@ extension Dispatcher {
         guard case .failed(var failure) = outcome, case .exec = work.vertex.operation.op else { return outcome }
         let lackedPlatform = wanted.platform?.os == "linux" && work.constraints.platform == nil
         let lackedNetwork = wanted.needsNetwork && !work.constraints.needsNetwork && failure.exitCode != nil
-        guard lackedPlatform || lackedNetwork, let reason = await placer.explain(wanted, reported: reported) else {
+        guard lackedPlatform || lackedNetwork, let reason = await scheduler.explain(wanted, reported: reported) else {
             return outcome
         }
         failure.message += "; " + reason

@@ -50,7 +50,7 @@ package struct Dispatcher: Sendable {
         /// As in `StepRequest`.
         var resetMounts: Set<String> = []
         /// Hears of the step if it runs at this node.
-        var copies: CheckpointReplicator?
+        var checkpoints: CheckpointReplicator?
         /// The times that the home expects; nil for operations that are no steps.
         var outlook: DurationEstimate?
         /// Those of all builds that want it.
@@ -79,39 +79,39 @@ package struct Dispatcher: Sendable {
         case rejected(NodeCapabilities)
     }
 
-    let placer: SchedulerShell
-    let nodeWait: NodeWait
-    package let times: StepTimes
+    let scheduler: SchedulerShell
+    let unplacedWaiter: UnplacedStepWaiter
+    package let times: DurationSharing
     let executor: Executor
     let dialer: any PeerDialer
     /// Without a cluster key anybody may be a member, so steps that use secrets, agents or credentials stay here.
     let hasClusterKey: Bool
     let logger: Logger
     let clock: any NodeClock
-    let gate: AdmissionControl
+    let admission: AdmissionControl
 
     /// A step waits up to `placementTimeout` for a node that can run it.
     package init(
-        placer: SchedulerShell, executor: Executor, dialer: any PeerDialer, clock: any NodeClock, hasClusterKey: Bool,
+        scheduler: SchedulerShell, executor: Executor, dialer: any PeerDialer, clock: any NodeClock, hasClusterKey: Bool,
         placementTimeout: Duration, jobs: TaskRegistry, logger: Logger
     ) {
-        self.placer = placer
+        self.scheduler = scheduler
         self.executor = executor
         self.dialer = dialer
         self.clock = clock
         self.hasClusterKey = hasClusterKey
         self.logger = logger
-        nodeWait = NodeWait(timeout: placementTimeout, placer: placer, clock: clock)
-        times = StepTimes(placer: placer, dialer: dialer, jobs: jobs)
-        gate = AdmissionControl(clock: clock)
+        unplacedWaiter = UnplacedStepWaiter(timeout: placementTimeout, scheduler: scheduler, clock: clock)
+        times = DurationSharing(scheduler: scheduler, dialer: dialer, jobs: jobs)
+        admission = AdmissionControl(clock: clock)
     }
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
         var activity = StepActivity()
         (activity.build, activity.key, activity.queued) = (work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds)
-        activity.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
+        activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
         work.feed.updateActivity { $0 = activity }
-        do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
+        do { return try await admission.admitting(work) { await dispatch(work, placed: placed) } } catch {
             return .failed(VertexFailure("\(error)"))
         }
     }
@@ -121,7 +121,7 @@ package struct Dispatcher: Sendable {
         let choices: [PlacementConstraints]
         do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(error) }
         var outcome = Outcome.unplaceable(nil)
-        var wait = await nodeWait.wait(for: work, choices)
+        var wait = await unplacedWaiter.wait(for: work, choices)
         repeat {
             for constraints in choices {
                 outcome = await run(work, within: constraints, placed: placed)
@@ -129,10 +129,10 @@ package struct Dispatcher: Sendable {
             }
             // The last suitable node may have begun to drain since.
             guard case .unplaceable = outcome, wait != .timedOut else { break }
-            wait = await nodeWait.wait(for: work, choices)
+            wait = await unplacedWaiter.wait(for: work, choices)
         } while wait == .nodeAppeared
         guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(let refusal) = outcome else { return outcome }
-        return .failed(refusal.failure.keptFromOthers)
+        return .failed(refusal.failure.pinnedToCoordinator)
     }
 
     /// Places the vertex, and anew whenever a node gives it back from its queue.
@@ -154,12 +154,12 @@ package struct Dispatcher: Sendable {
             if decision.isPinned { work.shunned = nil }
             work.constraints = decision.constraints
             let attempt = await execute(work, on: decision.node)
-            if !request.sharedMounts.isEmpty { await placer.releaseMounts(of: work.assignment.vertex) }
-            await placer.ended(on: decision.node)
+            if !request.sharedMounts.isEmpty { await scheduler.releaseMounts(of: work.assignment.vertex) }
+            await scheduler.ended(on: decision.node)
             let free: PeerID
             switch attempt {
             case .ended(let outcome):
-                if decision.node != dialer.selfID, isLeftToCoordinator(work, after: outcome) {
+                if decision.node != dialer.selfID, retriesAtCoordinator(work, after: outcome) {
                     return await run(work, within: coordinatorOnly, placed: placed)
                 }
                 return await explaining(outcome, of: work, wanted: constraints, reported)
@@ -175,7 +175,7 @@ package struct Dispatcher: Sendable {
             if free == decision.node {
                 guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
                 avoided.append(free)
-                let line = "node \(dialer.name(of: free)) drains: the step begins again at another node"
+                let line = "node \(dialer.name(of: free)) is draining: restarting the step on another node"
                 work.feed.status(.done(line))
                 continue
             }
@@ -183,17 +183,17 @@ package struct Dispatcher: Sendable {
             let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
             work.feed.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
         }
-        return .unplaceable(await placer.explain(moves.request.constraints, reported: reported))
+        return .unplaceable(await scheduler.explain(moves.request.constraints, reported: reported))
     }
 
     private func place(
         _ request: PlacementRequest, avoiding avoided: [PeerID], _ reported: [PeerID: NodeCapabilities]
     ) async -> PlacementDecision? {
-        guard !avoided.isEmpty else { return await placer.place(request, reported: reported) }
+        guard !avoided.isEmpty else { return await scheduler.place(request, reported: reported) }
         var elsewhere = request
         elsewhere.constraints.excludedNodes += avoided
-        if let decision = await placer.place(elsewhere, reported: reported) { return decision }
-        return await placer.place(request, reported: reported)
+        if let decision = await scheduler.place(elsewhere, reported: reported) { return decision }
+        return await scheduler.place(request, reported: reported)
     }
 
     /// Whether the work asks the client for what nobody else may hear: secrets, an agent, or a registry login.
@@ -219,7 +219,7 @@ package struct Dispatcher: Sendable {
 
     private func report(_ decision: PlacementDecision, of work: Work) {
         if !dialer.livePeers.isEmpty { work.feed.place(on: dialer.name(of: decision.node)) }
-        work.feed.changeReport { report in
+        work.feed.updateReport { report in
             report.node = dialer.name(of: decision.node)
             report.attempts = work.assignment.excluded.count + 1
             report.candidates =
@@ -263,7 +263,7 @@ package struct Dispatcher: Sendable {
                 return .ended(failed(VertexFailure("\(error)", blame: .unknown), on: node))
             }
             logger.info(
-                "a peer did not finish a step", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
+                "remote execution of a step failed", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
             if !Task.isCancelled, dialer.livePeers.contains(where: { $0.id == node && !$0.load.isDraining }) {
                 lost = node
             }
@@ -272,9 +272,9 @@ package struct Dispatcher: Sendable {
     }
 
     private func executeHere(_ execution: StepRequest, _ work: Work) async throws -> StepRequest.Outcome {
-        guard let copies = work.copies else { return try await executor.executeInSpan(execution, observer(of: work)) }
+        guard let checkpoints = work.checkpoints else { return try await executor.executeInSpan(execution, observer(of: work)) }
         let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
-        return try await copies.running(work.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
+        return try await checkpoints.running(work.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
             try await executor.executeInSpan(execution, observer(of: work))
         }
     }
@@ -292,14 +292,14 @@ package struct Dispatcher: Sendable {
         case .rejected(let capabilities): return .rejected(capabilities)
         case .finished(let record, let merged, let moved, let seconds):
             if !merged {
-                await placer.ran(work.vertex.name, seconds: seconds)
+                await scheduler.ran(work.vertex.name, seconds: seconds)
                 await work.timed(seconds)
-                if case .exec = work.vertex.operation.op { times.tell(work.vertex.name, seconds: seconds) }
+                if case .exec = work.vertex.operation.op { times.publish(work.vertex.name, seconds: seconds) }
             }
             if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
-                await placer.downloaded(bytes: moved.registry, seconds: seconds)
+                await scheduler.downloaded(bytes: moved.registry, seconds: seconds)
             }
-            work.feed.changeReport {
+            work.feed.updateReport {
                 $0.seconds = seconds
                 $0.moved = moved
             }
@@ -326,11 +326,11 @@ package struct Dispatcher: Sendable {
 
 extension VertexFailure {
     /// The failure of work that no other node may try, as the cluster has no key.
-    var keptFromOthers: VertexFailure {
+    var pinnedToCoordinator: VertexFailure {
         var failure = self
         failure.message +=
-            "; no other node is tried, as this uses the client's secrets or logins and the cluster has no key: "
-            + "give its nodes one with --cluster-key-file"
+            "; no other node is tried, because this step uses the client's secrets or credentials and the cluster "
+            + "has no key; set one with --cluster-key-file"
         failure.blame = .work
         return failure
     }
@@ -339,9 +339,7 @@ extension VertexFailure {
 extension Pb_Op {
     /// The image of a registry that the op pulls; nil when it does something else.
     var imageReference: Reference? {
-        let scheme = "docker-image://"
-        guard case .source(let source) = op, source.identifier.hasPrefix(scheme) else { return nil }
-        return try? Reference(parsing: String(source.identifier.dropFirst(scheme.count)))
+        source.imageName.flatMap { try? Reference(parsing: $0) }
     }
 
     /// Whether it asks the client for what nobody else may see.

@@ -21,18 +21,18 @@ package struct Rebalancer: Sendable {
 
     /// Looks until the task is cancelled; a node without a queue asks nobody.
     package func run() async {
-        var relief = RebalancePolicy(node: dialer.selfID)
+        var policy = RebalancePolicy(node: dialer.selfID)
         for await _ in waiting.arrivals {
             while waiting.hasMovable, (try? await clock.sleep(for: RebalancePolicy.period)) != nil {
                 let peers = dialer.livePeers.filter { $0.slots > 0 }.map(SchedulerShell.known)
                 var event: RebalancePolicy.Event? = .due(waiting.movable, peers: peers)
-                while let next = event { event = await carryOut(relief.handle(next, at: waiting.now)) }
+                while let next = event { event = await perform(policy.handle(next, at: waiting.now)) }
             }
         }
     }
 
     /// What the round hears next; nil when it is over.
-    private func carryOut(_ effects: [RebalancePolicy.Effect]) async -> RebalancePolicy.Event? {
+    private func perform(_ effects: [RebalancePolicy.Effect]) async -> RebalancePolicy.Event? {
         for effect in effects {
             switch effect {
             case .giveBack(let number, let node): waiting.giveBack(number, to: node)

@@ -55,12 +55,12 @@ package actor SchedulerShell {
     func explain(_ constraints: PlacementConstraints, reported: [PeerID: NodeCapabilities]) -> String? {
         guard let text = constraints.explanation(among: [coordinator] + peers(reported)) else { return nil }
         let stalled = dialer.upPeers.count - dialer.livePeers.count
-        return stalled > 0 ? text + "; nodes left out because transfers with them stall: \(stalled)" : text
+        return stalled > 0 ? text + "; nodes excluded because their transfers stall: \(stalled)" : text
     }
 
     /// Whether some node takes a vertex with these constraints; a negative answer may be `NodeWait.period` old.
     func canPlace(_ constraints: PlacementConstraints) -> Bool {
-        if clock.elapsed - unplaceable.since >= NodeWait.period { unplaceable = ([], clock.elapsed) }
+        if clock.elapsed - unplaceable.since >= UnplacedStepWaiter.period { unplaceable = ([], clock.elapsed) }
         guard !unplaceable.constraints.contains(constraints) else { return false }
         if constraints.canBePlaced(among: [coordinator] + peers([:])) { return true }
         unplaceable.constraints.insert(constraints)

@@ -19,7 +19,7 @@ package struct SessionServer: Sendable {
         let request = try await stream.receive(Peerbuild_Peer_V1_SessionRequest.self)
         guard let session = await session(try PeerMessage.requester(request.requester)) else {
             try await stream.send(
-                Peerbuild_Peer_V1_SessionReply.with { $0.error = "the client that waited for this has gone" })
+                Peerbuild_Peer_V1_SessionReply.with { $0.error = "the client has disconnected" })
             await stream.finish()
             return
         }
@@ -30,10 +30,10 @@ package struct SessionServer: Sendable {
             try await stream.send(Peerbuild_Peer_V1_SessionReply())
             return await stream.finish()
         case .sshAgent where !hasClusterKey:
-            throw PeerCallError.malformed("an SSH agent, without a cluster key")
+            throw PeerCallError.malformed("an SSH agent request without a cluster key")
         // Nor may anybody who finds the port write to a client's disk.
         case .fileOutput where !hasClusterKey, .directoryOutput where !hasClusterKey:
-            throw PeerCallError.malformed("a result for a client, without a cluster key")
+            throw PeerCallError.malformed("an export to a client without a cluster key")
         default: break
         }
         switch (request.ask, session as? any ClientSession) {
@@ -75,7 +75,7 @@ package struct SessionServer: Sendable {
             reply.token = token.text
             reply.tokenLifetimeSeconds = token.lifetimeSeconds
         case .hasSshAgent_p(let id): reply.found = try await session.hasSSHAgent(id)
-        case .sshAgent, .fileOutput, .directoryOutput, nil: throw PeerCallError.malformed("an empty question")
+        case .sshAgent, .fileOutput, .directoryOutput, nil: throw PeerCallError.malformed("an empty session request")
         }
         return reply
     }

@@ -35,11 +35,11 @@ struct InputRecording: Sendable {
     /// Nil for a build without steps, and beyond the limits of `BuildInputs`.
     func recorded(_ masks: RecordedInputs.Masks) -> RecordedInputs? {
         guard !outcomes.isEmpty, outcomes.count <= BuildInputs.stepsMax else { return nil }
-        var places: [Digest: Int] = [:]
+        var indexes: [Digest: Int] = [:]
         var vertices: [Vertex] = []
         for vertex in graphs.lazy.flatMap(\.vertices)
-        where outcomes[vertex.digest] != nil && places[vertex.digest] == nil {
-            places[vertex.digest] = vertices.count
+        where outcomes[vertex.digest] != nil && indexes[vertex.digest] == nil {
+            indexes[vertex.digest] = vertices.count
             vertices.append(vertex)
         }
         let secrets = secrets(in: vertices, masks)
@@ -48,12 +48,12 @@ struct InputRecording: Sendable {
             var taken: [StepRecord.Input] = []
             for (index, dependency) in InputDependency.all(of: vertex).enumerated() {
                 let edge = vertex.inputs[index]
-                guard let place = places[edge.vertex] else { return nil }
-                var input = StepRecord.Input(step: place)
+                guard let position = indexes[edge.vertex] else { return nil }
+                var input = StepRecord.Input(step: position)
                 var selections = [ContentSelection(path: "/")]
                 if case .content(let read) = dependency { (selections, input.isContent) = (read, true) }
                 input.content = contents[vertex.digest]?[index].map(StepRecord.fingerprint) ?? ""
-                input.listing = files(of: vertices[place]).flatMap { lister.list(selections, of: $0) }
+                input.listing = files(of: vertices[position]).flatMap { lister.list(selections, of: $0) }
                 taken.append(input)
             }
             let operation = CacheKeyDerivation.definitionKey(of: vertex, inputs: []).digest
@@ -100,20 +100,20 @@ struct InputRecording: Sendable {
 
         let snapshots: SnapshotStore
         private(set) var listings: [ContentListing] = []
-        private var places: [Part: Int] = [:]
+        private var indexes: [Part: Int] = [:]
         private var room = BuildInputs.listingBytesMax
 
         init(snapshots: SnapshotStore) { self.snapshots = snapshots }
 
         mutating func list(_ selections: [ContentSelection], of chain: LayerChain) -> Int? {
             let part = Part(tree: chain.id, selections: selections)
-            if let place = places[part] { return place }
+            if let position = indexes[part] { return position }
             // Some room stays for later steps.
             guard let tree = try? snapshots.tree(of: chain),
                 let listing = ContentListing(of: tree, selections.map(ContentSelector.init), bytesMax: room / 4 * 3)
             else { return nil }
             room -= listing.bytes.count
-            places[part] = listings.count
+            indexes[part] = listings.count
             listings.append(listing)
             return listings.count - 1
         }

@@ -13,11 +13,11 @@ extension SolverShell {
         /// Other sessions of this node's clients, whose directories the build's graphs may read.
         var findSession: BuildRequest.SessionFinder = { _ in nil }
         /// Caches outside the cluster that the build reads.
-        var imports: [CacheImports] = []
+        var imports: [RemoteCacheImports] = []
         /// What its client may still look into.
-        var failures = DebugSnapshots()
+        var debugSnapshots = DebugSnapshots()
         /// Where its steps ran before, so that others run them now.
-        var firstRuns = StepAntiAffinity()
+        var antiAffinity = StepAntiAffinity()
         /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
         var resetMounts: Set<String> = []
         var limits = BuildLimits()
@@ -27,7 +27,7 @@ extension SolverShell {
         /// Tells steps that the build has moved to another home.
         var link: RequesterConnection?
         /// Lets the results that are made here outlive this node.
-        var copies: CheckpointReplicator?
+        var checkpoints: CheckpointReplicator?
         /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
         var generation: Int64 = 0
         /// Whether it has steps that ignore the cache.

@@ -28,7 +28,7 @@ extension SolverShell {
             for holder in result.holders where holder != dialer.selfID { layers[holder, default: []].formUnion(chains) }
         }
         for client in clients.values {
-            for (holder, trees) in client.failures.awaited(from: dialer.selfID) {
+            for (holder, trees) in client.debugSnapshots.awaited(from: dialer.selfID) {
                 layers[holder, default: []].formUnion(trees)
             }
         }

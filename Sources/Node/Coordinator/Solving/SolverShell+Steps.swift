@@ -38,15 +38,15 @@ extension SolverShell {
         work.resetMounts = client.resetMounts.intersection(vertex.operation.cacheMounts.map(\.id))
         work.timed = { await self.handle(.timed(id, seconds: $0)) }
         work.alternatives = offers[id]?.candidates ?? []
-        work.isDebuggable = owners(of: id).contains { $0.1.failures.isOpen }
-        if case .exec(let exec) = vertex.operation.op { work.avoided = client.firstRuns.nodes(of: exec.meta.args) }
+        work.isDebuggable = owners(of: id).contains { $0.1.debugSnapshots.isOpen }
+        if case .exec(let exec) = vertex.operation.op { work.avoided = client.antiAffinity.nodes(of: exec.meta.args) }
         let refreshes = vertex.metadata.ignoreCache
         let known = records.invalidations.table[assignment.key]
         // Only a revocation can be newer than the build and still apply to its own results.
         let floor = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
         work.generation = max(floor, refreshes ? client.generation : 0)
         let outcome: Dispatcher.Outcome =
-            if let record = await prepareForMoves(&work, client) {
+            if let record = await prepareForFailover(&work, client) {
                 .finished(record.result, .merged(with: record.result.holders.first ?? dialer.selfID))
             } else {
                 await dispatcher.run(work) { node in await self.placed(id, on: node) }
@@ -65,12 +65,12 @@ extension SolverShell {
             handle(.failed(id, failure))
         case .lost(let node):
             logger.warning(
-                "a step lost its node and moves to another",
+                "a step lost its node; rescheduling it",
                 metadata: ["step": "\(vertex.name)", "node": "\(dialer.name(of: node))"])
             handle(.lost(id, on: node))
         case .refused(let refusal):
             logger.warning(
-                "a node could not run a step; another one is tried",
+                "a node could not run a step; rescheduling it",
                 metadata: ["step": "\(vertex.name)", "node": "\(refusal.name)", "error": "\(refusal.failure)"])
             handle(.refused(id, refusal))
         case .unplaceable(let reason): handle(.unplaceable(id, reason: reason))

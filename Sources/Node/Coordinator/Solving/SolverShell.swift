@@ -33,7 +33,7 @@ package actor SolverShell {
     let dialer: any PeerDialer
     let leases: LeaseRenewal
     let logger: Logger
-    private var isKeepingResults = false
+    private var isRenewingLeases = false
 
     package init(
         dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal, dialer: any PeerDialer,
@@ -57,13 +57,13 @@ package actor SolverShell {
         clients[build] = client
         clients[build]?.generation = records.invalidations.nextGeneration()
         for imports in client.imports { jobs.start(for: client.scope) { await imports.read() } }
-        guard !isKeepingResults else { return }
-        isKeepingResults = true
-        jobs.start { await self.keepResults() }
+        guard !isRenewingLeases else { return }
+        isRenewingLeases = true
+        jobs.start { await self.renewLeasesWhileBuilding() }
     }
 
     /// The build reads further caches from now on.
-    func add(_ imports: CacheImports, to build: BuildID) {
+    func add(_ imports: RemoteCacheImports, to build: BuildID) {
         guard clients[build] != nil else { return imports.close() }
         clients[build]?.imports.append(imports)
         jobs.start(for: clients[build]?.scope) { await imports.read() }
@@ -72,18 +72,18 @@ package actor SolverShell {
     /// Layers of this node that its builds still come for.
     ///
     /// Asked when something is collected, so that nothing stays for a build that is over.
-    package var awaitedHere: Set<Digest> {
+    package var neededLocalLayers: Set<Digest> {
         let results = solver.awaitedResults.filter { $0.holders.contains(dialer.selfID) }
         return Set(results.flatMap(\.outputs).flatMap { $0?.layers.map(\.id) ?? [] })
     }
 
     /// While there are builds, what they still come for stays with the peers that have it: a result may wait for another
     /// branch longer than a lease lasts.
-    private func keepResults() async {
+    private func renewLeasesWhileBuilding() async {
         while !clients.isEmpty, (try? await clock.sleep(for: leases.interval)) != nil {
             await renewLeases()
         }
-        isKeepingResults = false
+        isRenewingLeases = false
     }
 
     /// The build is over: what only it wanted is stopped, and its leases are released.
@@ -114,8 +114,8 @@ package actor SolverShell {
         clients[build]?.resetMounts.formUnion(uncached.flatMap(\.operation.cacheMounts).map(\.id))
         if !uncached.isEmpty { clients[build]?.refreshes = true }
         client.progress.announce(graph)
-        try await sources.admit(graph, session: client.session, progress: client.progress)
-        let (seconds, unknown) = await dispatcher.placer.expected(of: graph)
+        try await sources.authorize(graph, session: client.session, progress: client.progress)
+        let (seconds, unknown) = await dispatcher.scheduler.expected(of: graph)
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
             waiting[build, default: [:]][edge, default: []].append(continuation)
@@ -126,7 +126,7 @@ package actor SolverShell {
             guard !unknown.isEmpty else { return }
             jobs.start { [dispatcher] in
                 guard await dispatcher.times.learn(unknown) else { return }
-                await self.handle(.expected(build: build, dispatcher.placer.expected(of: graph).seconds))
+                await self.handle(.expected(build: build, dispatcher.scheduler.expected(of: graph).seconds))
             }
         }
     }
@@ -212,7 +212,7 @@ package actor SolverShell {
         case .lookUp(let id, let key): start(id) { await $0.lookUp(id, key) }
         case .weighed(let id, let offer):
             offers[id] = offer
-            feed(of: id).changeReport { $0.candidates = offer.candidates }
+            feed(of: id).updateReport { $0.candidates = offer.candidates }
         case .fellBack(let id, let failure):
             for (_, client) in owners(of: id) { client.progress.warn(failure, instead: solver.vertex(id)?.name ?? "") }
         case .load(let id, let key): start(id) { await $0.load(id, key) }
@@ -231,7 +231,7 @@ package actor SolverShell {
                 do {
                     try await records.add(alias: alias, reads: record.reads, to: record.canonicalKey)
                 } catch {
-                    logger.error("an alias of a record cannot be stored", metadata: ["error": "\(error)"])
+                    logger.error("cannot store an alias of a cache record", metadata: ["error": "\(error)"])
                 }
             }
         case .completed(let id, let outcome, let ancestors): completed(id, outcome, ancestors)
@@ -265,7 +265,7 @@ package actor SolverShell {
         // A source that came with its result never went through placement.
         let isLoaded = solver.vertex(id)?.isReadByCoordinator == true
         if case .executed = outcome, !isLoaded { countSharing(of: id) }
-        feed.changeReport { report in
+        feed.updateReport { report in
             switch outcome {
             case .executed(let node):
                 report.outcome = isLoaded ? .loaded : .executed
@@ -305,7 +305,7 @@ package actor SolverShell {
         let held = LayerPins(layers)
         defer { held.release() }
         do {
-            let reader = SourceReader(
+            let reader = SourceClients(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held)
             let identity = try await sources.identify(vertex, for: reader) { feed.status($0) }
@@ -324,7 +324,7 @@ package actor SolverShell {
         }
         if let session = sessions(of: id).first(where: { $0.id == named.id }) { return session }
         guard let session = try await client.findSession(named.id) else {
-            throw SourceSessionMissing(source: source.identifier, session: named.id)
+            throw SourceSessionMissingError(source: source.identifier, session: named.id)
         }
         return session
     }

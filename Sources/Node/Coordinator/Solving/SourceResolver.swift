@@ -7,10 +7,10 @@ package import Solver
 /// Resolves sources and computes content digests for the solver: `SourceIdentification`, or a simulated resolver.
 package protocol SourceResolver: Sendable {
     /// Checks that the build's client may read the images and repositories of the graph.
-    func admit(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws
+    func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws
     /// Resolves a source to its cache key.
     func identify(
-        _ vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
+        _ vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity
     /// Returns the vertex with its image or Git reference pinned to the version that `key` identifies.
     func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex

@@ -15,25 +15,25 @@ extension SourceIdentification {
     /// Asks for all images and git refs of a graph with the build's own login, those that its session asked for aside.
     ///
     /// - Throws: `SolveFailure` of the first one that is refused.
-    func admit(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws {
+    func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws {
         let sources = graph.vertices.filter { $0.source?.imageName != nil || Self.repository(of: $0) != nil }
         guard !sources.isEmpty else { return }
         try await withThrowingTaskGroup(of: Void.self) { group in
             for vertex in sources {
-                group.addTask { try await admit(vertex, session: session, progress: progress) }
+                group.addTask { try await authorize(vertex, session: session, progress: progress) }
             }
             try await group.waitForAll()
         }
     }
 
-    private func admit(_ vertex: Vertex, session: (any ClientSession)?, progress: BuildProgress) async throws {
+    private func authorize(_ vertex: Vertex, session: (any ClientSession)?, progress: BuildProgress) async throws {
         let report: OperationContext.Progress = { status in
             progress.begin(vertex.digest)
             progress.status(of: vertex.digest, status)
         }
         do {
             if let source = Self.repository(of: vertex) {
-                try await admit(source, session, report)
+                try await authorize(source, session, report)
             } else if let source = vertex.source, let name = source.imageName {
                 _ = try await images.digest(
                     of: try Reference(parsing: name),
@@ -72,12 +72,12 @@ extension SourceIdentification {
     static func repository(of vertex: Vertex) -> Pb_SourceOp? { vertex.source.flatMap { $0.isGit ? $0 : nil } }
 
     /// Asks the remote with the client's login, or brings the bundle that the client names in its place.
-    func admit(
+    func authorize(
         _ source: Pb_SourceOp, _ session: (any ClientSession)?, _ progress: @escaping OperationContext.Progress
     ) async throws {
         let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
         if let bundle = request.bundle {
-            _ = try await BlobReception(images: images, layouts: layouts).receive(
+            _ = try await BlobFetcher(images: images, layouts: layouts).receive(
                 bundle.identifier, store: source.attrs["oci.store"] ?? "", session, progress)
         }
         _ = try await repositories.resolve(
@@ -85,7 +85,7 @@ extension SourceIdentification {
     }
 
     func repository(
-        _ source: Pb_SourceOp, _ reader: SourceReader, _ progress: @escaping OperationContext.Progress
+        _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
         let found = try await repositories.identify(
             try GitRequest(identifier: source.identifier, attributes: source.attrs),

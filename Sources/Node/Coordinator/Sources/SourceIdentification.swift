@@ -28,25 +28,25 @@ struct SourceIdentification: SourceResolver {
     let records: RecordIndex
     let disk: GarbageCollector
     /// Times that a tree may be collected when it has just been found.
-    private static let findingsMax = 3
+    private static let attemptsMax = 3
 
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
         try await contents.digest(tree, selections)
     }
 
     func identify(
-        _ vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
+        _ vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
-        try await CoordinatorDiskFull.explaining("its sources", at: contents.snapshots.root) {
+        try await CoordinatorDiskFullError.explaining("the build's sources", at: contents.snapshots.root) {
             try await identity(of: vertex, for: reader, progress: progress)
         }
     }
 
     private func identity(
-        of vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
+        of vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
         guard let source = vertex.source else {
-            throw VertexFailure("invalid LLB: op \(vertex.digest) is no source")
+            throw VertexFailure("invalid LLB: op \(vertex.digest) is not a source")
         }
         let parts = source.identifier.split(separator: "://", maxSplits: 1, omittingEmptySubsequences: false)
         let scheme = parts.first.map(String.init) ?? ""
@@ -60,7 +60,7 @@ struct SourceIdentification: SourceResolver {
         case "docker-image+blob", "oci-layout+blob": return try await blob(source, reader, progress)
         default:
             throw VertexFailure(
-                "source \"\(source.identifier)\" is of a kind that this node cannot read; "
+                "source \"\(source.identifier)\" has an unsupported scheme; "
                     + "use docker-image, oci-layout, local, git, http or https")
         }
     }
@@ -79,7 +79,7 @@ struct SourceIdentification: SourceResolver {
     }
 
     private func directory(
-        _ name: String, _ source: Pb_SourceOp, _ reader: SourceReader,
+        _ name: String, _ source: Pb_SourceOp, _ reader: SourceClients,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
         guard let session = reader.owner else {
@@ -96,7 +96,7 @@ struct SourceIdentification: SourceResolver {
         let label = "transferring \(name):"
         let received = Mutex<Int64>(0)
         let hint = attributes["local.sharedkeyhint"] ?? name
-        let chain = try await kept(for: reader, progress) { [request] in
+        let chain = try await pinnedSnapshot(for: reader, progress) { [request] in
             try await local.tree(request, hint: hint, session: session, waits: progress) { bytes in
                 received.withLock { $0 = bytes }
                 progress(ProgressStatus(label, action: "transferring", current: bytes))
@@ -112,12 +112,12 @@ struct SourceIdentification: SourceResolver {
     ///
     /// One that was here already may be collected at the very moment when it is found, or have a damaged manifest: then it
     /// is made once more.
-    func kept(
-        for reader: SourceReader, _ progress: @escaping OperationContext.Progress,
+    func pinnedSnapshot(
+        for reader: SourceClients, _ progress: @escaping OperationContext.Progress,
         _ make: () async throws -> LayerChain
     ) async throws -> LayerChain {
         await disk.reclaimSpace()
-        for _ in 0..<Self.findingsMax {
+        for _ in 0..<Self.attemptsMax {
             let chain = try await disk.retryingOnDiskFull(progress, for: make)
             guard reader.held.hold(chain.layers.map(\.id)) else { continue }
             do {
@@ -128,7 +128,7 @@ struct SourceIdentification: SourceResolver {
             } catch is CorruptDataError { continue }
         }
         throw VertexFailure(
-            "what was read of the source was removed from this node \(Self.findingsMax) times; try again")
+            "the source's snapshot was evicted from this node \(Self.attemptsMax) times; try again")
     }
 
     /// What of a directory is wanted when the rest is only to be listed; nil when everything is.
@@ -150,7 +150,7 @@ struct SourceIdentification: SourceResolver {
     }
 
     private func layout(
-        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ reader: SourceReader,
+        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ reader: SourceClients,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
         guard let session = reader.owner, let digest = Reference.layoutDigest(name) else {
@@ -171,7 +171,7 @@ struct SourceIdentification: SourceResolver {
             return SourceIdentity(key: key, result: record.result)
         }
         let attributes = try ImageAttributes(attributes: source.attrs)
-        let chain = try await kept(for: reader, progress) {
+        let chain = try await pinnedSnapshot(for: reader, progress) {
             try await layouts.fetch(digest, platform: platform, attributes: attributes, in: blobs, progress: progress)
         }
         await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
@@ -182,14 +182,14 @@ struct SourceIdentification: SourceResolver {
     }
 
     private func download(
-        _ source: Pb_SourceOp, _ reader: SourceReader, _ progress: @escaping OperationContext.Progress
+        _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
         let isUpload = source.identifier.hasPrefix("http://buildkit-session/")
         let file = try await downloads.resolve(
             source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
             context: OperationContext(session: isUpload ? reader.owner : reader.clients, progress: progress),
             sessions: reader.sessions)
-        let chain = try await kept(for: reader, progress) { try await downloads.tree(of: file) }
+        let chain = try await pinnedSnapshot(for: reader, progress) { try await downloads.tree(of: file) }
         records.recordUse(of: chain, .regular, "http url \(source.identifier)")
         // The time is no content: a copy of the same bytes hits in spite of it, what takes the whole tree does not.
         return try contentIdentity(of: chain, kind: "http", time: file.modified)
@@ -220,7 +220,7 @@ extension Reference {
 }
 
 /// Brings single blobs here: `docker-image+blob://REPOSITORY@DIGEST`, `oci-layout+blob://STORE@DIGEST`.
-struct BlobReception: Sendable {
+struct BlobFetcher: Sendable {
     let images: RegistryImageSource
     let layouts: OCILayoutSource
 
@@ -248,22 +248,22 @@ struct BlobReception: Sendable {
 /// Single blobs as files.
 extension SourceIdentification {
     func blob(
-        _ source: Pb_SourceOp, _ reader: SourceReader, _ progress: @escaping OperationContext.Progress
+        _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
-        let digest = try await BlobReception(images: images, layouts: layouts).receive(
+        let digest = try await BlobFetcher(images: images, layouts: layouts).receive(
             source.identifier, store: source.attrs["oci.store"] ?? "", reader.owner, progress)
         let attributes = try HTTPAttributes(attributes: source.attrs)
         let file = HTTPFile(
             digest: digest,
             filename: HTTPFile.name(attribute: attributes.filename, disposition: nil, url: "file:///" + digest.hex),
             mode: attributes.mode, uid: attributes.uid, gid: attributes.gid)
-        let chain = try await kept(for: reader, progress) { try await downloads.tree(of: file) }
+        let chain = try await pinnedSnapshot(for: reader, progress) { try await downloads.tree(of: file) }
         return try contentIdentity(of: chain, kind: "http")
     }
 }
 
 /// The clients for whom a source is read.
-package struct SourceReader: Sendable {
+package struct SourceClients: Sendable {
     /// The session that has the directory, layout or upload; nil when the build came without one.
     var owner: (any ClientSession)?
     /// Everybody who waits for the source: whose logins and secrets may be used; nil when no build has a session.
@@ -275,12 +275,12 @@ package struct SourceReader: Sendable {
 }
 
 /// Why a client's directory cannot be read: it must not be taken from another client, which may have one of that name.
-struct SourceSessionMissing: Error, CustomStringConvertible {
+struct SourceSessionMissingError: Error, CustomStringConvertible {
     var source: String
     var session: String
 
     var description: String {
-        "no active session for \(session): the client that has \(source) has gone, or is connected to another node; "
-            + "build linked targets in one call, at one node"
+        "no active session for \(session): the client that provides \(source) has disconnected or is connected to another node; "
+            + "build linked targets in one call, on one node"
     }
 }

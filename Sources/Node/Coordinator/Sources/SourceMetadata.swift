@@ -58,7 +58,7 @@ struct SourceMetadata: Sendable {
         let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
         let context = OperationContext(session: session, progress: progress)
         if let bundle = request.bundle {
-            _ = try await BlobReception(images: images, layouts: layouts).receive(
+            _ = try await BlobFetcher(images: images, layouts: layouts).receive(
                 bundle.identifier, store: source.attrs["oci.store"] ?? "", session, progress)
         }
         let revision = try await repositories.resolve(request, context: context)
@@ -77,7 +77,7 @@ struct SourceMetadata: Sendable {
 
 extension SourceMetadata {
     /// Finds out what only those ask for who check signatures: an image's attestations, another hash of a download.
-    func addEvidence(
+    func addVerificationData(
         for query: SourceQuery, to resolved: inout ResolvedSource, session: (any ClientSession)?
     ) async throws {
         let source = query.source
@@ -91,7 +91,7 @@ extension SourceMetadata {
             guard chain.root == resolved.digest else {
                 throw BuildError(
                     "attestation chain root digest \(chain.root) does not match image digest "
-                        + "\(resolved.digest?.description ?? "none"): \(name) has changed meanwhile; build again")
+                        + "\(resolved.digest?.description ?? "none"): \(name) has changed in the meantime; rerun the build")
             }
             resolved.attestations = chain
         }

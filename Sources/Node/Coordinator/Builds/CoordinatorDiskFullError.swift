@@ -4,7 +4,7 @@ internal import Execution
 internal import Files
 
 /// The home node of a build has no room for what only it can take: what its client sends and gets.
-struct CoordinatorDiskFull: Error, CustomStringConvertible {
+struct CoordinatorDiskFullError: Error, CustomStringConvertible {
     /// With less free space than this an error is one of the disk, whatever it says.
     private static let fullBytes: UInt64 = 1 << 20
 
@@ -14,7 +14,7 @@ struct CoordinatorDiskFull: Error, CustomStringConvertible {
     var cause: String
 
     var description: String {
-        "the node that leads this build has no room for \(part): the disk of \(path) has \(bytesFree) bytes free; "
+        "the coordinator has no disk space for \(part): the disk of \(path) has \(bytesFree) bytes free; "
             + "run `peerbuild prune --node NODE`, free space there, or submit the build to another node (\(cause))"
     }
 
@@ -28,7 +28,7 @@ struct CoordinatorDiskFull: Error, CustomStringConvertible {
             guard !(error is CancellationError || error is LayersUnavailable) else { throw error }
             let free = FileSystem.freeBytes(at: path) ?? .max
             guard FailureCause(of: error) == .node(.disk) || free < fullBytes else { throw error }
-            throw CoordinatorDiskFull(part: part, path: path, bytesFree: free, cause: "\(error)")
+            throw CoordinatorDiskFullError(part: part, path: path, bytesFree: free, cause: "\(error)")
         }
     }
 }

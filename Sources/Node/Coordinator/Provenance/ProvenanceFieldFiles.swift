@@ -2,7 +2,7 @@ internal import Foundation
 package import Provenance
 
 /// Reads what a node's operator adds to provenance, as buildkitd does from `provenance.d`.
-package enum OperatorFieldFiles {
+package enum ProvenanceFieldFiles {
     /// Merges all files `*.json` of a directory in the order of their names; none if it does not exist.
     ///
     /// - Throws: `ProvenanceError.fields` with the file that cannot be used.
@@ -11,7 +11,7 @@ package enum OperatorFieldFiles {
         guard let directory, FileManager.default.fileExists(atPath: directory) else { return fields }
         let names: [String]
         do { names = try FileManager.default.contentsOfDirectory(atPath: directory) } catch {
-            throw ProvenanceError.fields(directory, "it is no directory that can be read")
+            throw ProvenanceError.fields(directory, "it is not a readable directory")
         }
         for name in names.sorted() where name.hasSuffix(".json") {
             let path = directory + "/" + name

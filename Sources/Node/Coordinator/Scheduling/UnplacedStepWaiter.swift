@@ -9,13 +9,13 @@ internal import Synchronization
 internal import Tasks
 
 /// Lets steps wait for a node that can run them (`--placement-timeout`), and counts them for autoscalers.
-final class NodeWait: Sendable {
+final class UnplacedStepWaiter: Sendable {
     /// Time between two checks of a waiting step.
     static let period = Duration.milliseconds(250)
     /// A node that has failed the step is expected to be declared dead within this time, if it is.
     ///
     /// If it is still there afterwards, the step stops waiting and reports that failure.
-    private static let failureDetection = Duration.seconds(15)
+    private static let failureDetectionTimeout = Duration.seconds(15)
 
     enum Outcome {
         /// The step did not wait: a node can run it, or it is not a step that waits.
@@ -26,14 +26,14 @@ final class NodeWait: Sendable {
     }
 
     private let timeout: Duration
-    private let placer: SchedulerShell
+    private let scheduler: SchedulerShell
     private let clock: any NodeClock
     private let counts = Mutex<[String: Int]>([:])
 
-    init(timeout: Duration, placer: SchedulerShell, clock: any NodeClock) {
+    init(timeout: Duration, scheduler: SchedulerShell, clock: any NodeClock) {
         self.clock = clock
         self.timeout = timeout
-        self.placer = placer
+        self.scheduler = scheduler
     }
 
     /// The steps that wait now, by the architecture of the node that they need.
@@ -60,7 +60,7 @@ final class NodeWait: Sendable {
         let start = clock.elapsed
         while clock.elapsed - start < timeout, (try? await clock.sleep(for: Self.period)) != nil {
             if await canPlace(choices, excluding: work.assignment.excluded) { return .nodeAppeared }
-            if clock.elapsed - start > Self.failureDetection, await canPlace(choices, excluding: []) { break }
+            if clock.elapsed - start > Self.failureDetectionTimeout, await canPlace(choices, excluding: []) { break }
         }
         return .timedOut
     }
@@ -68,7 +68,7 @@ final class NodeWait: Sendable {
     private func canPlace(_ choices: [PlacementConstraints], excluding excluded: [PeerID]) async -> Bool {
         for var constraints in choices {
             constraints.excludedNodes += excluded
-            if await placer.canPlace(constraints) { return true }
+            if await scheduler.canPlace(constraints) { return true }
         }
         return false
     }

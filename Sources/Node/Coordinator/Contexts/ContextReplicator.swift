@@ -20,30 +20,30 @@ internal import Telemetry
 /// what has changed since.
 ///
 /// Copies are only advice. Whoever has none asks the client for everything, as for a new directory.
-package final class ContextCopies: Sendable {
+package final class ContextReplicator: Sendable {
     /// Directories of other homes that are remembered; the one that was named longest ago goes first.
-    static let keptMax = 512
+    static let entriesMax = 512
     /// A larger tree stays where it is: its copy would cost more than it is likely to save.
-    static let copiedBytesMax: Int64 = 4 << 30
+    static let replicaBytesMax: Int64 = 4 << 30
     /// A copy takes at most this part of the room that a node has left.
-    static let roomPart: Int64 = 10
+    static let freeSpaceDivisor: Int64 = 10
     /// Copies that come here at once; others are left out.
     static let pullsMax = 4
     /// How long nodes that may have a copy are waited for; the client is there to be asked.
-    static let answerLimit = Duration.seconds(1)
+    static let responseTimeout = Duration.seconds(1)
     /// How long a copy may take to come to a build; then the client sends the files.
-    static let bringingLimit = Duration.seconds(60)
+    static let restoreTimeout = Duration.seconds(60)
     /// A build that is over sooner needs no copy, and one that loses its home sooner soon has sent its files again.
-    static let givingDelay = Duration.seconds(5)
+    static let replicationDelay = Duration.seconds(5)
 
-    private struct Kept {
+    private struct Entry {
         var layer: LayerDescriptor
-        var turn: UInt64
+        var sequence: UInt64
     }
 
     private struct State {
-        var kept: [Digest: Kept] = [:]
-        var turns: UInt64 = 0
+        var entries: [Digest: Entry] = [:]
+        var lastSequence: UInt64 = 0
         var pulls = 0
     }
 
@@ -67,26 +67,26 @@ package final class ContextCopies: Sendable {
     // MARK: The home's side
 
     /// Has another node take a copy of a directory's tree if the client is still there after a while; nobody waits for it.
-    func give(_ layer: LayerDescriptor, of directory: Digest, while session: any ClientSession) {
-        guard layer.bytes <= Self.copiedBytesMax else { return }
+    func replicate(_ layer: LayerDescriptor, of directory: Digest, while session: any ClientSession) {
+        guard layer.bytes <= Self.replicaBytesMax else { return }
         jobs.start(for: .current) { [self] in
-            let hasLeft: Bool? = try? await withTimeout(Self.givingDelay) {
+            let hasLeft: Bool? = try? await withTimeout(Self.replicationDelay) {
                 await session.waitUntilClosed()
                 return true
             }
-            if hasLeft == nil, !Task.isCancelled { await give(layer, of: directory) }
+            if hasLeft == nil, !Task.isCancelled { await replicate(layer, of: directory) }
         }
     }
 
     /// Has another node take a copy of a directory's tree now.
-    func give(_ layer: LayerDescriptor, of directory: Digest) async {
+    func replicate(_ layer: LayerDescriptor, of directory: Digest) async {
         let members = dialer.livePeers.map(\.id)
         guard let keeper = ContextPlaces.keeper(of: directory, coordinator: dialer.selfID, among: members) else { return }
         do {
             _ = try await call(keeper, about: directory, offering: layer)
         } catch {
             logger.debug(
-                "a node takes no copy of a client's directory",
+                "cannot replicate a build context",
                 metadata: ["node": "\(dialer.name(of: keeper))", "error": "\(error)"])
         }
     }
@@ -95,7 +95,7 @@ package final class ContextCopies: Sendable {
     ///
     /// `progress` shows what the build waits for. Returns the layer of the copy; nil when there is none.
     @discardableResult
-    func bring(
+    func restore(
         _ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress
     ) async -> Digest? {
         guard let (layer, holder) = await find(directory) else { return nil }
@@ -103,32 +103,32 @@ package final class ContextCopies: Sendable {
         defer { held.release() }
         let reading = SnapshotSelection(
             tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]), selections: nil)
-        let late = PeerCallError.timedOut(.layer, holder)
-        let reason = "fetching the client's files from \(dialer.name(of: holder)), where an earlier build left them"
+        let timeoutError = PeerCallError.timedOut(.layer, holder)
+        let reason = "fetching the build context from its replica on \(dialer.name(of: holder))"
         do {
             try await WaitNotice.during(reason, progress) { _ in
-                try await withTimeout(Self.bringingLimit, orThrow: late) { [fetcher] in
+                try await withTimeout(Self.restoreTimeout, orThrow: timeoutError) { [fetcher] in
                     _ = try await fetcher.hold(reading, in: held)
                 }
             }
-            TreeLinks.make(of: snapshots.contentPath(of: layer.id), in: path)
+            HardLinkTree.make(of: snapshots.contentPath(of: layer.id), in: path)
             snapshots.invalidateDiskUsage(of: layer.id)
             return layer.id
         } catch {
             // The client has it all.
-            logger.debug("a copy of a client's directory did not come", metadata: ["error": "\(error)"])
+            logger.debug("cannot fetch the replica of a build context", metadata: ["error": "\(error)"])
             return nil
         }
     }
 
     private func find(_ directory: Digest) async -> (LayerDescriptor, holder: PeerID)? {
-        if let own = copy(of: directory) { return (own, dialer.selfID) }
+        if let own = replica(of: directory) { return (own, dialer.selfID) }
         let members = [dialer.selfID] + dialer.livePeers.map(\.id)
         let candidates = ContextPlaces.candidates(for: directory, among: members)
         return await withTaskGroup(of: (LayerDescriptor, holder: PeerID)?.self) { group in
             for peer in candidates where peer != dialer.selfID {
                 group.addTask { [self] in
-                    guard let layer = try? await call(peer, about: directory), layer.bytes <= Self.copiedBytesMax
+                    guard let layer = try? await call(peer, about: directory), layer.bytes <= Self.replicaBytesMax
                     else { return nil }
                     return (layer, peer)
                 }
@@ -148,15 +148,15 @@ package final class ContextCopies: Sendable {
             if let layer { $0.replicate = PeerMessage.layer(layer) }
         }
         let response: Peerbuild_Peer_V1_ContextResponse = try await dialer.call(
-            .directories, at: peer, request, timeout: Self.answerLimit)
+            .directories, at: peer, request, timeout: Self.responseTimeout)
         return response.hasReplica ? try PeerMessage.layer(response.replica) : nil
     }
 
     // MARK: The keeper's side
 
     /// The tree that is here of a directory that another home, or this node, has named.
-    func copy(of directory: Digest) -> LayerDescriptor? {
-        state.withLock { $0.kept[directory]?.layer }.flatMap { snapshots.contains($0.id) ? $0 : nil }
+    func replica(of directory: Digest) -> LayerDescriptor? {
+        state.withLock { $0.entries[directory]?.layer }.flatMap { snapshots.contains($0.id) ? $0 : nil }
     }
 
     /// Answers a peer, or takes the copy that it offers.
@@ -164,30 +164,30 @@ package final class ContextCopies: Sendable {
         let request = try await stream.receive(Peerbuild_Peer_V1_ContextRequest.self)
         let directory = try PeerMessage.digest(request.directory)
         var response = Peerbuild_Peer_V1_ContextResponse()
-        if let layer = copy(of: directory) { response.replica = PeerMessage.layer(layer) }
+        if let layer = replica(of: directory) { response.replica = PeerMessage.layer(layer) }
         // The coordinator does not wait for the pull.
         try await stream.send(response)
         await stream.finish()
         guard request.hasReplicate else { return }
         let layer = try PeerMessage.layer(request.replicate)
-        guard layer.bytes <= Self.copiedBytesMax else {
-            throw PeerCallError.malformed("a directory of \(layer.bytes) bytes to keep")
+        guard layer.bytes <= Self.replicaBytesMax else {
+            throw PeerCallError.malformed("a context replica of \(layer.bytes) bytes")
         }
         try await pull(layer, from: peer)
         keep(layer, of: directory)
     }
 
     private func pull(_ layer: LayerDescriptor, from coordinator: PeerID) async throws {
-        let room = FileSystem.freeBytes(at: snapshots.root).map { Int64(clamping: $0) / Self.roomPart }
+        let room = FileSystem.freeBytes(at: snapshots.root).map { Int64(clamping: $0) / Self.freeSpaceDivisor }
         guard snapshots.contains(layer.id) || layer.bytes <= room ?? .max else {
-            throw VertexFailure("there is no room for a copy of \(layer.bytes) bytes")
+            throw VertexFailure("not enough disk space for a context replica of \(layer.bytes) bytes")
         }
         let hasRoom = state.withLock { state in
             guard state.pulls < Self.pullsMax else { return false }
             state.pulls += 1
             return true
         }
-        guard hasRoom else { throw VertexFailure("\(Self.pullsMax) other copies are on their way") }
+        guard hasRoom else { throw VertexFailure("\(Self.pullsMax) other context replicas are being pulled") }
         defer { state.withLock { $0.pulls -= 1 } }
         let held = LayerPins(snapshots)
         defer { held.release() }
@@ -197,10 +197,10 @@ package final class ContextCopies: Sendable {
 
     private func keep(_ layer: LayerDescriptor, of directory: Digest) {
         state.withLock { state in
-            state.turns += 1
-            state.kept[directory] = Kept(layer: layer, turn: state.turns)
-            guard state.kept.count > Self.keptMax else { return }
-            if let oldest = state.kept.min(by: { $0.value.turn < $1.value.turn }) { state.kept[oldest.key] = nil }
+            state.lastSequence += 1
+            state.entries[directory] = Entry(layer: layer, sequence: state.lastSequence)
+            guard state.entries.count > Self.entriesMax else { return }
+            if let oldest = state.entries.min(by: { $0.value.sequence < $1.value.sequence }) { state.entries[oldest.key] = nil }
         }
     }
 }

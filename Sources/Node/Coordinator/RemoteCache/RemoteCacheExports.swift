@@ -9,7 +9,7 @@ internal import Registry
 internal import RemoteCache
 
 /// All that a build has to leave in caches outside the cluster: each `--cache-to`, in their order.
-struct CacheExports: Sendable {
+struct RemoteCacheExports: Sendable {
     let build: Build
     let node: Coordinator
     let keys: VertexKeys
@@ -31,7 +31,7 @@ struct CacheExports: Sendable {
         for remark in destinations.flatMap(\.target.warnings) { build.progress.warn("checking cache exports", remark) }
     }
 
-    private var export: CacheExport { CacheExport(build: build, node: node, keys: keys) }
+    private var export: RemoteCacheExport { RemoteCacheExport(build: build, node: node, keys: keys) }
 
     /// The result with the records that its images carry in their configs, if the client wants that.
     func inlining(_ result: BuildResult) async throws -> BuildResult {
@@ -99,7 +99,7 @@ struct CacheDestination: Sendable {
     init(_ option: CacheOption, stores: CacheBackends, sharesLoopback: Bool) throws {
         (self.option, self.stores) = (option, stores)
         target = try CacheTarget(exporting: option)
-        isCoordinatorOnly = target.backend.isOfClient || target.backend.isOnLoopback && !sharesLoopback
+        isCoordinatorOnly = target.backend.isClientDirectory || target.backend.isOnLoopback && !sharesLoopback
     }
 
     /// The name of the export's vertex, as in BuildKit.
@@ -124,20 +124,20 @@ extension Coordinator {
     /// Caches that a build reads.
     func imports(
         _ options: [CacheOption], session: (any ClientSession)?, keys: VertexKeys, progress: BuildProgress
-    ) -> CacheImports {
+    ) -> RemoteCacheImports {
         let stores = cacheStores(for: session)
-        let places = options.map { option in
-            CacheImports.Place(
+        let backends = options.map { option in
+            RemoteCacheImports.Backend(
                 name: option.attributes["ref"] ?? option.attributes["src"] ?? option.type,
                 open: { try stores.reader(of: CacheTarget(importing: option)) })
         }
-        return CacheImports(places, keys: keys, node: self, progress: progress)
+        return RemoteCacheImports(backends, keys: keys, node: self, progress: progress)
     }
 
     }
 
 extension CacheTarget.Backend {
-    fileprivate var isOfClient: Bool { if case .directory = self { true } else { false } }
+    fileprivate var isClientDirectory: Bool { if case .directory = self { true } else { false } }
 
     fileprivate var isOnLoopback: Bool {
         switch self {

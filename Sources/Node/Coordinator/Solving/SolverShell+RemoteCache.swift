@@ -56,7 +56,7 @@ extension SolverShell {
                 await self.admits($0, for: id)
             }
             guard let offer else { continue }
-            let priced = await dispatcher.placer.priced(offer, step: solver.vertex(id)?.name ?? "")
+            let priced = await dispatcher.scheduler.priced(offer, step: solver.vertex(id)?.name ?? "")
             return handle(.offered(id, key: key, priced))
         }
         // Only what nobody has can be spared: an offer is still there when somebody wants it later.
@@ -81,22 +81,22 @@ extension SolverShell {
         defer { span?.end() }
         let feed = feed(of: id)
         let progress: OperationContext.Progress = { feed.status($0) }
-        let place = Promise<String>()
+        let backend = Promise<String>()
         let record = try? await dispatcher.executor.bring(
             key, expected: offers[id]?.fetchSeconds ?? 0, progress, accepts: filter(for: id)
         ) {
             [self] in
-            await load(id, vertex, key, place, progress)
+            await load(id, vertex, key, backend, progress)
         }
         guard !Task.isCancelled else { return }
         handle(.lookedUp(id, key: key, record: record))
         // Unless somebody else had made or loaded it meanwhile.
-        if case .success(let name) = place.outcome { feed.changeReport { $0.node = name } }
+        if case .success(let name) = backend.outcome { feed.updateReport { $0.node = name } }
     }
 
     /// Loads from the first cache that gives the result, and says which one that was.
     private func load(
-        _ id: VertexID, _ vertex: Vertex, _ key: CacheKey, _ place: Promise<String>,
+        _ id: VertexID, _ vertex: Vertex, _ key: CacheKey, _ backend: Promise<String>,
         _ progress: @escaping OperationContext.Progress
     ) async -> Executor.Loaded? {
         for imports in owners(of: id).flatMap(\.1.imports) {
@@ -104,9 +104,9 @@ extension SolverShell {
             let loaded = await imports.load(id, name: vertex.name, at: dialer.selfID, progress: progress)
             guard !Task.isCancelled else { return nil }
             guard let loaded else { continue }
-            await dispatcher.placer.downloaded(
+            await dispatcher.scheduler.downloaded(
                 bytes: loaded.bytes, seconds: (clock.elapsed - start) / .seconds(1))
-            place.fulfil(loaded.place)
+            backend.fulfil(loaded.backend)
             return await recorded(FoundRecord(canonicalKey: key, result: loaded.result), of: id, vertex)
         }
         return nil
@@ -139,7 +139,7 @@ extension BuildProgress {
     func warn(_ failure: VertexFailure, instead name: String) {
         warn(
             "loading the cached result of \(name)",
-            "\(name) failed, though a cache has its result, which is taken instead: \(failure)")
+            "\(name) failed; using its result from the remote cache instead: \(failure)")
     }
 }
 

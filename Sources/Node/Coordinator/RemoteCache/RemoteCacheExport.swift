@@ -16,7 +16,7 @@ internal import Snapshots
 internal import Solver
 
 /// Gives a build's results to others: as a cache beside the image (`--cache-to`), or as records in it.
-struct CacheExport: Sendable {
+struct RemoteCacheExport: Sendable {
     let build: Build
     let node: Coordinator
     let keys: VertexKeys
@@ -27,17 +27,17 @@ struct CacheExport: Sendable {
         var keys: VertexKeys.Keys
         var result: VertexResult?
         /// Outputs that only a cache has which the build read.
-        var outside: [Int: CacheImports.Result] = [:]
+        var imported: [Int: RemoteCacheImports.Result] = [:]
 
         /// Takes the vertex's own result, or else that of a cache: those layers are here if a tree begins with them.
-        mutating func take(_ results: [Int: CacheImports.Result], from trees: [Build.Tree]) {
+        mutating func take(_ results: [Int: RemoteCacheImports.Result], from trees: [Build.Tree]) {
             result = view.result
             for (output, found) in results.sorted(by: { $0.key < $1.key }) {
                 let parts = trees.lazy.compactMap { tree in
                     tree.tree.chain.beginning(with: found.layers.map(\.diffID)).map { (tree.tree.holders, $0) }
                 }
                 guard let (holders, chain) = parts.first else {
-                    outside[output] = found
+                    imported[output] = found
                     continue
                 }
                 var part = result ?? VertexResult(outputs: [], holders: holders)
@@ -49,7 +49,7 @@ struct CacheExport: Sendable {
 
         /// Drops results that are no part of the trees.
         mutating func keepLayers(of trees: [Build.Tree]) {
-            outside = [:]
+            imported = [:]
             let outputs = result?.outputs ?? []
             result?.outputs = outputs.map { chain in
                 let layers = chain?.layers.map(\.id) ?? []
@@ -79,11 +79,11 @@ struct CacheExport: Sendable {
         }
         let wanted = Set(draft(entries) { $0.layers.map(\.id) }.config.layers.map(\.blob))
         progress(.done(preparing))
-        let layers = CacheLayers(
+        let layers = CacheLayerUpload(
             build: build, node: node, cache: destination.option, isCoordinatorOnly: destination.isCoordinatorOnly)
         let own = try await layers.write(
             Self.layers(of: entries).filter { wanted.contains($0.layer.id) }, progress: progress)
-        let outside = try await passOn(&entries, without: Set(own.values.map(\.digest)), to: writer, progress)
+        let imported = try await forwardBlobs(&entries, without: Set(own.values.map(\.digest)), to: writer, progress)
         // A holder that found damage while it packed may have revoked some of these results.
         try await build.checkCurrent(trees)
         // A tree with a layer that nobody has any more is left out.
@@ -92,7 +92,7 @@ struct CacheExport: Sendable {
             return digests.count == chain.layers.count ? digests : nil
         }.config
         return try await writer.finish(
-            config, blobs: Dictionary((own.values + outside).map { ($0.digest, $0) }) { first, _ in first })
+            config, blobs: Dictionary((own.values + imported).map { ($0.digest, $0) }) { first, _ in first })
     }
 
     /// All layers of results, each once, with the nodes that have it, by name.
@@ -111,29 +111,29 @@ struct CacheExport: Sendable {
     /// Writes the blobs that only other caches have; a result that has lost one is left out.
     ///
     /// - Returns: the blobs that are there now.
-    private func passOn(
+    private func forwardBlobs(
         _ entries: inout [Entry], without own: Set<Digest>, to writer: any CacheWriter,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [Descriptor] {
         let exporter = node.exports.runner.imageWriter(for: build.request.session, progress: progress)
         var seen = own
-        var pieces: [CachePiece] = []
-        for result in entries.flatMap(\.outside.values) {
+        var pieces: [ForwardedBlob] = []
+        for result in entries.flatMap(\.imported.values) {
             for var layer in result.layers where seen.insert(layer.digest).inserted {
                 layer.annotations = (layer.annotations ?? [:]).merging(result.reader.layerAnnotations) { $1 }
                 pieces.append(
-                    CachePiece(descriptor: layer) { [layer] in
+                    ForwardedBlob(descriptor: layer) { [layer] in
                         try await exporter.source(of: layer, from: result.reader)
                     })
             }
         }
-        let lost = try await CachePiece.write(pieces, to: writer, progress)
+        let lost = try await ForwardedBlob.write(pieces, to: writer, progress)
         guard !lost.isEmpty else { return pieces.map(\.descriptor) }
         build.progress.warn(
-            "passing on imported caches",
-            "\(lost.count) layers that an imported cache names are gone: their steps are exported without a result")
+            "re-exporting imported caches",
+            "\(lost.count) layers of an imported cache are missing; their steps are exported without a result")
         for index in entries.indices {
-            entries[index].outside = entries[index].outside.filter {
+            entries[index].imported = entries[index].imported.filter {
                 $0.value.layers.allSatisfy { !lost.contains($0.digest) }
             }
         }
@@ -146,15 +146,15 @@ struct CacheExport: Sendable {
         _ progress: @escaping OperationContext.Progress
     ) async {
         for index in entries.indices {
-            let layers = entries[index].outside.values.flatMap(\.layers)
+            let layers = entries[index].imported.values.flatMap(\.layers)
             guard
                 layers.contains(where: { LayerCompression.algorithm(of: $0) != compression.algorithm })
             else { continue }
             let view = entries[index].view
-            entries[index].outside = [:]
+            entries[index].imported = [:]
             for imports in build.imports {
                 let loaded = await imports.load(
-                    view.id, name: view.vertex.name, at: node.dialer.selfID, otherwise: "it is not exported again",
+                    view.id, name: view.vertex.name, at: node.dialer.selfID, otherwise: "it is not re-exported",
                     progress: progress)
                 guard let result = loaded?.result,
                     held.hold(result.outputs.compactMap(\.self).flatMap(\.layers).map(\.id))
@@ -209,15 +209,15 @@ struct CacheExport: Sendable {
             let found = await node.solver.record(of: key)
             views[id]?.result = found?.result
         }
-        var outside: [VertexID: [Int: CacheImports.Result]] = [:]
+        var imported: [VertexID: [Int: RemoteCacheImports.Result]] = [:]
         for imports in build.imports {
             let results = await imports.results(in: order.compactMap { views[$0] })
-            outside.merge(results) { first, _ in first }
+            imported.merge(results) { first, _ in first }
         }
         var entries: [Entry] = []
         for view in order.compactMap({ views[$0] }) {
             var entry = Entry(view: view, keys: VertexKeys.Keys())
-            if view.isExported { entry.take(outside[view.id] ?? [:], from: trees) }
+            if view.isExported { entry.take(imported[view.id] ?? [:], from: trees) }
             if !everything { entry.keepLayers(of: trees) }
             let inputs = views.inputs(of: view)
             entry.keys = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories) { reading in
@@ -229,18 +229,18 @@ struct CacheExport: Sendable {
     }
 
     /// The records of all vertices; `blobs` gives those of a tree.
-    private func draft(_ entries: [Entry], blobs: (LayerChain) -> [Digest]?) -> CacheDraft {
-        var draft = CacheDraft()
+    private func draft(_ entries: [Entry], blobs: (LayerChain) -> [Digest]?) -> CacheConfigBuilder {
+        var draft = CacheConfigBuilder()
         var records: [LiveEdge: [Int]] = [:]
         for entry in entries {
             for output in entry.view.wantedOutputs.sorted() {
-                var result: CacheDraft.Result?
+                var result: CacheConfigBuilder.Result?
                 if let outputs = entry.result?.outputs, outputs.indices.contains(output), let chain = outputs[output],
                     let layers = blobs(chain)
                 {
-                    result = CacheDraft.Result(blobs: layers, created: chain.layers.last?.created)
-                } else if let outside = entry.outside[output] {
-                    result = CacheDraft.Result(blobs: outside.layers.map(\.digest), created: outside.created)
+                    result = CacheConfigBuilder.Result(blobs: layers, created: chain.layers.last?.created)
+                } else if let imported = entry.imported[output] {
+                    result = CacheConfigBuilder.Result(blobs: imported.layers.map(\.digest), created: imported.created)
                 }
                 records[LiveEdge(vertex: entry.view.id, output: output)] = entry.keys.operations.compactMap {
                     key -> Int? in

@@ -5,7 +5,7 @@ internal import OCI
 ///
 /// Whatever the order in which they come, equal caches have equal configs: an image with an inline cache keeps its
 /// digest.
-struct CacheDraft: Sendable {
+struct CacheConfigBuilder: Sendable {
     /// A tree as its blobs, the lowest first.
     struct Result: Sendable, Hashable {
         var blobs: [Digest]
@@ -25,9 +25,9 @@ struct CacheDraft: Sendable {
     }
 
     private var layers: [CacheConfig.Layer] = []
-    private var layerPlaces: [LayerName: Int] = [:]
+    private var layerIndexes: [LayerName: Int] = [:]
     private var records: [CacheConfig.Record] = []
-    private var recordPlaces: [RecordName: Int] = [:]
+    private var recordIndexes: [RecordName: Int] = [:]
 
 
     /// Adds a record; `inputs` has the keys of each input, and none of them may be empty.
@@ -39,15 +39,15 @@ struct CacheDraft: Sendable {
             Set(keys).sorted { ($0.link, $0.selector) < ($1.link, $1.selector) }
         }
         let name = RecordName(digest: digest, inputs: sorted)
-        let place = recordPlaces[name] ?? records.count
-        if place == records.count {
+        let index = recordIndexes[name] ?? records.count
+        if index == records.count {
             records.append(CacheConfig.Record(digest: digest, inputs: sorted))
-            recordPlaces[name] = place
+            recordIndexes[name] = index
         }
-        if let result, let layer = layer(of: result.blobs), records[place].results.isEmpty {
-            records[place].results = [CacheConfig.Result(layer: layer, created: result.created)]
+        if let result, let layer = layer(of: result.blobs), records[index].results.isEmpty {
+            records[index].results = [CacheConfig.Result(layer: layer, created: result.created)]
         }
-        return place
+        return index
     }
 
     /// The index of the highest layer; nil for an empty tree, which has none.
@@ -55,12 +55,12 @@ struct CacheDraft: Sendable {
         var parent: Int?
         for blob in blobs {
             let name = LayerName(blob: blob, parent: parent)
-            let place = layerPlaces[name] ?? layers.count
-            if place == layers.count {
+            let index = layerIndexes[name] ?? layers.count
+            if index == layers.count {
                 layers.append(CacheConfig.Layer(blob: blob, parent: parent))
-                layerPlaces[name] = place
+                layerIndexes[name] = index
             }
-            parent = place
+            parent = index
         }
         return parent
     }
@@ -75,7 +75,7 @@ struct CacheDraft: Sendable {
         }
         config.layers = layerOrder.sorted.map { index in
             var layer = layers[index]
-            layer.parent = layer.parent.map { layerOrder.places[$0] }
+            layer.parent = layer.parent.map { layerOrder.indexes[$0] }
             return layer
         }
         let names = recordNames
@@ -85,11 +85,11 @@ struct CacheDraft: Sendable {
         config.records = recordOrder.sorted.map { index in
             var record = records[index]
             record.inputs = record.inputs.map { keys in
-                keys.map { CacheConfig.Input(selector: $0.selector, link: recordOrder.places[$0.link]) }
+                keys.map { CacheConfig.Input(selector: $0.selector, link: recordOrder.indexes[$0.link]) }
                     .sorted { ($0.link, $0.selector) < ($1.link, $1.selector) }
             }
             record.results = record.results.map {
-                CacheConfig.Result(layer: layerOrder.places[$0.layer], created: $0.created)
+                CacheConfig.Result(layer: layerOrder.indexes[$0.layer], created: $0.created)
             }
             return record
         }
@@ -98,11 +98,11 @@ struct CacheDraft: Sendable {
 
     private static func order(
         _ indices: Range<Int>, _ precedes: (Int, Int) -> Bool
-    ) -> (sorted: [Int], places: [Int]) {
+    ) -> (sorted: [Int], indexes: [Int]) {
         let sorted = indices.sorted(by: precedes)
-        var places = [Int](repeating: 0, count: sorted.count)
-        for (place, index) in sorted.enumerated() { places[index] = place }
-        return (sorted, places)
+        var indexes = [Int](repeating: 0, count: sorted.count)
+        for (position, old) in sorted.enumerated() { indexes[old] = position }
+        return (sorted, indexes)
     }
 
     private func chain(to layer: Int?) -> [Digest] {

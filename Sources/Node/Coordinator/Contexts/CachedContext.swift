@@ -7,7 +7,7 @@ internal import Transfer
 ///
 /// A client does not resend a file whose metadata is unchanged. Without the digests in that layer's manifest, a damaged
 /// file would be hashed again and taken for the client's.
-struct KeptContext {
+struct CachedContext {
     private static let attribute = UserNamespace.attributePrefix + "layer"
 
     let path: String
@@ -60,7 +60,7 @@ struct KeptContext {
 }
 
 /// A second tree of the same files.
-enum TreeLinks {
+enum HardLinkTree {
     /// Gives all that is below `source`, except directories, a second name in the empty `directory`.
     ///
     /// Right only where files are replaced and never written to in place: then no tree sees what becomes of the other.

@@ -13,24 +13,24 @@ internal import Synchronization
 
 /// The caches outside the cluster that a build reads (`--cache-from`): finds results there, and loads those that are
 /// wanted.
-actor CacheImports {
+actor RemoteCacheImports {
     /// One `--cache-from`.
-    struct Place: Sendable {
+    struct Backend: Sendable {
         /// What progress and reports call it.
         let name: String
         let open: @Sendable () throws -> any CacheReader
     }
 
     private struct Cache {
-        /// What the place is called.
-        let place: String
+        /// What the backend is called.
+        let backend: String
         let reader: any CacheReader
         let found: ImportedCache
         /// When the highest layer of each tree was made, by the tree's name.
         let times: [Digest: Int64]
 
-        init(place: String, reader: any CacheReader, found: ImportedCache) {
-            self.place = place
+        init(backend: String, reader: any CacheReader, found: ImportedCache) {
+            self.backend = backend
             self.reader = reader
             self.found = found
             var times: [Digest: Int64] = [:]
@@ -66,9 +66,9 @@ actor CacheImports {
 
     /// Longest wait of a whole build for sources, and how often they are looked at.
     private static let sourcesTimeout = Duration.seconds(60)
-    private static let sourcesPeriod = Duration.milliseconds(250)
+    private static let sourcesPollInterval = Duration.milliseconds(250)
 
-    private let places: [Place]
+    private let backends: [Backend]
     private let keys: VertexKeys
     private let loader: ImageLoader
     private let fetcher: LayerFetcher
@@ -91,8 +91,8 @@ actor CacheImports {
     /// What builds want, as it was found last, and after which requests and failures that was.
     private var wanted: (requests: Int, failures: Int, vertices: Set<VertexID>)?
 
-    init(_ places: [Place], keys: VertexKeys, node: Coordinator, progress: BuildProgress) {
-        self.places = places
+    init(_ backends: [Backend], keys: VertexKeys, node: Coordinator, progress: BuildProgress) {
+        self.backends = backends
         self.keys = keys
         (loader, fetcher, invalidations) = (node.exports.runner.loader, node.fetcher, node.solver.records.invalidations)
         self.progress = progress
@@ -110,11 +110,11 @@ actor CacheImports {
     /// Reads what the places have; one that cannot be read is shown as an error, and the build goes on without it.
     func read() async {
         let found = await withTaskGroup(of: (Int, [Cache]).self) { group in
-            for (index, place) in places.enumerated() {
+            for (index, backend) in backends.enumerated() {
                 group.addTask { [progress] in
-                    let found = try? await progress.around("importing cache manifest from \(place.name)") { _ in
-                        let reader = try place.open()
-                        return try await reader.caches().map { Cache(place: place.name, reader: reader, found: $0) }
+                    let found = try? await progress.around("importing cache manifest from \(backend.name)") { _ in
+                        let reader = try backend.open()
+                        return try await reader.caches().map { Cache(backend: backend.name, reader: reader, found: $0) }
                     }
                     return (index, found ?? [])
                 }
@@ -154,7 +154,7 @@ actor CacheImports {
                 lookup.records(of: edge).contains { Self.offer($0, in: cache, index) != nil }
             }
             var offer = RemoteCacheHit(
-                place: cache.place, bytes: ownBytes(of: found.values.map(\.layers)),
+                place: cache.backend, bytes: ownBytes(of: found.values.map(\.layers)),
                 offeredInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
             offer.reads = match.reads
             return offer
@@ -229,7 +229,7 @@ actor CacheImports {
         while views.contains(where: { $0.isUnreadSource && $0.builds.contains(build) }) {
             let deadline = sourcesDeadline ?? ContinuousClock.now + Self.sourcesTimeout
             sourcesDeadline = deadline
-            guard ContinuousClock.now < deadline, (try? await Task.sleep(for: Self.sourcesPeriod)) != nil else {
+            guard ContinuousClock.now < deadline, (try? await Task.sleep(for: Self.sourcesPollInterval)) != nil else {
                 return nil
             }
             views = await graph()
@@ -248,10 +248,10 @@ actor CacheImports {
         let lookups = caches.map { Self.lookup(known, in: $0) }
         var wanted = Set(known.filter(\.view.isTarget).map(\.view.id))
         for (view, _) in known.reversed() where view.result == nil && wanted.contains(view.id) {
-            let isThere = caches.indices.contains {
+            let isAvailable = caches.indices.contains {
                 Self.offers(of: view, in: caches[$0], $0, lookups[$0]).count == view.wantedOutputs.count
             }
-            if !isThere || failed.contains(view.id) { wanted.formUnion(view.inputs.map(\.vertex)) }
+            if !isAvailable || failed.contains(view.id) { wanted.formUnion(view.inputs.map(\.vertex)) }
         }
         return wanted
     }
@@ -267,8 +267,8 @@ actor CacheImports {
     ) -> [Int: Offer] {
         var found: [Int: Offer] = [:]
         for output in view.wantedOutputs {
-            let places = lookup.records(of: LiveEdge(vertex: view.id, output: output))
-            found[output] = places.sorted().lazy.compactMap { offer($0, in: cache, index) }.first
+            let records = lookup.records(of: LiveEdge(vertex: view.id, output: output))
+            found[output] = records.sorted().lazy.compactMap { offer($0, in: cache, index) }.first
         }
         return found
     }
@@ -304,15 +304,15 @@ actor CacheImports {
         for (index, cache) in caches.enumerated() {
             let lookup = Self.lookup(known, in: cache)
             for (view, keys) in known where !view.inputs.isEmpty && !seen.contains(view.id) {
-                let places = view.wantedOutputs.flatMap { lookup.records(of: LiveEdge(vertex: view.id, output: $0)) }
+                let records = view.wantedOutputs.flatMap { lookup.records(of: LiveEdge(vertex: view.id, output: $0)) }
                 let found = Self.offers(of: view, in: cache, index, lookup)
                 // A step that ran may have made something else.
-                guard !places.isEmpty, view.result == nil || view.isMade(of: found.mapValues(\.diffIDs)) else {
+                guard !records.isEmpty, view.result == nil || view.isMade(of: found.mapValues(\.diffIDs)) else {
                     continue
                 }
                 seen.insert(view.id)
                 await self.keys.learn(
-                    lookup.matches.contents(of: places, inputs: keys.operations.first?.inputs ?? []), of: view.id)
+                    lookup.matches.contents(of: records, inputs: keys.operations.first?.inputs ?? []), of: view.id)
                 guard view.result == nil, !found.isEmpty, !failed.contains(view.id) else { continue }
                 offers[view.id] = found
                 results[view.id] = found.mapValues {
@@ -325,32 +325,32 @@ actor CacheImports {
 
     /// Brings an offered result here.
     ///
-    /// - Returns: the result, the place that it is from, and the bytes that came; nil when that does not give it, which the
+    /// - Returns: the result, the backend that it is from, and the bytes that came; nil when that does not give it, which the
     ///   client is told.
     func load(
         _ id: VertexID, name: String, at node: PeerID, otherwise: String = "the step runs instead",
         progress show: @escaping OperationContext.Progress
-    ) async -> (result: VertexResult, place: String, bytes: Int64)? {
+    ) async -> (result: VertexResult, backend: String, bytes: Int64)? {
         guard let outputs = offers[id], let caches = try? await caches.value else { return nil }
-        var place = ""
+        var backend = ""
         var bytes: Int64 = 0
         do {
             var chains = [LayerChain?](repeating: nil, count: (outputs.keys.max() ?? 0) + 1)
             for (output, offer) in outputs.sorted(by: { $0.key < $1.key }) {
                 let cache = caches[offer.cache]
-                place = cache.place
+                backend = cache.backend
                 for blob in loader.missing(offer.layers) { bytes &+= blob.size }
                 var chain = try await loader.layers(offer.layers, from: cache.reader, progress: show)
                 for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
                 chains[output] = chain
             }
-            return (VertexResult(outputs: chains, holders: [node], lineage: lineages[id] ?? Lineage()), place, bytes)
+            return (VertexResult(outputs: chains, holders: [node], lineage: lineages[id] ?? Lineage()), backend, bytes)
         } catch {
             failed.insert(id)
             guard !Task.isCancelled else { return nil }
             progress.warn(
                 "loading the cached result of \(name)",
-                "the cache \(place) does not give the result of \(name): \(error); \(otherwise)")
+                "cannot load from the cache \(backend) the result of \(name): \(error); \(otherwise)")
             return nil
         }
     }

@@ -10,13 +10,13 @@ import Testing
 @testable import Coordinator
 
 /// What policies make of a build's sources, with a client that decides in this process.
-struct BuildPolicyTests {
+struct SourcePolicyEvaluatorTests {
     private static let alpine = "docker-image://docker.io/library/alpine:latest"
     private static let busybox = "docker-image://docker.io/library/busybox:latest"
 
     private static func policy(
         _ rules: [SourcePolicy.Rule] = [], _ decide: DirectorySession.Policy? = nil
-    ) -> BuildPolicy {
+    ) -> SourcePolicyEvaluator {
         var request = BuildRequest(reference: "one")
         if !rules.isEmpty { request.sourcePolicies = [SourcePolicy(rules: rules)] }
         if let decide {
@@ -24,7 +24,7 @@ struct BuildPolicyTests {
             let session = DirectorySession(id: "judge", directory: "/", policy: decide)
             request.findSession = { $0 == "judge" ? session : nil }
         }
-        return BuildPolicy(request: request) { query in
+        return SourcePolicyEvaluator(request: request) { query in
             ResolvedSource(source: query.source, digest: Digest.of(Array("x".utf8)), config: [])
         }
     }
@@ -49,10 +49,10 @@ struct BuildPolicyTests {
 
     @Test func `images are judged by their full names, and a build without policies asks nobody`() async throws {
         let short = SourceQuery(Self.source("docker-image://alpine"))
-        #expect(try await Self.policy().pass(short, []).identifier == "docker-image://alpine")
+        #expect(try await Self.policy().evaluate(short, []).identifier == "docker-image://alpine")
         let convert = SourcePolicy.Rule(.convert, .init(Self.alpine), update: .init(identifier: Self.busybox))
-        #expect(try await Self.policy([convert]).pass(short, []).identifier == Self.busybox)
-        #expect(try await Self.policy().pass(short, [SourcePolicy(rules: [convert])]).identifier == Self.busybox)
+        #expect(try await Self.policy([convert]).evaluate(short, []).identifier == Self.busybox)
+        #expect(try await Self.policy().evaluate(short, [SourcePolicy(rules: [convert])]).identifier == Self.busybox)
     }
 
     @Test func `repositories are judged by what is read of them`() async throws {
@@ -65,11 +65,11 @@ struct BuildPolicyTests {
             },
         ]
         for source in sources {
-            let refusal = await Self.failure { try await Self.policy([deny]).pass(SourceQuery(source), []) }
+            let refusal = await Self.failure { try await Self.policy([deny]).evaluate(SourceQuery(source), []) }
             #expect(refusal?.message.contains("denied by policy") == true)
         }
         let other = SourcePolicy.Rule(.deny, .init("git://other/*"))
-        let admitted = try await Self.policy([other]).pass(SourceQuery(Self.source("git://ssh://git@h/a.git#v1")), [])
+        let admitted = try await Self.policy([other]).evaluate(SourceQuery(Self.source("git://ssh://git@h/a.git#v1")), [])
         #expect(admitted.identifier == "git://h/a.git#v1" && admitted.attrs == ["git.fullurl": "ssh://git@h/a.git"])
     }
 
@@ -79,12 +79,12 @@ struct BuildPolicyTests {
         for rule in Set([name, "git://git.corp/x.git"]) {
             let deny = SourcePolicy.Rule(.deny, .init(rule + "*"))
             let refusal = await Self.failure {
-                try await Self.policy([deny]).pass(SourceQuery(Self.source(name + "#main")), [])
+                try await Self.policy([deny]).evaluate(SourceQuery(Self.source(name + "#main")), [])
             }
             #expect(refusal?.message.contains("denied by policy") == true)
             let pin = SourcePolicy.Rule(
                 .convert, .init(rule + "#main", match: .exact), update: .init(identifier: rule + "#v1"))
-            let pinned = try await Self.policy([pin]).pass(SourceQuery(Self.source(name + "#main")), [])
+            let pinned = try await Self.policy([pin]).evaluate(SourceQuery(Self.source(name + "#main")), [])
             #expect(pinned.identifier == "git://git.corp/x.git#v1")
         }
     }
@@ -95,7 +95,7 @@ struct BuildPolicyTests {
             asked.withLock { $0.append(source.identifier) }
             return source.identifier == Self.alpine ? .convert(Self.source("docker-image://debian")) : .allow
         }
-        let graph = try await policy.pass(try Self.definition(), [])
+        let graph = try await policy.evaluate(try Self.definition(), [])
         #expect(graph.vertices.map(\.name).contains("docker-image://docker.io/library/debian:latest"))
         #expect(!graph.vertices.map(\.name).contains("docker-image://alpine"))
         #expect(
@@ -116,18 +116,18 @@ struct BuildPolicyTests {
             met.fulfil(())
             return .allow
         }
-        #expect(try await policy.pass(try Self.definition(), []).vertices.count == 3)
+        #expect(try await policy.evaluate(try Self.definition(), []).vertices.count == 3)
     }
 
     @Test func `a refusal has the words that clients look for, and the policy's own`() async throws {
         let denied = await Self.failure {
-            try await Self.policy { _, _ in .deny(action: "DENY", messages: ["too old"]) }.pass(
+            try await Self.policy { _, _ in .deny(action: "DENY", messages: ["too old"]) }.evaluate(
                 SourceQuery(Self.source(Self.alpine)), [])
         }
         #expect(denied?.message.contains("source \"\(Self.alpine)\" not allowed by policy: action DENY") == true)
         #expect(denied?.denyMessages == ["too old"])
         let rules = [SourcePolicy.Rule(.deny, .init("docker-image://*"))]
-        let inGraph = await Self.failure { try await Self.policy(rules).pass(try Self.definition(), []) }
+        let inGraph = await Self.failure { try await Self.policy(rules).evaluate(try Self.definition(), []) }
         #expect(inGraph?.message.hasPrefix("error evaluating the source policy: source \"docker-image://") == true)
     }
 
@@ -139,18 +139,18 @@ struct BuildPolicyTests {
         }
         let query = SourceQuery(Self.source(Self.alpine))
         #expect(
-            await Self.failure { try await circle.pass(query, []) }?.message.contains("too many policy requests")
+            await Self.failure { try await circle.evaluate(query, []) }?.message.contains("too many policy requests")
                 == true)
-        #expect(count.withLock { $0 } == BuildPolicy.questionsMax)
+        #expect(count.withLock { $0 } == SourcePolicyEvaluator.requestsMax)
         let curious = Self.policy { _, _ in .ask(SourceQuery(Self.source(Self.busybox))) }
         #expect(
-            await Self.failure { try await curious.pass(query, []) }?.message.contains("different source identifier")
+            await Self.failure { try await curious.evaluate(query, []) }?.message.contains("different source identifier")
                 == true)
         var request = BuildRequest(reference: "one")
         request.policySession = "gone"
-        let alone = BuildPolicy(request: request) { _ in throw CancellationError() }
+        let alone = SourcePolicyEvaluator(request: request) { _ in throw CancellationError() }
         #expect(
-            await Self.failure { try await alone.pass(query, []) }?.message.contains("no active session for gone")
+            await Self.failure { try await alone.evaluate(query, []) }?.message.contains("no active session for gone")
                 == true)
     }
 }

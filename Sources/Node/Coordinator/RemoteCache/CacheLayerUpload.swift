@@ -11,7 +11,7 @@ internal import Snapshots
 internal import Solver
 
 /// The layers of a cache on their way out: each goes from a node that has it.
-struct CacheLayers: Sendable {
+struct CacheLayerUpload: Sendable {
     let build: Build
     let node: Coordinator
     let cache: CacheOption
@@ -49,7 +49,7 @@ struct CacheLayers: Sendable {
         if lost > 0 {
             build.progress.warn(
                 "exporting layers to a cache",
-                "\(lost) layers are at no node any more: their steps are exported without a result")
+                "\(lost) layers are no longer on any node; their steps are exported without a result")
         }
         return blobs
     }
@@ -87,7 +87,7 @@ struct CacheLayers: Sendable {
             } catch {
                 try Task.checkCancellation()
                 node.logger.info(
-                    "a holder did not write its layers to a cache; this node does",
+                    "cache export at a holder failed; retrying on this node",
                     metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
             }
         }
@@ -99,7 +99,7 @@ struct CacheLayers: Sendable {
 }
 
 /// A blob of one cache that goes on to another, which is of use without it, too.
-struct CachePiece: Sendable {
+struct ForwardedBlob: Sendable {
     /// Blobs that are written at once.
     private static let writesMax = 4
 
@@ -113,7 +113,7 @@ struct CachePiece: Sendable {
     ///
     /// - Returns: those that cannot be read any more.
     static func write(
-        _ pieces: [CachePiece], to writer: any CacheWriter, _ progress: @escaping OperationContext.Progress
+        _ pieces: [ForwardedBlob], to writer: any CacheWriter, _ progress: @escaping OperationContext.Progress
     ) async throws -> Set<Digest> {
         try await withThrowingTaskGroup(of: Digest?.self) { group in
             var lost: Set<Digest> = []

@@ -8,18 +8,18 @@ internal import SourcePolicies
 ///
 /// They are asked at the home node before anything is known of a source, so that no cache key, record or other node
 /// ever sees one that they refuse or replace.
-struct BuildPolicy: Sendable {
+struct SourcePolicyEvaluator: Sendable {
     /// Most questions about one source, conversions included; a policy may go round in circles.
-    static let questionsMax = 10
+    static let requestsMax = 10
     /// Most sources of a graph that the client is asked about at once.
-    static let sourcesAtOnceMax = 64
+    static let concurrentChecksMax = 64
 
     let request: BuildRequest
     /// Finds out what a policy wants to know of a source.
     let resolve: @Sendable (SourceQuery) async throws -> ResolvedSource
 
     /// The checked graph of a definition, with the sources that its policies and `more` leave in it.
-    func pass(_ definition: Pb_Definition, _ more: [SourcePolicy]) async throws -> DefinitionGraph {
+    func evaluate(_ definition: Pb_Definition, _ more: [SourcePolicy]) async throws -> DefinitionGraph {
         let graph = try DefinitionGraph(definition)
         let rules = SourcePolicyEngine(request.sourcePolicies + more)
         guard isNeeded(rules) else { return graph }
@@ -27,23 +27,23 @@ struct BuildPolicy: Sendable {
         let replaced = try await withThrowingTaskGroup(of: (Vertex, Pb_SourceOp).self) { group in
             var open = sources.makeIterator()
             var replaced: [Digest: Pb_SourceOp] = [:]
-            for _ in 0..<Self.sourcesAtOnceMax {
+            for _ in 0..<Self.concurrentChecksMax {
                 guard let vertex = open.next() else { break }
-                group.addTask { (vertex, try await pass(vertex, in: graph, rules)) }
+                group.addTask { (vertex, try await evaluate(vertex, in: graph, rules)) }
             }
             while let (vertex, source) = try await group.next() {
                 if source != vertex.operation.source { replaced[vertex.digest] = source }
                 guard let vertex = open.next() else { continue }
-                group.addTask { (vertex, try await pass(vertex, in: graph, rules)) }
+                group.addTask { (vertex, try await evaluate(vertex, in: graph, rules)) }
             }
             return replaced
         }
         return replaced.isEmpty ? graph : try DefinitionGraph(try definition.replacing(replaced))
     }
 
-    private func pass(_ vertex: Vertex, in graph: DefinitionGraph, _ rules: SourcePolicyEngine) async throws -> Pb_SourceOp {
+    private func evaluate(_ vertex: Vertex, in graph: DefinitionGraph, _ rules: SourcePolicyEngine) async throws -> Pb_SourceOp {
         do {
-            return try await pass(SourceQuery(vertex.operation.source, platform: vertex.platform), rules)
+            return try await evaluate(SourceQuery(vertex.operation.source, platform: vertex.platform), rules)
         } catch {
             try Task.checkCancellation()
             var failure = error as? BuildError ?? BuildError("\(error)")
@@ -56,11 +56,11 @@ struct BuildPolicy: Sendable {
     }
 
     /// What is read in place of a source that is asked for by itself.
-    func pass(_ query: SourceQuery, _ more: [SourcePolicy]) async throws -> Pb_SourceOp {
+    func evaluate(_ query: SourceQuery, _ more: [SourcePolicy]) async throws -> Pb_SourceOp {
         let rules = SourcePolicyEngine(request.sourcePolicies + more)
         guard isNeeded(rules) else { return query.source }
         do {
-            return try await pass(query, rules)
+            return try await evaluate(query, rules)
         } catch {
             try Task.checkCancellation()
             var failure = error as? BuildError ?? BuildError("\(error)")
@@ -71,12 +71,12 @@ struct BuildPolicy: Sendable {
 
     private func isNeeded(_ rules: SourcePolicyEngine) -> Bool { !rules.isEmpty || !request.policySession.isEmpty }
 
-    private func pass(_ query: SourceQuery, _ rules: SourcePolicyEngine) async throws -> Pb_SourceOp {
+    private func evaluate(_ query: SourceQuery, _ rules: SourcePolicyEngine) async throws -> Pb_SourceOp {
         var source = try Self.apply(rules, to: query.source)
         guard !request.policySession.isEmpty else { return source }
         let client = try await client()
         var known: ResolvedSource?
-        for _ in 0..<Self.questionsMax {
+        for _ in 0..<Self.requestsMax {
             switch try await client.checkPolicy(of: source, platform: query.platform, known: known) {
             case .allow: return source
             case .deny(let action, let messages):
@@ -96,7 +96,7 @@ struct BuildPolicy: Sendable {
                 known = try await resolve(question)
             }
         }
-        throw BuildError("too many policy requests: no decision about \(source.identifier) after \(Self.questionsMax)")
+        throw BuildError("too many policy requests: no decision about \(source.identifier) after \(Self.requestsMax)")
     }
 
     private func client() async throws -> any ClientSession {
@@ -104,7 +104,7 @@ struct BuildPolicy: Sendable {
         guard let session = try await request.findSession(request.policySession) else {
             throw BuildError(
                 "no active session for \(request.policySession): context deadline exceeded; "
-                    + "it is the one that decides about the build's sources")
+                    + "this session provides the build's source policy")
         }
         return session
     }

@@ -14,10 +14,10 @@ extension SolverShell {
     func hasFailedOver(_ id: VertexID) -> Bool { owners(of: id).contains { $0.1.traits.hasFailedOver } }
 
     /// Lets the work outlive this home; returns the result if it ignores the cache and has run for an earlier home.
-    func prepareForMoves(_ work: inout Dispatcher.Work, _ client: Client) async -> FoundRecord? {
+    func prepareForFailover(_ work: inout Dispatcher.Work, _ client: Client) async -> FoundRecord? {
         work.link = client.link
         guard case .exec = work.vertex.operation.op else { return nil }
-        work.copies = client.copies
+        work.checkpoints = client.checkpoints
         guard client.traits.keepsReference, client.traits.hasFailedOver || !dialer.livePeers.isEmpty,
             let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: work.build.id, solver)
         else { return nil }

@@ -8,20 +8,20 @@ internal import Solver
 internal import SwiftProtobuf
 
 /// Shares the run times of steps with the nodes that keep them: carries out what `EstimateOwners` decides.
-package actor StepTimes {
-    private let placer: SchedulerShell
+package actor DurationSharing {
+    private let scheduler: SchedulerShell
     private let dialer: any PeerDialer
     private let jobs: TaskRegistry
     private var keepers = EstimateOwners()
 
-    init(placer: SchedulerShell, dialer: any PeerDialer, jobs: TaskRegistry) {
-        self.placer = placer
+    init(scheduler: SchedulerShell, dialer: any PeerDialer, jobs: TaskRegistry) {
+        self.scheduler = scheduler
         self.dialer = dialer
         self.jobs = jobs
     }
 
     /// A step of this home has run: its keeper hears of that later, or never.
-    package nonisolated func tell(_ name: String, seconds: Double) {
+    package nonisolated func publish(_ name: String, seconds: Double) {
         jobs.start { [dialer] in
             let (name, members) = (RunTimeEstimates.coarse(name), dialer.livePeers.map(\.id) + [dialer.selfID])
             guard let keeper = EstimateOwners.keeper(of: name, among: members), keeper != dialer.selfID else { return }
@@ -33,11 +33,11 @@ package actor StepTimes {
     func learn(_ names: [String]) async -> Bool {
         let calls = PeerClient(dialer: dialer)
         let questions = keepers.questions(for: names, coordinator: dialer.selfID, peers: dialer.livePeers.map(\.id))
-        return await withTaskGroup(of: Bool.self) { [placer] group in
+        return await withTaskGroup(of: Bool.self) { [scheduler] group in
             for (keeper, names) in questions {
                 group.addTask {
                     let known = (try? await calls.times(observed: [:], wanted: names, at: keeper)) ?? [:]
-                    for name in names { if let seconds = known[name] { await placer.ran(name, seconds: seconds) } }
+                    for name in names { if let seconds = known[name] { await scheduler.ran(name, seconds: seconds) } }
                     return !known.isEmpty
                 }
             }
@@ -49,9 +49,9 @@ package actor StepTimes {
     package func serve(_ request: Peerbuild_Peer_V1_TimesRequest) async throws -> Peerbuild_Peer_V1_TimesResponse {
         let count = request.observed.count + request.wanted.count
         guard count <= EstimateOwners.namesMax else { throw PeerCallError.malformed("\(count) names of steps") }
-        for (name, seconds) in request.observed { await placer.ran(name, seconds: seconds) }
+        for (name, seconds) in request.observed { await scheduler.ran(name, seconds: seconds) }
         var answer = Peerbuild_Peer_V1_TimesResponse()
-        answer.known = await placer.known(request.wanted)
+        answer.known = await scheduler.known(request.wanted)
         return answer
     }
 }
