@@ -100,7 +100,7 @@ struct FrontendImageTests {
                     })
             }
             #expect(
-                error?.message == "the frontend image example.com/frontend:1 ended without a result: exit code: 2")
+                error?.message == "the frontend image example.com/frontend:1 exited without a result: exit code: 2")
         }
     }
 

@@ -170,7 +170,7 @@ struct GatewayFlowTests {
             let error = await #expect(throws: RPCError.self) {
                 try await harness.bridge.return(empty, metadata: Harness.metadata("b1"))
             }
-            #expect(error?.message == "build b1 has returned already")
+            #expect(error?.message == "build b1 has already returned a result")
             _ = try await harness.bridge.warn(
                 .with {
                     $0.digest = Digest.of([1]).description

@@ -291,7 +291,7 @@ struct SessionTests {
             _ = try await solved
         }
         let text = try #require(failure.withLock { $0 })
-        #expect(text.hasPrefix("the client of session s1 hangs: it has answered no ping for "), "\(text)")
+        #expect(text.hasPrefix("the client of session s1 is unresponsive: it has not answered health checks for "), "\(text)")
     }
 
     @Test func `sessions of other builds are found by their id`() async throws {

@@ -81,7 +81,7 @@ struct StatusTests {
                         $0.proxyNetwork = true
                     })
             }
-            #expect(error?.message.contains("a recording proxy as the network of steps is not supported") == true)
+            #expect(error?.message.contains("the recording proxy is not supported") == true)
             let start = ContinuousClock.now
             _ = try await status
             #expect(ContinuousClock.now - start < BuildRegistry.statusTimeout / 2)

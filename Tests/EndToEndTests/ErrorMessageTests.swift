@@ -34,7 +34,7 @@ extension EndToEnd {
                 "chmod 0 a.sock; setpriv --bounding-set -dac_override $P status -H $A; s=$?; chmod 660 a.sock; exit $s",
                 75, "no permission to use the node's socket", "sudo"
             ),
-            ("$P why -H $A", 1, "no build that has ended", "after a build"),
+            ("$P why -H $A", 1, "no finished build", "run a build first"),
             ("$P $NODE --cluster-key-file nothing", 1, "nothing cannot be read", "peerbuild keygen"),
             ("$P $NODE --cluster-key-file open-key", 1, "its mode is 644", "`chmod 600 open-key`"),
             ("$P $NODE --bind 127.0.0.1:$PORT", 1, "for peers: address already in use", "--bind"),

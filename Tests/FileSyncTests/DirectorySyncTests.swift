@@ -247,7 +247,7 @@ internal import Testing
         source.symlink("way", to: "real")
         source.symlink("real/alias", to: "/real/dir")
         source.symlink("up", to: "../../../etc/passwd")
-        try source.file("other", "not asked for")
+        try source.file("other", "was not requested")
         let sender = DirectorySender(root: source.path, followPaths: ["way/alias/file", "up", "missing"])
         let exchange = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
         #expect(exchange.listed == ["real", "real/alias", "real/dir", "real/dir/file", "up", "way"])

@@ -37,7 +37,7 @@ struct CompressionTests {
     @Test
     func `damaged messages are refused wherever they end`() {
         for count in 0..<Self.helloInGzip.count {
-            #expect(throws: GzipMessage.Failure.damaged("it ends too early")) {
+            #expect(throws: GzipMessage.Failure.damaged("unexpected end of data")) {
                 try GzipMessage.inflated(Array(Self.helloInGzip.prefix(count)), bytesMax: 100)
             }
         }
