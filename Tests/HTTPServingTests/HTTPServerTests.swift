@@ -57,7 +57,7 @@ import Testing
 
     @Test func `a stream outlives the idle timeout, while a slow handler gets status 503`() async throws {
         var limits = HTTPServerLimits()
-        (limits.idleSeconds, limits.responseTimeoutSeconds) = (1, 2)
+        (limits.idleTimeoutSeconds, limits.responseTimeoutSeconds) = (1, 2)
         let (late, isLate) = AsyncStream.makeStream(of: Void.self)
         let handler: HTTPServer.Handler = { request in
             guard request.path == "/stream" else {
@@ -83,7 +83,7 @@ import Testing
     @Test(arguments: [true, false]) func `a stream is cancelled when its client disconnects or stops reading`(goes: Bool) async throws
     {
         var limits = HTTPServerLimits()
-        (limits.streamsMax, limits.idleSeconds) = (1, goes ? 600 : 1)
+        (limits.streamsMax, limits.idleTimeoutSeconds) = (1, goes ? 600 : 1)
         let (ends, ended) = AsyncStream.makeStream(of: Int.self)
         let handler: HTTPServer.Handler = { _ in
             HTTPServerResponse(

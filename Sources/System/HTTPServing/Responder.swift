@@ -88,7 +88,7 @@ final class Responder: Sendable {
         guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
         let task = Task { await respond(to: request, by: stream) }
         let exchange = Exchange(
-            stream: stream, task: task, connection: connection, among: connections, idleSeconds: limits.idleSeconds)
+            stream: stream, task: task, connection: connection, among: connections, idleTimeoutSeconds: limits.idleTimeoutSeconds)
         let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
         exchange.restartIdleTime()
         let late = "the node did not respond within \(limits.responseTimeoutSeconds) s; try again"
@@ -144,18 +144,18 @@ private final class Exchange {
     private let task: Task<Void, Never>
     private let connection: OpaquePointer
     private let connections: HTTPServerConnections
-    private let idleSeconds: Int
+    private let idleTimeoutSeconds: Int
 
     init(
         stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer,
-        among connections: HTTPServerConnections, idleSeconds: Int
+        among connections: HTTPServerConnections, idleTimeoutSeconds: Int
     ) {
         connections.setBusy(true, connection)
         self.connections = connections
         self.stream = stream
         self.task = task
         self.connection = connection
-        self.idleSeconds = idleSeconds
+        self.idleTimeoutSeconds = idleTimeoutSeconds
     }
 
     deinit {
@@ -164,7 +164,7 @@ private final class Exchange {
         connections.setBusy(false, connection)
     }
 
-    func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(idleSeconds)) }
+    func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(idleTimeoutSeconds)) }
 
     /// Creates a response of unknown length that reads the stream and retains this exchange.
     func response(blockBytes: Int) -> OpaquePointer? {

@@ -38,13 +38,13 @@ final class DNSForwarder: Sendable {
     /// The queries in flight; used only on the forwarder's thread.
     private struct Exchange {
         /// The sender of a query: a UDP address or a TCP connection.
-        enum Requester {
+        enum Client {
             case address(sockaddr_in)
             case connection(FileDescriptor)
         }
 
         struct Query {
-            var requester: Requester
+            var client: Client
             var server: FileDescriptor
             var end: ContinuousClock.Instant
         }
@@ -66,7 +66,7 @@ final class DNSForwarder: Sendable {
                 var sources = [signal.descriptor, datagrams.number, connections.number]
                 for query in queries {
                     sources.append(query.server.number)
-                    if case .connection(let socket) = query.requester { sources.append(socket.number) }
+                    if case .connection(let socket) = query.client { sources.append(socket.number) }
                 }
                 var requests = sources.map { pollfd(fd: $0, events: Int16(POLLIN), revents: 0) }
                 if poll(&requests, nfds_t(requests.count), queries.isEmpty ? -1 : 1_000) < 0 { continue }
@@ -82,19 +82,19 @@ final class DNSForwarder: Sendable {
 
         /// Forwards the available data of a query; returns false when the query has finished.
         private mutating func isOpen(_ query: Query, _ ready: Set<Int32>) -> Bool {
-            switch query.requester {
-            case .address(var requester):
+            switch query.client {
+            case .address(var client):
                 guard ready.contains(query.server.number) else { return true }
                 let count = recv(query.server.number, &buffer, buffer.count, 0)
                 guard count > 0 else { return false }
-                _ = withUnsafePointer(to: &requester) { pointer in
+                _ = withUnsafePointer(to: &client) { pointer in
                     pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
                         sendto(datagrams.number, buffer, count, 0, $0, socklen_t(MemoryLayout<sockaddr_in>.size))
                     }
                 }
                 return false
-            case .connection(let requester):
-                for (from, to) in [(requester, query.server), (query.server, requester)]
+            case .connection(let client):
+                for (from, to) in [(client, query.server), (query.server, client)]
                 where ready.contains(from.number) {
                     let count = recv(from.number, &buffer, buffer.count, 0)
                     guard count > 0, send(to.number, buffer, count, Int32(MSG_NOSIGNAL)) == count else {
@@ -106,9 +106,9 @@ final class DNSForwarder: Sendable {
         }
 
         private mutating func takeDatagram(_ now: ContinuousClock.Instant) {
-            var requester = sockaddr_in()
+            var client = sockaddr_in()
             var length = socklen_t(MemoryLayout<sockaddr_in>.size)
-            let count = withUnsafeMutablePointer(to: &requester) { pointer in
+            let count = withUnsafeMutablePointer(to: &client) { pointer in
                 pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
                     recvfrom(datagrams.number, &buffer, buffer.count, 0, $0, &length)
                 }
@@ -116,15 +116,15 @@ final class DNSForwarder: Sendable {
             guard count > 0, let server = try? NetworkSocket.open(server, port, SOCK_DGRAM, .connect),
                 send(server.number, buffer, count, 0) == count
             else { return }
-            queries.append(Query(requester: .address(requester), server: server, end: now + Self.queryTimeout))
+            queries.append(Query(client: .address(client), server: server, end: now + Self.queryTimeout))
         }
 
         private mutating func takeConnection(_ now: ContinuousClock.Instant) {
             guard let number = try? acceptSocket(on: connections.number) else { return }
-            let requester = FileDescriptor(number)
+            let client = FileDescriptor(number)
             _ = fcntl(number, F_SETFL, O_NONBLOCK)
             guard let server = try? NetworkSocket.open(server, port, SOCK_STREAM, .connect) else { return }
-            queries.append(Query(requester: .connection(requester), server: server, end: now + Self.queryTimeout))
+            queries.append(Query(client: .connection(client), server: server, end: now + Self.queryTimeout))
         }
     }
 }

@@ -112,7 +112,7 @@ final class CacheMounts: Sendable {
         self.state = Mutex(state)
     }
 
-    func keep(by synchronizer: any CacheMountSynchronizer) { storedSynchronizer.withLock { $0 = synchronizer } }
+    func setSynchronizer(_ synchronizer: any CacheMountSynchronizer) { storedSynchronizer.withLock { $0 = synchronizer } }
 
     func directory(at path: String) -> CacheMountDirectory {
         CacheMountDirectory(root: root, name: String(path.dropFirst(root.count + 1)))
@@ -277,7 +277,7 @@ extension CacheMounts {
     func path(of name: String) -> String { "\(root)/\(name)" }
 
     /// Returns the names of the existing directories, and whether each is in use.
-    func kept() -> [(name: String, isInUse: Bool)] {
+    func existingDirectories() -> [(name: String, isInUse: Bool)] {
         let names = (DirectoryListing.names(root) ?? []).filter {
             !$0.hasPrefix(Self.unfinishedPrefix) && !$0.hasPrefix(Self.retiredPrefix)
         }

@@ -32,7 +32,7 @@ extension ContainerExecutor {
     }
 
     package func cacheMounts() -> [CacheMount] {
-        caches.kept().map {
+        caches.existingDirectories().map {
             CacheMount(name: $0.name, directory: PersistentDirectory(path: caches.path(of: $0.name)), isInUse: $0.isInUse)
         }
     }
@@ -42,14 +42,14 @@ extension ContainerExecutor {
 
     /// Installs a synchronizer that sees every use of a cache mount; must be called before the first step.
     package func synchronizeCacheMounts<Synchronizer: CacheMountSynchronizer>(by make: (CacheMountStore) -> Synchronizer) -> Synchronizer {
-        let directories = caches.kept().map { caches.directory(at: caches.path(of: $0.name)) }
+        let directories = caches.existingDirectories().map { caches.directory(at: caches.path(of: $0.name)) }
         let store = CacheMountStore(directories: directories) { [weak caches] key, reset in
             guard let caches else { throw CancellationError() }
             let lease = try await caches.acquire(key, .shared, resetFor: reset)
             return (caches.directory(at: lease.path), { caches.release(lease) })
         }
         let synchronizer = make(store)
-        caches.keep(by: synchronizer)
+        caches.setSynchronizer(synchronizer)
         return synchronizer
     }
 
