@@ -1,10 +1,10 @@
 package import Cluster
 package import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 package import Interfaces
 package import OCI
 package import Scheduler
-internal import Worker
+package import Worker
 
 /// The part of running a step that touches the machine: `WorkerStepRunner`, or a simulated machine.
 ///
