@@ -5,13 +5,13 @@ internal import Processes
 internal import Sockets
 internal import Tasks
 
-/// Passes questions for names on to a resolver that only the node reaches, such as systemd-resolved at 127.0.0.53.
+/// Forwards DNS queries to a resolver that only the node can reach, such as systemd-resolved at 127.0.0.53.
 ///
-/// The node's resolver knows more than the servers behind it: which of them a VPN wants to be asked for which names.
+/// Querying the upstream servers directly would bypass split DNS, such as that of a VPN.
 final class DNSForwarder: Sendable {
     private static let port = "53"
 
-    /// Where it answers, over UDP and TCP.
+    /// The address at which it listens, over UDP and TCP.
     let address: String
     private let signal: CancellationSignal
     private let thread: BlockingThread.Pending<Void>
@@ -35,23 +35,23 @@ final class DNSForwarder: Sendable {
         thread.wait()
     }
 
-    /// The questions under way; lives on the relay's thread.
+    /// The queries in flight; used only on the forwarder's thread.
     private struct Exchange {
-        /// Who asks: by a datagram from an address, or by a connection.
-        enum Requester {
+        /// The sender of a query: a UDP address or a TCP connection.
+        enum Client {
             case address(sockaddr_in)
             case connection(FileDescriptor)
         }
 
         struct Query {
-            var requester: Requester
+            var client: Client
             var server: FileDescriptor
             var end: ContinuousClock.Instant
         }
 
-        /// More questions at once than that push the oldest out.
+        /// The maximum number of queries in flight; beyond it, the oldest is dropped.
         private static let queriesMax = 256
-        /// Longer than a client waits (RES_TIMEOUT, 5 s).
+        /// Longer than a client's timeout (RES_TIMEOUT, 5 s).
         private static let queryTimeout = Duration.seconds(10)
         private static let messageBytesMax = 65_537
 
@@ -66,7 +66,7 @@ final class DNSForwarder: Sendable {
                 var sources = [signal.descriptor, datagrams.number, connections.number]
                 for query in queries {
                     sources.append(query.server.number)
-                    if case .connection(let socket) = query.requester { sources.append(socket.number) }
+                    if case .connection(let socket) = query.client { sources.append(socket.number) }
                 }
                 var requests = sources.map { pollfd(fd: $0, events: Int16(POLLIN), revents: 0) }
                 if poll(&requests, nfds_t(requests.count), queries.isEmpty ? -1 : 1_000) < 0 { continue }
@@ -80,21 +80,21 @@ final class DNSForwarder: Sendable {
             }
         }
 
-        /// Passes on what has come for a question; false when it is over.
+        /// Forwards the available data of a query; returns false when the query has finished.
         private mutating func isOpen(_ query: Query, _ ready: Set<Int32>) -> Bool {
-            switch query.requester {
-            case .address(var requester):
+            switch query.client {
+            case .address(var client):
                 guard ready.contains(query.server.number) else { return true }
                 let count = recv(query.server.number, &buffer, buffer.count, 0)
                 guard count > 0 else { return false }
-                _ = withUnsafePointer(to: &requester) { pointer in
+                _ = withUnsafePointer(to: &client) { pointer in
                     pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
                         sendto(datagrams.number, buffer, count, 0, $0, socklen_t(MemoryLayout<sockaddr_in>.size))
                     }
                 }
                 return false
-            case .connection(let requester):
-                for (from, to) in [(requester, query.server), (query.server, requester)]
+            case .connection(let client):
+                for (from, to) in [(client, query.server), (query.server, client)]
                 where ready.contains(from.number) {
                     let count = recv(from.number, &buffer, buffer.count, 0)
                     guard count > 0, send(to.number, buffer, count, Int32(MSG_NOSIGNAL)) == count else {
@@ -106,9 +106,9 @@ final class DNSForwarder: Sendable {
         }
 
         private mutating func takeDatagram(_ now: ContinuousClock.Instant) {
-            var requester = sockaddr_in()
+            var client = sockaddr_in()
             var length = socklen_t(MemoryLayout<sockaddr_in>.size)
-            let count = withUnsafeMutablePointer(to: &requester) { pointer in
+            let count = withUnsafeMutablePointer(to: &client) { pointer in
                 pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
                     recvfrom(datagrams.number, &buffer, buffer.count, 0, $0, &length)
                 }
@@ -116,15 +116,15 @@ final class DNSForwarder: Sendable {
             guard count > 0, let server = try? NetworkSocket.open(server, port, SOCK_DGRAM, .connect),
                 send(server.number, buffer, count, 0) == count
             else { return }
-            queries.append(Query(requester: .address(requester), server: server, end: now + Self.queryTimeout))
+            queries.append(Query(client: .address(client), server: server, end: now + Self.queryTimeout))
         }
 
         private mutating func takeConnection(_ now: ContinuousClock.Instant) {
             guard let number = try? acceptSocket(on: connections.number) else { return }
-            let requester = FileDescriptor(number)
+            let client = FileDescriptor(number)
             _ = fcntl(number, F_SETFL, O_NONBLOCK)
             guard let server = try? NetworkSocket.open(server, port, SOCK_STREAM, .connect) else { return }
-            queries.append(Query(requester: .connection(requester), server: server, end: now + Self.queryTimeout))
+            queries.append(Query(client: .connection(client), server: server, end: now + Self.queryTimeout))
         }
     }
 }
