@@ -136,7 +136,7 @@ struct PullingTests {
             (runner.fetcher, runner.prefetcher) = (fetcher, prefetcher)
             let executor = Executor(
                 runner: runner, layers: known.layers, records: known.records, slots: known.slots,
-                claimServer: node.executing.board, dialer: dialer, clock: known.clock, counters: known.counters,
+                claimServer: node.executing.claimServer, dialer: dialer, clock: known.clock, counters: known.counters,
                 jobs: known.jobs, logger: known.logger)
             let outcome = try await withTimeout(TestCluster.timeout, orThrow: PeerCallError.ended) {
                 try await executor.execute(
@@ -167,7 +167,7 @@ struct PullingTests {
             }
             #expect(moved.pulled == 300_000 && moved.prefetched == 300_000, "\(moved)")
             #expect(moved.served == [holder.selfID: 300_000])
-            #expect(prefetcher.claim(chain) == TransferredBytes())
+            #expect(prefetcher.takeStats(chain) == TransferredBytes())
         }
     }
 

@@ -99,10 +99,10 @@ final class SimulatedSlots {
 
     private func scoutLater() {
         isScouting = !movable.isEmpty
-        if isScouting { node.after(RebalancePolicy.interval) { [self] in scout(.due(movable, peers: node.known)) } }
+        if isScouting { node.after(RebalancePolicy.interval) { [self] in rebalancer(.due(movable, peers: node.known)) } }
     }
 
-    private func scout(_ event: RebalancePolicy.Event) {
+    private func rebalancer(_ event: RebalancePolicy.Event) {
         for effect in rebalancer.handle(event, at: world.now) {
             switch effect {
             case .requeue(let number, let free):
@@ -111,7 +111,7 @@ final class SimulatedSlots {
                 node.executor.end(run, .requeued(for: free))
             case .ask(let query):
                 return node.offers(query, isWaiting: true, within: RebalancePolicy.queryTimeout) {
-                    self.scout(.offered($0))
+                    self.rebalancer(.offered($0))
                 }
             }
         }
