@@ -228,18 +228,18 @@ struct LoneNode: ClusterView {
     func report(ofBuild reference: String?) async -> BuildReport? { nil }
     func setDraining(node: String, _ draining: Bool) async throws { throw BuildError("no member is named \(node)") }
     func drain(
-        node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainProgress) async throws -> Void
+        node: String?, within timeout: Duration?, onProgress: @escaping @Sendable (DrainProgress) async throws -> Void
     ) async throws {}
     func leave() async {}
     func diagnose() async -> [Finding] { [] }
     func usage(
         _ request: UsageRequest, at nodes: [String],
-        tell: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
+        onEvent: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
     ) async throws {
         guard nodes.isEmpty || nodes == ["n1"] else { throw BuildError("no member is called \(nodes)") }
-        try await tell("n1", .record(CacheUsage(id: "\(request)", kind: "regular", size: 10, created: 0)))
-        try await tell("n1", .done(DiskBytes(free: 1, total: 2)))
-        try await tell("n2", .failed("it said nothing"))
-        try await tell("n3", .absent("it is dead"))
+        try await onEvent("n1", .record(CacheUsage(id: "\(request)", kind: "regular", size: 10, created: 0)))
+        try await onEvent("n1", .done(DiskBytes(free: 1, total: 2)))
+        try await onEvent("n2", .failed("it said nothing"))
+        try await onEvent("n3", .absent("it is dead"))
     }
 }

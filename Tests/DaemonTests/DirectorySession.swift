@@ -24,7 +24,7 @@ final class DirectorySession: ClientSession {
     private let policy: Policy?
     private let log = Mutex<[Sync]>([])
 
-    typealias Policy = @Sendable (Pb_SourceOp, ResolvedSource?) async throws -> PolicyAnswer
+    typealias Policy = @Sendable (Pb_SourceOp, ResolvedSource?) async throws -> PolicyDecision
 
     /// All syncs so far, in their order.
     var syncs: [Sync] { log.withLock { $0 } }
@@ -47,7 +47,7 @@ final class DirectorySession: ClientSession {
     func hasSSHAgent(_ id: String) async throws -> Bool { false }
     func checkPolicy(
         of source: Pb_SourceOp, platform: Platform?, known: ResolvedSource?
-    ) async throws -> PolicyAnswer {
+    ) async throws -> PolicyDecision {
         guard let policy else { throw NotServed() }
         return try await policy(source, known)
     }

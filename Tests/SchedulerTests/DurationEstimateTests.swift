@@ -56,7 +56,7 @@ import Testing
                 let offers = ((query.includesCoordinator ? [own] : []) + query.peers).map { peer in
                     var offer = Candidate(peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0, isRebalancing: true)
                     // The first step waits as long here as anywhere.
-                    let behind: Double = 99 - (query.step?.estimate?.chainSeconds ?? 99)
+                    let behind: Double = 99 - (query.estimate?.chainSeconds ?? 99)
                     offer.waitSeconds = peer == own ? 10 + 10 * behind : takers.contains(peer) ? 9 : 10
                     return offer
                 }

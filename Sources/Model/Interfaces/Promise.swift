@@ -11,15 +11,19 @@ package final class Promise<Value: Sendable>: Sendable {
 
     package init() {}
 
-    /// Sets the value; false when it was settled before, which then stands.
+    /// Sets the value.
+    ///
+    /// Returns false and changes nothing if the promise is already settled.
     @discardableResult
     package func fulfil(_ value: Value) -> Bool { settle(.success(value)) }
 
-    /// Makes every wait fail; false when it was settled before.
+    /// Makes every wait fail.
+    ///
+    /// Returns false and changes nothing if the promise is already settled.
     @discardableResult
     package func fail(_ error: any Error) -> Bool { settle(.failure(error)) }
 
-    /// What it was settled with; nil while it is pending.
+    /// The result; nil while the promise is pending.
     package var outcome: Result<Value, any Error>? {
         state.withLock { state in
             guard case .settled(let result) = state else { return nil }
@@ -29,7 +33,7 @@ package final class Promise<Value: Sendable>: Sendable {
 
     /// Waits for the value.
     ///
-    /// Throws what the promise failed with, or `CancellationError`.
+    /// Throws the promise's error, or `CancellationError`.
     package var value: Value {
         get async throws {
             let id = state.withLock { state -> UInt64 in

@@ -62,8 +62,10 @@ package struct OfferQuery: Hashable, Sendable {
     package var layers: [LayerDescriptor]
     /// The number of leading layers that form the segment's primary input.
     package var primary: Int
-    /// See `PlacementRequest.step`.
+    /// See `PlacementRequest.step`; nil for a rebalancer's query, which is not offered a spare slot.
     package var step: SlotRequest?
+    /// If set, offers include the expected wait for a slot.
+    package var estimate: DurationEstimate?
 }
 
 /// Chooses nodes for a coordinator's segments.

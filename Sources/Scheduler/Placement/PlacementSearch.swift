@@ -124,7 +124,7 @@ struct PlacementSearch: Sendable {
         }
         let query = OfferQuery(
             includesCoordinator: group.contains(coordinator), peers: best, layers: layers,
-            primary: assignment.inputs.first?.chain.layers.count ?? 0, step: step)
+            primary: assignment.inputs.first?.chain.layers.count ?? 0, step: step, estimate: step?.estimate)
         fallbackNode = fallbackNode ?? query.peers.first
         queried = Set(query.peers + (query.includesCoordinator ? [coordinator] : []))
         return .ask(query)

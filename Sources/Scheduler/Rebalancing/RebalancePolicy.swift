@@ -180,7 +180,7 @@ package struct RebalancePolicy: Sendable {
         guard let (step, queried) = compared else { return [] }
         let query = OfferQuery(
             includesCoordinator: true, peers: queried.map(\.peer), layers: step.layers, primary: 0,
-            step: SlotRequest(build: "", estimate: step.estimate))
+            estimate: step.estimate)
         return [.ask(query)]
     }
 

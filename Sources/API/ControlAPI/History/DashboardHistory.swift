@@ -6,7 +6,7 @@ internal import CacheMiss
 internal import Synchronization
 
 /// Reads the history for the live page.
-struct DashboardHistory: RecordedBuilds {
+struct DashboardHistory: DashboardHistoryReader {
     /// In a record's `exporterResponse`: the digest of the blob with the build's lines.
     static let timelineKey = "peerbuild.story"
     /// Builds that the page lists.

@@ -28,7 +28,7 @@ package final class APIServer: Sendable {
     package let addresses: [APIAddress]
 
     /// The builds of all nodes, for the live page.
-    package let records: any RecordedBuilds
+    package let records: any DashboardHistoryReader
 
     private let sockets: [ListeningSocket]
     private let servers: [GRPCServer<HTTP2ServerTransport>]

@@ -67,7 +67,7 @@ final class MissingSession: ClientSession {
 
     func checkPolicy(
         of source: Pb_SourceOp, platform: Platform?, known: ResolvedSource?
-    ) async throws -> PolicyAnswer { throw error }
+    ) async throws -> PolicyDecision { throw error }
 
     func contentStore(_ store: String) -> any SessionContentStore { MissingStore(error: error) }
 

@@ -158,7 +158,7 @@ extension TunneledSession {
 
     func checkPolicy(
         of source: Pb_SourceOp, platform: Platform?, known: ResolvedSource?
-    ) async throws -> PolicyAnswer {
+    ) async throws -> PolicyDecision {
         let request = Request.with {
             if let platform { $0.platform = WorkerMessage.platform(platform) }
             $0.source = known.map(SourceMetaMessage.response) ?? .with { $0.source = source }
@@ -178,7 +178,7 @@ extension TunneledSession {
         return try Self.translated(answer)
     }
 
-    private static func translated(_ answer: Answer) throws -> PolicyAnswer {
+    private static func translated(_ answer: Answer) throws -> PolicyDecision {
         switch answer.result {
         case .request(let request):
             return .ask(try SourceMetaMessage.query(request))

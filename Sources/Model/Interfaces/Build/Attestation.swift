@@ -1,37 +1,43 @@
 package import OCI
 
-/// What somebody states about a platform's tree, such as its provenance or its SBOM; exported beside the tree.
+/// A statement about one platform's result, such as its provenance or SBOM.
+///
+/// It is exported with the result.
 package struct Attestation: Sendable {
-    /// How its contents are to be read.
+    /// The format of the contents.
     package enum Kind: Sendable, Hashable {
         /// `contents` is the predicate of one in-toto statement.
         case inToto
-        /// `path` is a directory of whole in-toto statements, one a file.
+        /// `path` is a directory with one complete in-toto statement per file.
         case bundle
     }
 
-    /// Where its bytes are.
+    /// The location of the contents.
     package enum Contents: Sendable {
         case bytes([UInt8])
-        /// In the tree of a reference, which need not be evaluated yet, at `path`.
+        /// At `path` in the snapshot of a reference, which may not be evaluated yet.
         case tree(BuildReference)
     }
 
-    /// What a statement is about.
+    /// The subject of a statement.
     package enum Subject: Sendable, Hashable {
-        /// The exported image or files themselves; a name is given beside theirs.
+        /// The exported image or files, with an additional name.
         case exported(name: String)
-        /// Digests in hexadecimal digits by the name of their algorithm, such as `sha256`.
+        /// Hexadecimal digests by algorithm, such as `sha256`.
         case named(String, digests: [String: String])
     }
 
     package var kind: Kind
-    /// In-toto's name of the predicate's form; of a bundle: what all its statements have to have, unless empty.
+    /// The in-toto predicate type.
+    ///
+    /// For a bundle, the type that all statements must have, unless it is empty.
     package var predicateType: String
     package var contents: Contents
-    /// The path in the tree; its last component names the file in directories and archives, as `provenance.json`.
+    /// The path in the snapshot.
+    ///
+    /// Its last component, such as `provenance.json`, names the file in local and tar exports.
     package var path: String
-    /// None mean the exported image or files.
+    /// Empty means the exported image or files.
     package var subjects: [Subject]
     /// Keys of BuildKit's attestation metadata: `reason`, `inline-only`, `sbom-core`.
     package var metadata: [String: [UInt8]]
@@ -48,13 +54,13 @@ package struct Attestation: Sendable {
         self.metadata = metadata
     }
 
-    /// Whether it belongs only in images that are stored or pushed, not in files that go to the client.
+    /// Whether it is included only in stored or pushed images, and not in files sent to the client.
     package var isInlineOnly: Bool { metadata["inline-only"] == Array("true".utf8) }
 }
 
-/// The documents by which a client checks what is attested about an image: index, attestations, signature.
+/// The documents that a client needs to verify an image's attestations: index, attestation manifest and signature.
 package struct AttestationChain: Sendable {
-    /// One document, byte for byte.
+    /// One document with its exact bytes.
     package struct Blob: Sendable {
         package var descriptor: Descriptor
         package var bytes: [UInt8]
@@ -67,11 +73,13 @@ package struct AttestationChain: Sendable {
 
     /// The image's index.
     package var root: Digest
-    /// The manifest for the platform; it is not among the blobs, as its digest is enough.
+    /// The platform's manifest.
+    ///
+    /// It is not among the blobs, because its digest is sufficient.
     package var image: Digest
-    /// Nil when nothing is attested.
+    /// The attestation manifest; nil if there is none.
     package var attestations: Digest?
-    /// What signs the attestations, if anything does.
+    /// The manifest of the attestations' signature; nil if they are unsigned.
     package var signature: Digest?
     package var blobs: [Blob] = []
 

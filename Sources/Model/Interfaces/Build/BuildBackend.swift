@@ -3,24 +3,29 @@ package import LLB
 package import OCI
 package import SourcePolicies
 
-/// What the client API needs of a node to run builds of BuildKit's clients.
+/// Runs builds for the client API.
 ///
-/// `BuildKitAPI` calls it; `BuildController` implements it.
+/// ControlAPI calls it; `BuildController` implements it.
 package protocol BuildBackend: Sendable {
     /// This node as a BuildKit worker.
     var worker: WorkerDescription { get }
-    /// Registers a build under its client-chosen reference, before anything else of it happens.
+    /// Registers a build under the reference that its client chose.
+    ///
+    /// Nothing runs yet.
     func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle
 }
 
-/// A build under way, from `Control.Solve` to its answer.
+/// A running build, from the `Control.Solve` request to its response.
 package protocol BuildHandle: AnyObject, Sendable {
-    /// From now on the build takes results from these caches, too.
+    /// Adds remote caches that the build imports from now on.
     func read(_ caches: [CacheOption]) async throws
-    /// Loads a definition lazily: nothing runs. Its sources are what the build's policies and `policies` make of them.
+    /// Loads a definition without running it.
+    ///
+    /// The build's source policies and `policies` are applied to its sources.
     func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference
-    /// Runs a frontend to its end; the graph that comes of it stays lazy. `session` may be nil for builds without local
-    /// files.
+    /// Runs a frontend to completion.
+    ///
+    /// The resulting graph is not evaluated.
     func runFrontend(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
     ) async throws -> BuildResult
@@ -31,41 +36,55 @@ package protocol BuildHandle: AnyObject, Sendable {
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition],
         _ body: () async throws -> BuildResult
     ) async throws -> BuildResult
-    /// Executes what the reference needs.
+    /// Executes the steps that the reference needs.
     func evaluate(_ reference: BuildReference) async throws
-    /// Reads a file of the reference's tree; `range` is in bytes.
+    /// Reads a file of the reference's snapshot; `range` is in bytes.
     func readFile(_ reference: BuildReference, path: String, range: Range<Int64>?) async throws -> [UInt8]
     func stat(_ reference: BuildReference, path: String) async throws -> FileStat
-    /// Entries of a directory, sorted by name.
+    /// Lists a directory, sorted by name.
     func readDirectory(_ reference: BuildReference, path: String, pattern: String?) async throws -> [FileStat]
-    /// Resolves a source, as policies leave it, to what it is now: images to digest and config, git refs to a commit.
+    /// Applies the source policies and resolves the source: an image to its digest and config, a git ref to a commit.
     func resolveSource(_ query: SourceQuery, policies: [SourcePolicy]) async throws -> ResolvedSource
-    /// Makes a container over results of the build, running what they need; the build's end releases it at the latest.
+    /// Creates a container that mounts results of the build, which are evaluated first.
+    ///
+    /// The end of the build releases it at the latest.
     func newContainer(_ request: ContainerRequest) async throws -> any BuildContainer
     /// Evaluates the result, runs the exporters and returns the exporter response. Ends `events`.
     func run(exporting result: BuildResult) async throws -> [String: String]
-    /// Runs a part of the build, or waits for its client; when the node stops builds it ends with the reason.
+    /// Runs `body`, and fails with the node's reason if the node stops the build in the meantime.
     func untilStopped<Value: Sendable>(_ body: @escaping @Sendable () async throws -> Value) async throws -> Value
-    /// Ends the build with an error of the client or of the build; running steps are cancelled. Ends `events`.
+    /// Ends the build with an error and cancels its running steps.
+    ///
+    /// Ends `events`.
     func abandon(reason: String) async
-    /// Ends the build at this node; its running steps go on for a while, so that its next home can join them.
+    /// Ends the build on this node.
+    ///
+    /// Its steps keep running for a grace period, so that the next coordinator can join them.
     func handOver() async
-    /// Everything that happens, from the beginning; may be asked for by several clients, also after the end.
+    /// Streams all events from the start of the build.
+    ///
+    /// Several clients may call it, also after the build has ended.
     func events() -> AsyncStream<BuildEvent>
     /// Adds a warning to a vertex.
     func warn(_ warning: BuildWarning) async
-    /// What each exporter that is done answered, by its place in the request; `run` gives them as one.
+    /// The responses of the finished exporters, by their index in the request.
+    ///
+    /// `run` returns them merged.
     var exportResponses: [Int: [String: String]] { get }
-    /// The provenance of each platform's tree, for the build's record; keyed by platform id, empty for a single tree.
+    /// Returns each platform's provenance for the history record, by platform id.
+    ///
+    /// The id of a single-platform result is empty.
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement]
-    /// The build and its steps in the lines of `LiveCluster`, for its record; nil when the live page does not show it.
+    /// The build and its steps in the line format of `DashboardStream`; nil if the dashboard does not show the build.
     var timelineText: [UInt8]? { get }
-    /// What counted for the keys of its steps, once, after its end; nil when that is nothing or too much.
+    /// Returns the inputs of the steps' cache keys, once, after the build has ended.
+    ///
+    /// Nil if there are none or too many.
     func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs?
 }
 
 
-/// An in-toto predicate that a build's record refers to.
+/// An in-toto predicate that a history record refers to.
 package struct RecordedStatement: Sendable, Hashable {
     /// Such as `https://slsa.dev/provenance/v1`.
     package var predicateType: String
@@ -79,40 +98,42 @@ package struct RecordedStatement: Sendable, Hashable {
 }
 
 extension BuildHandle {
-    /// Loads a definition for which only the build's own policies hold.
+    /// Loads a definition with only the build's own source policies.
     package func load(_ definition: Pb_Definition) async throws -> BuildReference {
         try await load(definition, policies: [])
     }
 }
 
-/// `Control.Solve` without its wire form.
+/// A decoded `Control.Solve` request.
 package struct BuildRequest: Sendable {
     package var identity: BuildIdentity
-    /// The client's session; waits for it are the API's business, so this is nil only for builds that named none.
+    /// The client's session; nil only if the request names none.
+    ///
+    /// The API has already waited for it to open.
     package var session: (any ClientSession)?
-    /// Finds other sessions of this node: a graph may read directories of the client that made a part of it.
+    /// Finds other sessions on this node, because a graph may read directories of the client that produced part of it.
     package var findSession: SessionFinder = { _ in nil }
-    /// What is to make the graph; empty when the client does it, or sent it.
+    /// The frontend that produces the graph; empty if the client sends the graph or drives the gateway.
     package var frontend = ""
     package var attributes: [String: String] = [:]
-    /// Graphs that the client gives to frontends, by name.
+    /// Named input graphs for the frontend.
     package var inputs: [String: Pb_Definition] = [:]
     package var exporters: [ExporterRequest] = []
-    /// Whether the session is asked for more exporters, and told what came of all.
+    /// Whether the session chooses additional exporters and receives the exporter response.
     package var usesSessionExporter = false
-    /// Rules for all sources of the build.
+    /// Policies for all sources of the build.
     package var sourcePolicies: [SourcePolicy] = []
-    /// The session whose client decides about each source; empty for none.
+    /// The id of the session that serves source policy decisions; empty for none.
     package var policySession = ""
     package var cacheImports: [CacheOption] = []
     package var cacheExports: [CacheOption] = []
-    /// Probes of a client: not worth a line in history.
+    /// Whether it is a client's probe, which the history does not record.
     package var isInternal = false
     package var compatibility = CompatibilityVersion.current
-    /// Whether the build may outlive this node, and how.
+    /// The client's support for failover.
     package var client = ClientTraits()
 
-    /// Gives the session of an id; nil when there is none and none comes soon.
+    /// Returns the session with an id; nil if it does not open within a short timeout.
     package typealias SessionFinder = @Sendable (_ id: String) async throws -> (any ClientSession)?
 
     package init(_ identity: BuildIdentity, session: (any ClientSession)? = nil) {
@@ -160,11 +181,13 @@ package struct CacheOption: Sendable, Hashable {
     }
 }
 
-/// A handle on one output of a lazy graph; `isScratch` references hold nothing.
+/// A handle on one output of a lazily evaluated graph.
+///
+/// A scratch reference is empty.
 package struct BuildReference: Sendable, Hashable {
     /// Unique in its build; empty for scratch.
     package var id: String
-    /// The definition that makes it, with metadata and source map.
+    /// The definition that produces it, with metadata and source map.
     package var definition: Pb_Definition
 
     package init(id: String, definition: Pb_Definition) {
@@ -176,12 +199,12 @@ package struct BuildReference: Sendable, Hashable {
     package var isScratch: Bool { id.isEmpty }
 }
 
-/// What a frontend or client made: one reference, or one a platform, with metadata.
+/// The result of a frontend or client: one reference, or one per platform, with metadata.
 package struct BuildResult: Sendable {
     package var references: References
     /// Keys of BuildKit's result metadata, such as `containerimage.config`.
     package var metadata: [String: [UInt8]]
-    /// What is stated about each platform's tree, by platform id, in the order in which it is exported.
+    /// The attestations by platform id, in export order.
     package var attestations: [String: [Attestation]] = [:]
 
     package enum References: Sendable {
@@ -192,7 +215,7 @@ package struct BuildResult: Sendable {
         case platforms([String: BuildReference])
     }
 
-    /// Its references in a stable order, those of attestations last.
+    /// All references in a stable order, those of attestations last.
     package var allReferences: [BuildReference] {
         let trees: [BuildReference] =
             switch references {
@@ -203,14 +226,14 @@ package struct BuildResult: Sendable {
         return trees + attestationReferences
     }
 
-    /// Where its attestations are read.
+    /// The references that hold attestations.
     package var attestationReferences: [BuildReference] {
         attestations.sorted { $0.key < $1.key }.flatMap(\.value).compactMap {
             if case .tree(let reference) = $0.contents { reference } else { nil }
         }
     }
 
-    /// Whether it has a tree for each platform, if only one.
+    /// Whether it has a reference per platform, even if there is only one platform.
     package var isMultiPlatform: Bool {
         if case .platforms = references { true } else { false }
     }
@@ -221,18 +244,18 @@ package struct BuildResult: Sendable {
     }
 }
 
-/// What is asked about a source that is not read yet.
+/// A request for the metadata of a source.
 package struct SourceQuery: Sendable {
     package var source: Pb_SourceOp
-    /// Nil for the node's own.
+    /// Nil for the node's platform.
     package var platform: Platform?
-    /// `default`, `pull` or `local`; empty for the source's own.
+    /// `default`, `pull` or `local`; empty for the source's own mode.
     package var resolveMode = ""
-    /// Whether an image's config is wanted beside its digest.
+    /// Whether to return an image's config in addition to its digest.
     package var needsConfig = true
-    /// Which types of statements are wanted with an image's attestations; nil when those are not.
+    /// The predicate types to return with an image's attestation chain; nil if no chain is requested.
     package var attestedTypes: Set<String>?
-    /// How the file of an HTTP source is to be hashed, for whoever checks a signature of it.
+    /// The hash to compute of an HTTP source, for a caller that verifies its signature.
     package var hashRequest: SuffixedHash.Request?
 
     package init(_ source: Pb_SourceOp, platform: Platform? = nil) {
@@ -246,28 +269,28 @@ package struct ResolvedSource: Sendable {
     package var source: Pb_SourceOp
     package var digest: Digest?
     package var config: [UInt8]
-    /// Of an HTTP source: the name of its file.
+    /// The file name of an HTTP source.
     package var filename = ""
-    /// When an HTTP source was changed, as its server says, or a commit was made; in seconds since 1970.
+    /// The modification time of an HTTP source, or the time of a commit, in seconds since 1970.
     package var modified: Int64?
-    /// Of an HTTP source, if it was asked for.
+    /// The requested hash of an HTTP source.
     package var hash: SuffixedHash?
-    /// Of a git source: what its ref means.
+    /// The resolved ref of a git source.
     package var commit: Commit?
-    /// Of an image, if they were asked for.
+    /// The attestation chain of an image, if requested.
     package var attestations: AttestationChain?
-    /// Why the source may be another one by now; nil as a rule.
+    /// Set if the resolution may be stale, with the reason.
     package var warning: String?
 
-    /// What a git ref means, by the names of its objects.
+    /// The objects that a git ref resolves to.
     package struct Commit: Sendable, Hashable {
-        /// The whole name of the ref, such as `refs/tags/v1`.
+        /// The full name of the ref, such as `refs/tags/v1`.
         package var ref: String
-        /// What it points at: a commit, or an annotated tag.
+        /// The commit or annotated tag that the ref points to.
         package var object: String
         /// The commit of an annotated tag; nil for a commit.
         package var commit: String?
-        /// The bytes of the commit and of the annotated tag, if they were asked for.
+        /// The bytes of the commit and of the annotated tag, if requested.
         package var commitObject: [UInt8] = []
         package var tagObject: [UInt8] = []
 
@@ -306,18 +329,18 @@ package struct FileStat: Sendable, Hashable {
     }
 }
 
-/// A node in BuildKit's words.
+/// A node as a BuildKit worker record describes it.
 package struct WorkerDescription: Sendable {
     package var id: String
     package var labels: [String: String]
-    /// The first one is what builds are made for unless they say otherwise.
+    /// The first one is the default platform of builds.
     package var platforms: [Platform]
     package var version: String
-    /// Of the built-in Dockerfile frontend; empty when there is none.
+    /// The version of the built-in Dockerfile frontend; empty if there is none.
     package var dockerfileVersion = ""
-    /// What steps may ask for by name.
+    /// The devices that steps may request.
     package var devices: [Device] = []
-    /// What it removes by itself, in the order in which it does.
+    /// The garbage collection policies, in the order in which they apply.
     package var gcPolicies: [GCPolicy] = []
 
     /// A device of the Container Device Interface.
@@ -325,7 +348,7 @@ package struct WorkerDescription: Sendable {
         /// `VENDOR/CLASS=NAME`.
         package var name: String
         package var annotations: [String: String]
-        /// Whether builds may use it without asking for that.
+        /// Whether builds may use it without the `device` entitlement.
         package var isAllowed: Bool
 
         package init(name: String, annotations: [String: String] = [:], isAllowed: Bool = false) {

@@ -1,41 +1,49 @@
 package import LLB
 
-/// A container that a client starts processes in by hand, over results of its build.
+/// A gateway container, in which a client starts processes on results of its build.
 ///
-/// Its first process is the container's own: all others end with it.
+/// All processes end when the first one does.
 package protocol BuildContainer: AnyObject, Sendable {
-    /// Starts a process; one that can't start says so by its end.
+    /// Starts a process.
+    ///
+    /// If it cannot start, `ContainerProcess.end` reports that.
     func start(_ request: ProcessRequest) async throws -> any ContainerProcess
-    /// Reads a file of a mount, which is named by its place in the container's request.
+    /// Reads a file of the mount at `index` in the container's request.
     func readFile(_ path: String, ofMount index: Int, range: Range<Int64>?) async throws -> [UInt8]
     func stat(_ path: String, ofMount index: Int) async throws -> FileStat
-    /// Entries of a directory of a mount, sorted by name.
+    /// Lists a directory of a mount, sorted by name.
     func readDirectory(_ path: String, ofMount index: Int, pattern: String?) async throws -> [FileStat]
-    /// Kills what still runs and removes everything; again does nothing.
+    /// Kills the remaining processes and removes the container.
     ///
-    /// - Throws: `BuildError` when a process failed before, or was killed now.
+    /// Further calls do nothing.
+    ///
+    /// - Throws: `BuildError` if a process had failed, or was killed by this call.
     func release() async throws
 }
 
-/// A process in a container, from its start to its end.
+/// A process in a gateway container.
 package protocol ContainerProcess: AnyObject, Sendable {
-    /// The next bytes that it wrote, waiting for them; nil once it has ended and everything was read.
+    /// Waits for the next output; nil once the process has ended and all output was read.
     func nextOutput() async -> ProcessOutput?
-    /// How it ended, waiting for that; what it wrote may come after.
+    /// Waits for the process to end.
+    ///
+    /// Output may still follow.
     func end() async -> ProcessEnd
-    /// Gives it input, waiting while it takes none; after its end nothing happens.
+    /// Writes to standard input, waiting while its buffer is full.
+    ///
+    /// Does nothing after the process has ended.
     func write(_ bytes: [UInt8]) async
-    /// Says that no more input comes.
+    /// Closes standard input.
     func finishInput()
-    /// Changes the size of its terminal, if it has one.
+    /// Resizes the terminal, if there is one.
     func resize(rows: Int, columns: Int)
-    /// Sends a signal, by its Linux number, as soon as it runs.
+    /// Sends a signal, by its Linux number, as soon as the process runs.
     func signal(_ number: Int32)
 }
 
-/// What a client wants to run in a container of its own.
+/// A request for a gateway container.
 package struct ContainerRequest: Sendable {
-    /// One mount with the tree that it shows.
+    /// One mount with its content.
     package struct Mount: Sendable {
         package var mount: Pb_Mount
         package var tree: Tree
@@ -46,11 +54,11 @@ package struct ContainerRequest: Sendable {
         }
     }
 
-    /// What a client can mount of its build.
+    /// The content of a mount.
     package enum Tree: Sendable {
         case none
         case reference(BuildReference)
-        /// A tree that a failed step had or left behind, by the id in the failure's details.
+        /// An input or output of a failed step, by its id in the error details.
         case ofFailure(String)
     }
 
@@ -76,10 +84,12 @@ package struct ContainerRequest: Sendable {
 package struct ProcessRequest: Sendable {
     /// Arguments, environment, user and directory.
     package var meta: Pb_Meta
-    /// Which of the descriptors 0, 1 and 2 lead to the client; the others lead nowhere.
+    /// The descriptors among 0, 1 and 2 that are connected to the client.
     package var descriptors: Set<UInt32>
     package var hasTerminal: Bool
-    /// What the container's first process may do; all others are bound by it.
+    /// The security mode.
+    ///
+    /// That of the container's first process applies to all others.
     package var security: Pb_SecurityMode
     /// Secrets of the client that become environment variables.
     package var secrets: [Pb_SecretEnv]
@@ -96,7 +106,7 @@ package struct ProcessRequest: Sendable {
     }
 }
 
-/// A piece of what a process wrote: stream 1 is standard output or the terminal, 2 standard error.
+/// A chunk of process output: stream 1 is standard output or the terminal, 2 is standard error.
 package struct ProcessOutput: Hashable, Sendable {
     package var stream: Int
     package var bytes: [UInt8]
@@ -107,13 +117,13 @@ package struct ProcessOutput: Hashable, Sendable {
     }
 }
 
-/// How a process in a container ended.
+/// The way in which a process ended.
 package enum ProcessEnd: Hashable, Sendable {
-    /// With this code, or 128 + n by signal n.
+    /// The exit code, or 128 + n after signal n.
     case exited(Int32)
-    /// It never ran, for this reason.
+    /// The process could not start, for this reason.
     case notStarted(String)
-    /// The node killed its container, which exceeded the limit that the text names.
+    /// The node killed the container for exceeding the limit that the text names.
     case killed(String)
     /// The container was released while it ran.
     case released

@@ -1,7 +1,9 @@
 package import LLB
 package import OCI
 
-/// What clients are shown of a build; each value replaces what was said before about the same thing.
+/// A progress event for clients.
+///
+/// A vertex or status replaces the earlier one with the same id.
 package enum BuildEvent: Sendable {
     case vertex(VertexProgress)
     case status(VertexStatus)
@@ -9,13 +11,13 @@ package enum BuildEvent: Sendable {
     case warning(BuildWarning)
 }
 
-/// A vertex of the build, in the state that it has now.
+/// The current state of a vertex.
 package struct VertexProgress: Sendable, Hashable {
     package var digest: Digest
     package var inputs: [Digest]
     package var name: String
     package var isCached = false
-    /// Nanoseconds since 1970; nil until it happened.
+    /// Nanoseconds since 1970; nil until then.
     package var started: Int64?
     package var completed: Int64?
     /// Empty unless it failed.
@@ -31,7 +33,7 @@ package struct VertexProgress: Sendable, Hashable {
     }
 }
 
-/// Progress of one thing inside a vertex, such as a blob that is pulled.
+/// The progress of one item within a vertex, such as a blob download.
 package struct VertexStatus: Sendable, Hashable {
     /// The text that clients show; unique in its vertex.
     package var id: String
@@ -94,7 +96,7 @@ package struct BuildWarning: Sendable {
     }
 }
 
-/// Why a build failed, with what a client needs to show the place (BuildKit's error details).
+/// A build failure, with the data for BuildKit's error details.
 package struct BuildError: Error, Sendable, CustomStringConvertible {
     /// Go's text for a cancellation, by which BuildKit's clients recognise a cancelled step or build.
     package static let cancelledMessage = "context canceled"
@@ -104,7 +106,7 @@ package struct BuildError: Error, Sendable, CustomStringConvertible {
     package var vertex: Digest?
     /// Exit code of the process that failed, if one did.
     package var exitCode: Int32?
-    /// The places in source files that the failed vertex came from, the last one named first.
+    /// The source locations of the failed vertex, the innermost last.
     package var sources: [SourceLocation]
     /// True when the build was cancelled rather than failed.
     package var isCancelled = false
@@ -112,28 +114,31 @@ package struct BuildError: Error, Sendable, CustomStringConvertible {
     package var isCancelledByCommand = false
     /// Whether a path was not found in a result.
     package var isPathNotFound = false
-    /// The op of that vertex, for debuggers.
+    /// The operation of the failed vertex, for debuggers.
     package var step: FailedStep?
-    /// What the client asked of a frontend that it does not have; clients test for it and do without.
+    /// A requested feature that the frontend lacks.
+    ///
+    /// Clients detect this and fall back.
     package var missing: MissingFeature?
-    /// Why the client's own policy refused a source, in its words.
+    /// The messages with which the client's policy denied a source.
     package var denyMessages: [String] = []
 
     package enum MissingFeature: Sendable, Hashable {
         case subrequest(String)
         case frontendCapability(String)
-        /// A frontend that is no built-in one: an image, and the line that asked for it with its arguments, if one did.
+        /// A frontend image that is not built in, with the `# syntax=` line that requested it, if any.
         case frontendImage(String, line: String?)
     }
 
     package struct FailedStep: Sendable {
         package var operation: Pb_Op
-        /// The vertex's description, as its definition has it.
+        /// The vertex's description from its definition.
         package var description: [String: String]
         /// The input whose content could not be read, if that was the reason.
         package var unreadInput: Int?
-        /// The trees that the op was given, and those that it left behind: ids for mounts of containers, empty where there
-        /// is nothing to see.
+        /// Ids of the operation's input and output snapshots, for container mounts.
+        ///
+        /// An id is empty if there is no snapshot.
         package var inputIDs: [String] = []
         package var mountIDs: [String] = []
         /// The file action that failed.

@@ -1,22 +1,24 @@
-/// What `peerbuild build` tells a node about itself; other clients have none of these traits.
+/// The failover state that `peerbuild build` sends with `Solve`.
+///
+/// Other clients send none.
 package struct ClientTraits: Sendable, Hashable {
-    /// The header of `Solve` that has one word for each trait.
+    /// The request header, which has one value per trait.
     package static let header = "peerbuild-client"
 
-    /// It keeps the build's reference when it takes the build to another home.
+    /// Whether the client keeps the build's reference when it fails over.
     package var keepsReference = false
-    /// It knows another node, at which it goes on if this one dies.
+    /// Whether the client knows another node to fail over to.
     package var hasOtherNodes = false
-    /// The build has had another home.
+    /// Whether the build had another coordinator before.
     package var hasFailedOver = false
-    /// Its user learns the result only from the build's record.
+    /// Whether the user learns the result only from the history record.
     package var isDetached = false
-    /// How long the build has run at earlier coordinators.
+    /// The time that the build has run at earlier coordinators.
     package var elapsed = Duration.zero
     /// Attempts of the build's steps whose nodes crashed, as earlier coordinators reported them.
     package var crashes: [StepAttempt] = []
 
-    /// Reads the words of the header; unknown ones are of newer clients.
+    /// Parses the header's values and ignores unknown ones.
     package init(words: [String] = []) {
         keepsReference = words.contains("keeps-reference")
         hasOtherNodes = words.contains("has-other-nodes")

@@ -1,4 +1,4 @@
-/// The release of BuildKit whose defaults a build wants, so that its images stay as they were.
+/// The BuildKit release whose defaults a build uses, so that its image digests do not change.
 package enum CompatibilityVersion: Int, Sendable, CaseIterable {
     case release0_13 = 10
     case release0_15 = 20
@@ -6,9 +6,9 @@ package enum CompatibilityVersion: Int, Sendable, CaseIterable {
 
     package static let current = release0_31
 
-    /// Reads what a client asks for; 0 is the current one.
+    /// Parses a client's value; 0 means the current version.
     ///
-    /// - Throws: `BuildError` for a number that no release has.
+    /// - Throws: `BuildError` for an unknown version.
     package init(requested: Int64) throws(BuildError) {
         let known = Self.allCases.map(\.rawValue)
         guard requested != 0 else {
@@ -27,7 +27,7 @@ package enum CompatibilityVersion: Int, Sendable, CaseIterable {
         throw BuildError("unsupported compatibility-version \(requested) (supported: \(known))")
     }
 
-    /// Refuses exporters that ask for what the release did not have.
+    /// Rejects exporter options that the release did not support.
     package func check(_ exporters: [ExporterRequest]) throws(BuildError) {
         guard self == .release0_13 else { return }
         for exporter in exporters where Self.images.contains(exporter.type) {
@@ -38,10 +38,10 @@ package enum CompatibilityVersion: Int, Sendable, CaseIterable {
         }
     }
 
-    /// The attributes of an exporter with the release's defaults for those that are not there.
+    /// Returns an exporter's attributes, completed with the release's defaults.
     package func attributes(of exporter: ExporterRequest, hasAttestations: Bool) -> [String: String] {
         guard self != .current, Self.images.contains(exporter.type) else { return exporter.attributes }
-        // Docker's media types until 0.31, unless the image needs OCI's.
+        // Before 0.31 the default was Docker's media types, unless the image needs OCI's.
         let usesOCITypes = exporter.type == .oci || hasAttestations
         return exporter.attributes.merging(["oci-mediatypes": "\(usesOCITypes)", "oci-artifact": "false"]) { own, _ in
             own

@@ -12,7 +12,7 @@ package struct FrontendRestrictions: Sendable, Hashable {
     /// No restrictions.
     package init() {}
 
-    /// Why a frontend image may not be used; nil if it may.
+    /// Returns the reason why a frontend image may not be used; nil if it may.
     package func refusal(ofImage image: String) -> String? {
         guard allowsImages else {
             return "the frontend image \(image) cannot be used: frontend.\"gateway.v0\" is disabled on this node"

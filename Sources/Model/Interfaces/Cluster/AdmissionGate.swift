@@ -1,11 +1,11 @@
 internal import Synchronization
 
-/// Decides which clients may begin builds at a node: all of them, or while it drains only those that are at work there.
+/// Decides which clients may start builds on a node: all of them, or only the active ones while the node drains.
 ///
-/// One command of a stock client is one connection with many builds, such as the targets of a bake, and it cannot move. So a
-/// connection stays welcome while it has a build, and for a moment after its last one.
+/// One command of a stock client is one connection with many builds, such as the targets of a bake, and cannot fail
+/// over. A connection therefore stays admitted while it has a build, and for `lingerTimeout` after its last one.
 package final class AdmissionGate: Sendable {
-    /// A client begins its next build, or reads the record of its last one, within this time.
+    /// A client starts its next build, or reads the record of its last one, within this time.
     package static let lingerTimeout = Duration.seconds(5)
 
     private struct Client {
@@ -26,10 +26,10 @@ package final class AdmissionGate: Sendable {
 
     private let state = Mutex(State())
 
-    /// Begins open.
+    /// Creates an open gate.
     package init() {}
 
-    /// The words with which new clients are turned away; nil while the door is open.
+    /// The message with which new clients are rejected; nil while the gate is open.
     package var refusal: String? {
         get { state.withLock { $0.refusal } }
         set {
@@ -40,21 +40,23 @@ package final class AdmissionGate: Sendable {
         }
     }
 
-    /// Whether clients that can are to take their builds to another node; ends when the door opens.
+    /// Whether clients that support it should migrate their builds to another node.
+    ///
+    /// Reset when the gate opens.
     package var migratesBuilds: Bool {
         get { state.withLock { $0.migratesBuilds } }
         set { state.withLock { $0.migratesBuilds = newValue && $0.refusal != nil } }
     }
 
-    /// Connections that have a build, or may be about to begin one.
+    /// Counts the connections that have a build or may be about to start one.
     package func activeClients(at now: ContinuousClock.Instant) -> Int {
         state.withLock { $0.clients.values.count { $0.isActive(at: now) } }
     }
 
-    /// Lets a call of a connection in and returns nil, or returns the refusal.
+    /// Admits a call and returns nil, or returns the refusal.
     ///
-    /// `buildEnded` has to follow a call that `isBuild` and was let in. `isConnected` has to keep the connection's object
-    /// alive, so that no other connection gets its identity.
+    /// An admitted call with `isBuild` must be followed by `buildEnded`. `isConnected` must retain the connection's
+    /// object, so that no other connection reuses its identifier.
     package func admit(
         _ connection: ObjectIdentifier, isBuild: Bool, at now: ContinuousClock.Instant,
         isConnected: @escaping @Sendable () -> Bool
@@ -63,7 +65,7 @@ package final class AdmissionGate: Sendable {
             state.clients = state.clients.filter { $0.value.isActive(at: now) }
             if let refusal = state.refusal, state.clients[connection] == nil { return refusal }
             var client = state.clients[connection] ?? Client(isConnected: isConnected, lastSeen: now)
-            // A monitor that asks again and again must not hold a draining node.
+            // A monitor that polls must not delay a drain.
             if state.refusal == nil { client.lastSeen = now }
             if isBuild { client.builds += 1 }
             state.clients[connection] = client
@@ -71,7 +73,7 @@ package final class AdmissionGate: Sendable {
         }
     }
 
-    /// Notes the end of a build that `admit` has let in.
+    /// Records the end of a build that `admit` admitted.
     package func buildEnded(of connection: ObjectIdentifier, at now: ContinuousClock.Instant) {
         state.withLock { state in
             state.clients[connection]?.builds -= 1

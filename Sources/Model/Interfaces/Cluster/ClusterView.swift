@@ -1,35 +1,44 @@
 package import ClusterModel
 
-/// What `peerbuild status`, `explain`, `drain`, `du` and their kin ask of a node; `BuildKitAPI` serves it as
-/// `peerbuild.v1.Cluster`, `Node` implements it.
+/// The node's side of `peerbuild status`, `explain`, `drain`, `du` and related commands.
+///
+/// ControlAPI serves it as `peerbuild.v1.Cluster`; `Node` implements it.
 package protocol ClusterView: Sendable {
     func members() async -> [MemberView]
     func builds() async -> [BuildView]
     func counters() async -> NodeCounters
     func gossip() async -> GossipView
     func links() async -> LinksView
-    /// Changes the cluster keys here and at all live members; returns the ring once they all have the change.
+    /// Changes the cluster keys on all live members, and returns the key ring once all have the change.
     func changeKeys(_ change: KeyChange) async throws -> [KeyView]
-    /// What happened in a build of this node; nil when it is not known here. Without a reference: the last one.
+    /// Returns the report of a build that this node coordinated, by default the last one.
+    ///
+    /// Nil if it is unknown.
     func report(ofBuild reference: String?) async -> BuildReport?
-    /// Keeps new steps from a member, or takes it back into service. Throws when no member has that name, or it does not answer.
+    /// Cordons or uncordons a member.
+    ///
+    /// Throws if no member has that name or it does not respond.
     func setDraining(node: String, _ draining: Bool) async throws
-    /// Drains a member, or this node without a name, and tells how far that is; without a limit the member's own counts.
+    /// Drains a member, by default this node, and reports progress.
     ///
-    /// Throws as `setDraining` does, when the member is taken back into service meanwhile, and the errors of `tell`.
+    /// Without `timeout`, the member's own drain timeout applies.
+    ///
+    /// Throws like `setDraining`, and also if the member is uncordoned in the meantime or `onProgress` throws.
     func drain(
-        node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainProgress) async throws -> Void
+        node: String?, within timeout: Duration?, onProgress: @escaping @Sendable (DrainProgress) async throws -> Void
     ) async throws
-    /// Has every member check its machine and its connections to other members; takes seconds if something is broken.
-    func diagnose() async -> [Finding]
-    /// Tells the cluster good-bye and stops this node.
-    func leave() async
-    /// Asks nodes, by name or id, or all without any, and tells what each of them says as it comes, several at a time.
+    /// Has every member check its machine and its connections to other members.
     ///
-    /// Throws when no member has one of the names, and what `tell` throws; a node that fails is news.
+    /// Takes seconds if something is broken.
+    func diagnose() async -> [Finding]
+    /// Leaves the cluster and stops this node.
+    func leave() async
+    /// Sends the request concurrently to the nodes, by name or id, or to all if `nodes` is empty.
+    ///
+    /// Throws if a name matches no member or `onEvent` throws. A node that fails is reported as an event.
     func usage(
         _ request: UsageRequest, at nodes: [String],
-        tell: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
+        onEvent: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
     ) async throws
 }
 
@@ -50,16 +59,16 @@ package struct MemberView: Sendable, Hashable {
     package var cacheBytes: Int64 = 0
     package var version = ""
     package var isSelf = false
-    /// Seconds since the member wrote the load that is shown; nil before the first.
+    /// The age of the reported load in seconds; nil before the first report.
     package var loadAgeSeconds: Double?
     package var alternatives: [String] = []
     /// Such as `stalled` or `udp-blocked`.
     package var conditions: [String] = []
-    /// Share of its processors' time that is used, 0 to 1.
+    /// CPU utilisation, from 0 to 1.
     package var cpuBusy = 0.0
-    /// Bytes of memory that processes there could still get; 0 when not known.
+    /// Available memory in bytes; 0 if unknown.
     package var memoryFree: UInt64 = 0
-    /// Bytes that the file system of its root directory still takes; 0 when not known.
+    /// Free bytes on the file system of its root directory; 0 if unknown.
     package var diskFree: UInt64 = 0
 
     package init(name: String, id: String, address: String, state: String) {
@@ -70,27 +79,27 @@ package struct MemberView: Sendable, Hashable {
     }
 }
 
-/// What gossip has done and met on a node.
+/// The gossip counters, seeds, keys and warnings of a node.
 package struct GossipView: Sendable, Hashable {
-    /// Dots in the names are levels.
+    /// Dots in the names separate levels of the JSON output.
     package var counters: [String: UInt64] = [:]
     package var seeds: [SeedView] = []
     package var keys: [KeyView] = []
-    /// What an operator should look at, in words.
+    /// Warnings for the operator.
     package var warnings: [String] = []
 
     package init() {}
 }
 
-/// What the links to peers have done and are.
+/// The counters and the open links of the peer transport.
 package struct LinksView: Sendable, Hashable {
-    /// Dots in the names are levels.
+    /// Dots in the names separate levels of the JSON output.
     package var counters: [String: UInt64] = [:]
     package var links: [Link] = []
 
     package init() {}
 
-    /// One link, since it was made.
+    /// One link, with counts since it was established.
     package struct Link: Sendable, Hashable {
         package var peer: String
         package var address: String
@@ -98,7 +107,7 @@ package struct LinksView: Sendable, Hashable {
         package var cipher: String
         package var ageSeconds: Double
         package var openStreams: Int
-        /// Of sealed records.
+        /// Bytes of encrypted records.
         package var bytesOut: UInt64
         package var bytesIn: UInt64
 
@@ -118,7 +127,7 @@ package struct LinksView: Sendable, Hashable {
     }
 }
 
-/// One way to other nodes, as it was given, and what came of it last.
+/// A configured seed, with the result of its last resolution.
 package struct SeedView: Sendable, Hashable {
     package var name: String
     package var addresses: [String]
@@ -149,19 +158,19 @@ package struct KeyView: Sendable, Hashable {
     }
 }
 
-/// What to do with the cluster keys.
+/// An operation on the cluster keys.
 package enum KeyChange: Sendable {
     case list
-    /// Base64 of 32 bytes: opens from now on.
+    /// Adds a key (32 bytes in base64), which is accepted for decryption from now on.
     case install(String)
-    /// The key whose fingerprint begins so seals from now on.
+    /// Encrypts with the key that has this fingerprint prefix.
     case use(String)
     case remove(String)
-    /// A new key seals, all others are retired.
+    /// Encrypts with a new key and retires all others.
     case rotate
 }
 
-/// A build that runs now.
+/// A running build.
 package struct BuildView: Sendable, Hashable {
     package var reference: String
     package var coordinator: String
@@ -182,19 +191,19 @@ package struct BuildView: Sendable, Hashable {
 /// Counts since the node started.
 package struct NodeCounters: Sendable, Hashable {
     package var verticesExecuted: UInt64 = 0
-    /// Bytes of content that came from other nodes.
+    /// Bytes of content pulled from other nodes.
     package var layerBytesPulled: UInt64 = 0
-    /// Bytes of content that went to other nodes.
+    /// Bytes of content served to other nodes.
     package var layerBytesServed: UInt64 = 0
-    /// Bytes of images that this node had from registries.
+    /// Bytes of images pulled from registries.
     package var registryBytesPulled: UInt64 = 0
-    /// Bytes of pulled layers that other layers of this node had.
+    /// Bytes of pulled layers that other local layers already had.
     package var layerBytesDeduplicated: UInt64 = 0
-    /// Bytes of pulled layers that a pull, cut off before, had brought.
+    /// Bytes of pulled layers that an interrupted pull had already fetched.
     package var layerBytesResumed: UInt64 = 0
-    /// Bytes of pulled layers that nothing here reads, and that stayed where they were.
+    /// Bytes of pulled layers that were skipped because no local step reads them.
     package var layerBytesLeftOut: UInt64 = 0
-    /// Of `layerBytesPulled`: what came before a step waited for it.
+    /// The part of `layerBytesPulled` that arrived before a step waited for it.
     package var layerBytesPrefetched: UInt64 = 0
     package var bloomHits: UInt64 = 0
     package var bloomHitsDenied: UInt64 = 0
@@ -202,17 +211,17 @@ package struct NodeCounters: Sendable, Hashable {
     package init() {}
 }
 
-/// Where each vertex of a build ran and why.
+/// The placement of each vertex of a build, with its reasons.
 package struct BuildReport: Sendable, Hashable {
     package var reference: String
     package var coordinator: String
     package var vertices: [Vertex]
-    /// What the export moved to the home node.
+    /// The bytes transferred for the export.
     package var exportMoved = TransferredBytes()
     /// Names of the nodes that served bytes.
     package var servers: [PeerID: String] = [:]
 
-    /// What all vertices and the export moved.
+    /// The bytes transferred for all vertices and the export.
     package var moved: TransferredBytes { vertices.reduce(exportMoved) { $0 + $1.moved } }
 
     package init(reference: String, coordinator: String, vertices: [Vertex] = []) {
@@ -225,13 +234,13 @@ package struct BuildReport: Sendable, Hashable {
     package struct Vertex: Sendable, Hashable {
         package var digest: String
         package var name: String
-        /// Node that executed it, or where its record was found.
+        /// The node that executed it or held its cache record.
         package var node: String
         package var outcome: Outcome
         package var seconds: Double = 0
         package var moved = TransferredBytes()
         package var candidates: [Candidate] = []
-        /// Times that it was placed; more than 1 when an executor was lost.
+        /// The number of placements; more than 1 if an executor was lost.
         package var attempts = 1
 
         package init(digest: String, name: String, node: String, outcome: Outcome) {
@@ -244,7 +253,7 @@ package struct BuildReport: Sendable, Hashable {
 
     package enum Outcome: String, Sendable {
         case executed
-        /// Read by the home node from its client or the web: a directory, a layout, a download.
+        /// Read by the coordinator from its client or the web: a directory, an OCI layout or a download.
         case loaded
         case cachedLocal = "cached-local"
         case cachedPeer = "cached-peer"
@@ -268,18 +277,17 @@ package struct BuildReport: Sendable, Hashable {
     }
 }
 
-/// How far the drain of a node has come.
+/// The progress of a node's drain.
 package struct DrainProgress: Sendable, Hashable {
-    /// Whether more news follows, and if none does, whether the node can stop without a loss.
+    /// Whether the drain continues and, once it has ended, whether the node can stop without losing anything.
     package enum State: Int, Sendable {
         case underWay, complete, incomplete
     }
 
     package var state: State
-    /// One line for people, with the node's name.
+    /// One line for the user, which names the node.
     package var text: String
 
-    /// Takes the line as it is shown.
     package init(_ state: State, _ text: String) {
         self.state = state
         self.text = text

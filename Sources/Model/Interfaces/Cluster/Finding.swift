@@ -1,41 +1,38 @@
 /// The result of one check of `peerbuild doctor`.
 package struct Finding: Sendable, Hashable, Codable {
-    /// What is checked; the raw values are part of the command's JSON output.
+    /// The subject of a check; the raw values are part of the command's JSON output.
     package enum Check: String, Sendable, Codable, CaseIterable {
         case configuration, node, overlayfs, disk, cgroups, runtime, firewall, dns, certificates, key, ports, mtu, clock
     }
 
-    /// How a check ended.
+    /// The result of a check.
     package enum Status: String, Sendable, Codable {
         case ok
-        /// Builds work, but some may not, or not for long.
+        /// Builds work, but some may fail now or soon.
         case warning
         case error
     }
 
-    /// The name of the node that it is about; empty for the client.
+    /// The name of the node; empty for the client.
     package var node = ""
-    /// What was checked.
     package var check: Check
-    /// How the check ended.
     package var status: Status
-    /// What was observed.
+    /// The observation.
     package var message: String
-    /// What to do; empty for `ok`.
+    /// The advice; empty for `ok`.
     package var remedy: String
 
-    /// A finding about no particular node yet.
     package init(_ status: Status, _ check: Check, _ message: String, remedy: String = "") {
         (self.status, self.check, self.message, self.remedy) = (status, check, message, remedy)
     }
 
-    /// A finding from a text in the form of this program's errors: `what happened; what to do`.
+    /// Creates a finding from an error message of the form `problem; advice`.
     package init(_ status: Status, _ check: Check, describing text: String, separator: String = "; ") {
         let parts = text.split(separator: separator, maxSplits: 1).map(String.init)
         self.init(status, check, parts.first ?? "", remedy: parts.dropFirst().first ?? "")
     }
 
-    /// The same finding about the node with that name.
+    /// Returns the finding for the node with that name.
     package func at(_ name: String) -> Finding {
         var copy = self
         copy.node = name

@@ -1,6 +1,6 @@
 package import ClusterModel
 
-/// One thing that a node keeps between builds, as `du` lists it.
+/// One cache entry of a node, as `du` lists it.
 package struct CacheUsage: Sendable, Hashable {
     /// Unique on its node.
     package var id: String
@@ -8,14 +8,16 @@ package struct CacheUsage: Sendable, Hashable {
     package var kind: String
     package var text = ""
     package var parents: [String] = []
-    /// Bytes on disk that go when this goes.
+    /// The bytes on disk that removing it frees.
     package var size: Int64
     /// Whether a build may still write to it, as to a cache mount.
     package var isMutable = false
-    /// Whether something uses it now; it can't be removed then.
+    /// Whether it is in use, which prevents its removal.
     package var isInUse = false
     package var isShared = false
-    /// Live nodes that are said to have it too and keep it longer than this one; whoever counts on one has to ask it.
+    /// Live nodes that reportedly hold it too and rank before this one.
+    ///
+    /// This is a hint; confirm it before relying on it.
     package var keepers: [PeerID] = []
     package var isElsewhere: Bool { !keepers.isEmpty }
     /// Nanoseconds since 1970.
@@ -31,12 +33,12 @@ package struct CacheUsage: Sendable, Hashable {
     }
 }
 
-/// What a node keeps and how much room is left beside it.
+/// A node's cache entries and free disk space.
 package struct DiskUsageReport: Sendable {
     package var records: [CacheUsage]
     /// Free bytes of the file system that holds the records.
     package var freeBytes: Int64
-    /// Bytes of the whole file system; 0 when nobody knows.
+    /// The size of the file system; 0 if unknown.
     package var diskBytes: Int64
 
     package init(records: [CacheUsage], freeBytes: Int64, diskBytes: Int64 = 0) {
@@ -46,39 +48,41 @@ package struct DiskUsageReport: Sendable {
     }
 }
 
-/// What a node keeps between builds, for `du` and `prune`.
+/// A node's cache, for `du` and `prune`.
 ///
-/// `BuildKitAPI` calls it; `Node` implements it.
+/// ControlAPI calls it; `Node` implements it.
 package protocol LocalCache: Sendable {
-    /// Everything that the node keeps, and the free bytes of its disk.
+    /// Returns all cache entries and the free disk space.
     func diskUsage() async throws -> DiskUsageReport
-    /// Removes what `diskUsage` told of and tells what is gone, while it goes on; what came into use meanwhile stays.
+    /// Removes entries that `diskUsage` returned, and reports each removal.
+    ///
+    /// Entries that have come into use are kept.
     func removeUsage(
         _ records: [CacheUsage], removed: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws
 }
 
-/// What nodes are asked about the things that they keep between builds.
+/// A `du` or `prune` request to a node.
 package enum UsageRequest: Sendable, Hashable {
-    /// To tell what matches one of the filters, or everything without any.
+    /// Lists the entries that match one of the filters, or all entries without filters.
     case list(filters: [String])
-    /// To remove what the policy lets go, and to tell what has gone.
+    /// Removes and reports the entries that the policy selects.
     case prune(GCPolicy)
 }
 
-/// What one of the asked nodes says.
+/// One event of a node's response to a `UsageRequest`.
 package enum UsageEvent: Sendable, Hashable {
-    /// A thing that it keeps, or has just removed.
+    /// An entry that the node has, or has just removed.
     case record(CacheUsage)
-    /// It has told everything.
+    /// The response is complete.
     case done(DiskBytes)
-    /// Why it has not.
+    /// The request failed, for this reason.
     case failed(String)
-    /// Why it was not asked.
+    /// The node was not queried, for this reason.
     case absent(String)
 }
 
-/// The file system under a node's root directory; both are 0 when it cannot be measured.
+/// The size of the file system of a node's root directory; both values are 0 if it cannot be measured.
 package struct DiskBytes: Sendable, Hashable {
     package var free: Int64
     package var total: Int64

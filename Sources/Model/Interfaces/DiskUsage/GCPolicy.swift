@@ -1,18 +1,18 @@
-/// One rule of a collection: what may go, and when there is enough room.
+/// One garbage collection rule: the entries that may be evicted, and the space to reach.
 ///
-/// Fields are those of BuildKit's policies.
+/// The fields are those of BuildKit's GC policies.
 package struct GCPolicy: Sendable, Hashable {
-    /// Expressions of which one must match; none means everything.
+    /// An entry must match one of these filters; empty matches everything.
     package var filters: [String]
-    /// Whether shared and internal things may go too.
+    /// Whether shared and internal entries may be evicted too.
     package var includesAll: Bool
-    /// What was used within this time stays, in nanoseconds; 0 is no such time.
+    /// Entries used within this many nanoseconds are kept; 0 disables this.
     package var keepDuration: Int64
-    /// Nothing goes while everything together has no more bytes than this.
+    /// Nothing is evicted while the total size is at most this.
     package var reservedBytes: Int64
-    /// Bytes that everything together has at most; 0 is no limit.
+    /// The limit of the total size; 0 for none.
     package var bytesMax: Int64
-    /// Bytes that the disk has free at least; 0 is no limit.
+    /// The free disk space to maintain; 0 for none.
     package var freeBytesMin: Int64
 
     package init(
@@ -27,9 +27,9 @@ package struct GCPolicy: Sendable, Hashable {
         self.freeBytesMin = freeBytesMin
     }
 
-    /// Whether a disk with `free` bytes, on which everything together has `total`, is as it should be.
+    /// Whether a cache of `total` bytes on a disk with `free` bytes meets the policy.
     ///
-    /// A policy without any number of bytes is never content: all that matches goes.
+    /// A policy without any size is never satisfied: it evicts everything that matches.
     package func isSatisfied(total: Int64, free: Int64) -> Bool {
         let hasLimit = bytesMax > 0 || freeBytesMin > 0
         guard hasLimit || reservedBytes > 0 else { return false }

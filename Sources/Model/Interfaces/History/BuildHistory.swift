@@ -1,35 +1,35 @@
 package import OCI
 
-/// One build as the history keeps it.
+/// One build in the history.
 ///
-/// The cluster's nodes exchange it as it is; only the client API reads `document`.
+/// Nodes exchange entries unchanged; only the client API reads `document`.
 package struct HistoryEntry: Sendable, Hashable {
-    /// Longest reference in bytes; clients take 25 characters.
+    /// The longest reference in bytes; stock clients use 25 characters.
     package static let referenceBytesMax = 256
 
-    /// Whether a client's name for a build can be that of a record: short, and without control characters.
+    /// Whether a build reference is valid for a record: short, and without control characters.
     package static func isReference(_ text: String) -> Bool {
         text.utf8.count <= referenceBytesMax && !text.utf8.contains { $0 < 0x20 || $0 == 0x7F }
     }
 
-    /// Longest document in bytes: it has to fit into one message between nodes.
+    /// The largest document in bytes, which must fit into one message between nodes.
     package static let documentBytesMax = 512 << 10
-    /// Blobs that one build refers to at most: documents of images with hundreds of platforms.
+    /// The most blobs per build; enough for the documents of an image with hundreds of platforms.
     package static let blobsMax = 1_024
 
-    /// What the build's client called it.
+    /// The reference that the client chose.
     package var reference: String
-    /// When the build began, or when its record was deleted, in nanoseconds since 1970.
+    /// The start of the build, or the time of the record's deletion, in nanoseconds since 1970.
     package var created: Int64
-    /// When it ended; nil while it runs.
+    /// The end of the build; nil while it runs.
     package var completed: Int64?
-    /// Nothing is left but the word that there was a record; it keeps copies at other nodes from coming back.
+    /// Whether it is a tombstone, which keeps replicas on other nodes from restoring the record.
     package var isDeleted = false
-    /// Whether it is kept whatever its age.
+    /// Whether it is kept regardless of its age.
     package var isPinned = false
-    /// Grows with each change after the end of the build.
+    /// Increases with each change after the end of the build.
     package var generation: Int32 = 0
-    /// What goes with the record when it goes, unless another one refers to it.
+    /// The blobs that are deleted with the record, unless another record refers to them.
     package var blobs: [HistoryBlob] = []
     /// BuildKit's record of the build.
     package var document: [UInt8]
@@ -40,7 +40,7 @@ package struct HistoryEntry: Sendable, Hashable {
         self.document = document
     }
 
-    /// The entry without document and blobs: all that lists and comparisons need.
+    /// The entry without document and blobs, which is enough for lists and comparisons.
     package var outline: HistoryEntry {
         var outline = self
         outline.document = []
@@ -48,7 +48,7 @@ package struct HistoryEntry: Sendable, Hashable {
         return outline
     }
 
-    /// Whether it tells of something later than `other` does, which has the same reference.
+    /// Whether it is newer than `other`, which has the same reference.
     package func supersedes(_ other: HistoryEntry) -> Bool {
         if created != other.created { return created > other.created }
         if isDeleted != other.isDeleted { return isDeleted }
@@ -57,7 +57,7 @@ package struct HistoryEntry: Sendable, Hashable {
     }
 }
 
-/// Bytes that a record refers to, such as the log of its build.
+/// A blob that a record refers to, such as the build's log.
 package struct HistoryBlob: Sendable, Hashable {
     package var digest: Digest
     package var size: Int64
@@ -68,38 +68,42 @@ package struct HistoryBlob: Sendable, Hashable {
     }
 }
 
-/// Takes the bytes of one blob of a record; nothing is kept of one that is dropped before `commit`.
+/// Writes one blob of a record.
+///
+/// A writer that is dropped before `commit` leaves nothing behind.
 package protocol HistoryBlobWriter: Sendable {
     func write(_ bytes: [UInt8]) throws
     func commit() throws -> HistoryBlob
 }
 
-/// The builds of the whole cluster, those that run and those that are over, with what they left behind.
+/// The build history of the whole cluster: running and finished builds, with their blobs.
 package protocol BuildHistory: Sendable {
-    /// Notes a build that runs now; blobs that are written from now on stay at least until `finish`.
+    /// Adds a running build.
+    ///
+    /// Blobs written from now on are kept at least until `finish`.
     func begin(_ entry: HistoryEntry)
     func newBlob() throws -> any HistoryBlobWriter
-    /// Keeps the manifests and configurations of an exported image, without its layers.
+    /// Stores the manifests and configs of an exported image, without its layers.
     func keepImage(_ root: Descriptor) async throws -> [HistoryBlob]
-    /// Keeps the record of a build that is over; other nodes get a copy of it later.
+    /// Stores the record of a finished build; it is replicated in the background.
     func finish(_ entry: HistoryEntry) async throws
-    /// The same, but waits a moment for that copy: the record then outlives this node.
+    /// Like `finish`, but waits briefly for a replica, so that the record outlives this node.
     func finishReplicated(_ entry: HistoryEntry) async throws
-    /// Outlines of all builds that the live nodes know, one a reference, the oldest first, with the deleted ones.
+    /// Returns one outline per reference that a live node knows, oldest first, including tombstones.
     ///
-    /// What comes from other nodes may be as old as `age`: listeners that look again and again share one answer.
+    /// Outlines from other nodes may be as old as `age`, so that polling listeners share one query.
     func outlines(noOlderThan age: Duration) async -> [HistoryEntry]
-    /// The whole entries of these references, as far as a live node has them, with the deleted ones.
+    /// Returns the complete entries of these references that a live node has, including tombstones.
     func entries(of references: [String]) async -> [HistoryEntry]
-    /// Something happened to this node's entries; words that nobody has heard yet become one.
+    /// Signals changes of this node's entries; unread signals are coalesced.
     func changes() -> AsyncStream<Void>
-    /// Sets whether a record is kept whatever its age; false when no node knows it.
+    /// Pins or unpins a record; false if no node has it.
     func pin(_ reference: String, _ isPinned: Bool) async throws -> Bool
-    /// Deletes a record at all nodes; false when none knows it.
+    /// Deletes a record on all nodes; false if no node has it.
     func delete(_ reference: String) async throws -> Bool
-    /// The length of a blob that a record refers to; nil when no node has it.
+    /// Returns the size of a record's blob; nil if no node has it.
     func size(of blob: Digest) async throws -> Int64?
-    /// At most `count` bytes of a blob, fewer at its end.
+    /// Reads at most `count` bytes of a blob.
     func read(_ blob: Digest, from offset: Int64, count: Int) async throws -> [UInt8]
 }
 

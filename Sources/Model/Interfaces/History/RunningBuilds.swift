@@ -1,28 +1,32 @@
-/// Builds that run, for others than their own clients: those of one node, or those of the whole cluster.
+/// The running builds of one node or of the cluster, for `peerbuild attach` and `peerbuild cancel`.
 package protocol RunningBuilds: Sendable {
-    /// Takes the next piece of a build's log, in the form that its record keeps.
+    /// Receives the next chunk of a build's log, in the format of the history record.
     typealias LogWriter = @Sendable ([UInt8]) async throws -> Void
 
-    /// Writes a build's log from its beginning, and returns when the build has ended and has its record.
+    /// Writes a build's log from the start, and returns when the build has ended and has its record.
     ///
-    /// A build that has lost a home goes on under its reference at another one; `created`, of its `HistoryEntry`, says which
-    /// of them is meant.
+    /// After a failover, a build continues under the same reference at another coordinator. `created`, from its
+    /// `HistoryEntry`, selects the coordinator.
     ///
-    /// - Throws: when no home has that build or its home is lost, and what `write` throws.
+    /// - Throws: if no coordinator has that build, the coordinator is lost, or `write` throws.
     func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws
 
-    /// Tells each home that leads a build of that reference to cancel it; the build's record says what came of that.
+    /// Asks every coordinator of that reference to cancel the build.
+    ///
+    /// The history record shows the outcome.
     func cancel(_ reference: String) async
 }
 
 /// The running builds of all nodes.
 package protocol ClusterBuilds: RunningBuilds {
-    /// Names those of this node, and the addresses at which it listens for clients, once, before it serves them.
+    /// Registers this node's builds and client addresses.
+    ///
+    /// Call it once, before serving clients.
     func include(_ own: any RunningBuilds, at addresses: [String])
 
-    /// Stops the steps that go on for a build without a home, at all nodes; false when there are none.
+    /// Stops, on all nodes, the steps of a build that has lost its coordinator; false if there are none.
     func stopOrphans(of reference: String) async -> Bool
 
-    /// Where some other nodes in service listen for clients, each address with the id of its node.
+    /// Returns the client addresses of some other nodes that are not draining, each with the node's id.
     func otherCoordinators() async -> [(id: String, address: String)]
 }

@@ -3,12 +3,12 @@ package protocol ByteDuplex: AnyObject, Sendable {
     /// The next bytes; nil at the end.
     func read() async throws -> [UInt8]?
     func write(_ bytes: [UInt8]) async throws
-    /// Says that nothing more is written.
+    /// Closes the writing direction.
     func finishWriting() async
     func close()
 }
 
-/// Where bytes go, one piece after the other; `write` waits while the receiver is slower.
+/// A destination of bytes; `write` waits while the receiver is slower.
 package protocol ByteSink: Sendable {
     func write(_ bytes: [UInt8]) async throws
 }

@@ -1,16 +1,16 @@
 package import LLB
 package import OCI
 
-/// The session tunnel of a client (BuildKit's `Control.Session`); only the home node has it.
+/// A client's session (BuildKit's `Control.Session`); only the coordinator has it.
 package protocol ClientSession: StepSession {
     /// The id that the client chose.
     var id: String { get }
-    /// The key under which trees of this client's directories may be reused; empty when it gave none.
+    /// The key under which this client's synced directories may be reused; empty if it sent none.
     var sharedKey: String { get }
-    /// Whether the client serves the method `/package.Service/Method`, compared without case.
+    /// Whether the client serves `/package.Service/Method`, ignoring case.
     func serves(_ method: String) -> Bool
 
-    /// Makes `directory` equal to the client's directory that `request` names, asking only for what differs.
+    /// Syncs `directory` with the client's directory that `request` names, transferring only the differences.
     ///
     /// Files are replaced, never rewritten in place, so that hard links to the old content stay intact.
     func receiveDirectory(
@@ -26,32 +26,34 @@ package protocol ClientSession: StepSession {
         _ write: @escaping @Sendable (any ByteSink) async throws -> Void
     ) async throws
 
-    /// Sends a tree to the client (`FileSend` with fsutil packets).
+    /// Sends a directory to the client (`FileSend` with fsutil packets).
     func sendDirectory(
         exporter index: Int, _ directory: SentDirectory,
         progress: @escaping @Sendable (_ bytes: Int64) -> Void
     ) async throws
 
-    /// The same for a tree on another node: passes packets of the protocol on, both ways, until `sender` has ended.
+    /// Relays the packets of a directory that another node sends, in both directions, until `sender` ends.
     func relayDirectory(exporter index: Int, metadata: [String: String], from sender: any ByteDuplex) async throws
 
-    /// Asks the client, once it may read the result, what is to be exported beside what its request says.
+    /// Asks the client for additional exporters, once it can read the result.
     ///
-    /// `metadata` and the ids in `references` are the result's. None when the client has no such service.
+    /// `metadata` and `references` are those of the result. Returns none if the client lacks the service.
     func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest]
-    /// Tells the client what came of all exporters; the build fails if it refuses.
+    /// Sends the exporter response to the client.
+    ///
+    /// The build fails if the client rejects it.
     func finishExport(_ response: [String: String]) async throws
 
-    /// Asks the client's policy about a source; `known` is what the policy asked for before.
+    /// Asks the client's policy about a source; `known` is the metadata that the policy requested before.
     func checkPolicy(
         of source: Pb_SourceOp, platform: Platform?, known: ResolvedSource?
-    ) async throws -> PolicyAnswer
+    ) async throws -> PolicyDecision
 
     /// The content store that the client offers under `store`, such as `oci:NAME`, `local:DIR` or `export`.
     func contentStore(_ store: String) -> any SessionContentStore
-    /// Opens the body of a context that the client uploads (`http://buildkit-session/ID`).
+    /// Streams a context that the client uploads (`http://buildkit-session/ID`).
     func openUpload(path: String, _ body: @escaping @Sendable ([UInt8]) async throws -> Void) async throws
-    /// Ends when the client has gone; every call under way fails then.
+    /// Returns when the client has disconnected; all calls in progress fail then.
     func waitUntilClosed() async
 }
 
@@ -62,32 +64,36 @@ extension ClientSession {
     package func finishExport(_ response: [String: String]) async throws {}
     package func checkPolicy(
         of source: Pb_SourceOp, platform: Platform?, known: ResolvedSource?
-    ) async throws -> PolicyAnswer {
+    ) async throws -> PolicyDecision {
         throw BuildError("session \(id) was named as the policy session, but has no policy service")
     }
 }
 
-/// Blobs that the client lends or takes (containerd's content service in the session).
+/// A content store of the client (containerd's content service in the session).
 package protocol SessionContentStore: Sendable {
-    /// Length in bytes of the blob; nil when the client does not have it.
+    /// Returns the size of the blob in bytes; nil if the client does not have it.
     func size(of digest: Digest) async throws -> Int64?
-    /// Reads the blob in order from `offset`, in pieces. The caller verifies the digest.
+    /// Reads the blob sequentially from `offset`.
+    ///
+    /// The caller verifies the digest.
     func read(
         _ digest: Digest, from offset: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
     ) async throws
-    /// Writes one blob whole; a blob that the client already has is a success.
+    /// Writes one blob.
+    ///
+    /// It is not an error if the client already has it.
     func write(
         _ digest: Digest, size: Int64, name: String, _ body: @escaping @Sendable (any ByteSink) async throws -> Void
     ) async throws
 }
 
-/// What a client's policy says about a source.
-package enum PolicyAnswer: Sendable {
+/// The decision of a client's policy about a source.
+package enum PolicyDecision: Sendable {
     case allow
-    /// The name of any action but allow and convert, and the policy's reasons.
+    /// Any action other than allow and convert, with the policy's messages.
     case deny(action: String, messages: [String])
-    /// The source is replaced, and the policy asked about the new one.
+    /// Replaces the source; the policy is then asked about the new one.
     case convert(Pb_SourceOp)
-    /// The policy has to know more of the source before it decides.
+    /// The policy needs more metadata before it decides.
     case ask(SourceQuery)
 }

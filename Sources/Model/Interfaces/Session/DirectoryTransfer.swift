@@ -1,4 +1,4 @@
-/// Which of the client's directories is wanted, and which part of it.
+/// A request for a client's directory, or part of it.
 package struct DirectoryRequest: Sendable, Hashable {
     /// Name of the local source, such as `context`.
     package var name: String
@@ -8,16 +8,15 @@ package struct DirectoryRequest: Sendable, Hashable {
     package var excludePatterns: [String]
     /// Paths whose symbolic links' targets are sent too; also an include list.
     package var followPaths: [String]
-    /// Patterns of what is wanted whole, when the rest is only listed, in the file `.fsutil-metadata`; nil: everything.
+    /// If set, only matching entries are transferred; the others are only listed, in the file `.fsutil-metadata`.
     package var contentPatterns: [String]?
-    /// How a file that is already here is compared.
     package var comparison: Comparison
 
-    /// How an entry is recognised as unchanged.
+    /// The method by which an entry is recognised as unchanged.
     package enum Comparison: Sendable, Hashable {
         /// By type, mode, owner, size, mtime, device and link name.
         case metadata
-        /// Never: everything is sent.
+        /// No comparison: everything is sent.
         case none
     }
 
@@ -33,7 +32,7 @@ package struct DirectoryRequest: Sendable, Hashable {
     }
 }
 
-/// What a sync of a directory changed.
+/// The changes that a directory sync made.
 package struct DirectoryChanges: Sendable, Hashable {
     /// Entries created, replaced or removed.
     package var entries: Int
@@ -46,12 +45,12 @@ package struct DirectoryChanges: Sendable, Hashable {
     }
 }
 
-/// A whole result that is sent to a client's directory.
+/// A result that is exported to a client's directory.
 package struct SentDirectory: Sendable, Hashable {
     package var path: String
-    /// Nanoseconds since 1970 that entries get as their time, by the first component of their path.
+    /// Modification times for entries, in nanoseconds since 1970, by the first component of their path.
     ///
-    /// That of the empty name is for all others; without either they keep theirs.
+    /// The empty key applies to all other entries. An entry without a match keeps its time.
     package var times: [String: Int64]
 
     package init(path: String, times: [String: Int64] = [:]) {
@@ -60,7 +59,7 @@ package struct SentDirectory: Sendable, Hashable {
     }
 }
 
-/// Sends trees in the protocol of `relayDirectory`, one packet a piece: from a node that is not the client's own.
+/// Sends a directory from a node other than the coordinator, one packet per write; see `relayDirectory`.
 package protocol TreeSender: Sendable {
     func send(
         _ directory: SentDirectory, to client: any ByteDuplex, progress: @escaping @Sendable (_ bytes: Int64) -> Void

@@ -1,17 +1,18 @@
-/// What was found out for a session, until the session is gone.
+/// Caches values per session, for as long as the session lives.
 package struct SessionCache<Key: Hashable & Sendable, Value: Sendable> {
     private struct Entry {
         weak var session: AnyObject?
         var values: [Key: Value] = [:]
     }
 
-    /// Sessions by their place in memory, which another may have later: `session` tells.
+    /// Keyed by the session's address, which may be reused; `Entry.session` detects that.
     private var entries: [ObjectIdentifier: Entry] = [:]
 
-    /// Makes a memory that knows nothing.
     package init() {}
 
-    /// What is known; nothing is kept without a session.
+    /// Accesses a cached value.
+    ///
+    /// Nothing is stored without a session.
     package subscript(session: AnyObject?, key: Key) -> Value? {
         get {
             guard let session, let entry = entries[ObjectIdentifier(session)], entry.session === session else {

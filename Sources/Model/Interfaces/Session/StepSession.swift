@@ -1,7 +1,7 @@
-/// What a step may ask of the client that submitted its build, wherever in the cluster the step runs.
+/// The client services that a step may use, on whichever node it runs.
 ///
-/// On the home node this is the client's session itself; on another node it is a proxy over the peer link. Answers are
-/// used and forgotten, never stored.
+/// On the coordinator this is the client's session; on other nodes it is a proxy over the peer link. Responses are
+/// never stored.
 package protocol StepSession: AnyObject, Sendable {
     /// The secret named `id`; nil when the client has none of that name.
     func secret(_ id: String) async throws -> [UInt8]?
@@ -20,7 +20,7 @@ extension StepSession {
     package func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
 }
 
-/// What a registry is told about who asks.
+/// Credentials for a registry.
 package struct RegistryCredentials: Sendable, Hashable {
     /// Empty when `secret` is an identity (refresh) token.
     package var username: String
@@ -32,7 +32,7 @@ package struct RegistryCredentials: Sendable, Hashable {
     }
 }
 
-/// What a registry's bearer challenge asks for.
+/// The parameters of a registry's bearer challenge.
 package struct RegistryTokenRequest: Sendable, Hashable {
     /// The registry, as `host[:port]`.
     package var host: String
@@ -43,7 +43,6 @@ package struct RegistryTokenRequest: Sendable, Hashable {
     /// Such as `repository:team/app:pull,push`.
     package var scopes: [String]
 
-    /// Takes the values of a challenge.
     package init(host: String, realm: String, service: String, scopes: [String]) {
         self.host = host
         self.realm = realm
@@ -56,15 +55,14 @@ package struct RegistryTokenRequest: Sendable, Hashable {
 package struct RegistryToken: Sendable, Hashable {
     /// The token, without `Bearer`.
     package var text: String
-    /// How long it is valid; 0 when unknown.
+    /// The validity period; 0 if unknown.
     package var lifetimeSeconds: Int64
 
-    /// Takes the values of a token server's response.
     package init(text: String, lifetimeSeconds: Int64 = 0) {
         self.text = text
         self.lifetimeSeconds = lifetimeSeconds
     }
 }
 
-/// An error that comes of the client: no other node would get a better answer.
+/// An error that the client caused, so that retrying on another node is pointless.
 package protocol ClientCausedError: Error {}

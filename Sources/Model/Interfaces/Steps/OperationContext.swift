@@ -1,29 +1,31 @@
 package import ClusterModel
 
-/// What an operation may use of the build that asked for it, besides its inputs.
+/// The parts of the requesting build that an operation may use, besides its inputs.
 package struct OperationContext: Sendable {
-    /// Where output of a step goes: 1 is stdout, 2 is stderr.
+    /// Receives a step's output: stream 1 is stdout, 2 is stderr.
     ///
-    /// Pieces are raw and may split lines and characters.
+    /// Chunks are raw and may split lines and characters.
     package typealias Log = @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void
     /// Receives the progress of items within the operation.
     package typealias Progress = @Sendable (ProgressStatus) -> Void
-    /// One tree for each mount of a step, or each action of a file op, and the action that failed.
+    /// Receives a snapshot for each mount of a step or each action of a file operation, and the action that failed.
     package typealias FailureHandler = @Sendable (_ trees: [LayerChain?], _ action: Int?) -> Void
 
-    /// The client's session: secrets, SSH agents, registry credentials; nil when no client is behind the build.
+    /// The client's session, for secrets, SSH agents and registry credentials; nil if the build has none.
     package var session: (any StepSession)?
     /// Nil for an operation outside any build, such as a runtime probe.
     package var build: BuildIdentity?
     package var log: Log
     package var progress: Progress
-    /// Whether the build wants this operation done as if for the first time: cache mounts begin empty, once a build.
+    /// Whether the operation runs with `--no-cache`.
+    ///
+    /// Its cache mounts then start empty, once per build.
     package var ignoresCache = false
-    /// Ids of cache mounts that begin empty for this build because another of its steps ignores the cache.
+    /// Ids of cache mounts that start empty for this build because another of its steps ignores the cache.
     package var resetMounts: Set<String> = []
-    /// Takes what a failed operation leaves behind; nil where nobody will look into it.
+    /// Receives the snapshots of a failed operation; nil if no client will inspect them.
     package var onFailure: FailureHandler?
-    /// How much the operation may write; nil for no limit.
+    /// Nil for no limit.
     package var diskLimit: StepDiskLimit?
 
     package init(
@@ -40,14 +42,12 @@ package struct OperationContext: Sendable {
     package var entitlements: Set<Entitlement> { build?.entitlements ?? [] }
 }
 
-/// How much one step may write to the disk of its node.
+/// The limit of what one step may write to its node's disk.
 package struct StepDiskLimit: Hashable, Sendable {
-    /// The limit in bytes.
     package var bytes: Int64
     /// Whether the limit is this low because other programs have filled the disk; another node may then run the step.
     package var isReducedByFullDisk: Bool
 
-    /// A limit of `bytes`.
     package init(bytes: Int64, isReducedByFullDisk: Bool = false) {
         self.bytes = bytes
         self.isReducedByFullDisk = isReducedByFullDisk

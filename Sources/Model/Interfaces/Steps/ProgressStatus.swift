@@ -27,12 +27,14 @@ package struct ProgressStatus: Hashable, Sendable {
     package static func done(_ id: String) -> ProgressStatus { ProgressStatus(id, isDone: true) }
 }
 
-/// Tells clients what a step waits for, as a line of its progress.
+/// Shows clients what a step waits for, as a progress line.
 package enum WaitNotice {
-    /// Waits that end sooner are nobody's business.
+    /// Shorter waits are not shown.
     package static let delay = Duration.seconds(1)
 
-    /// Runs `body`, which calls its argument once the wait is over; the end of `body` is the latest end of the wait.
+    /// Runs `body`, which calls its argument when the wait is over.
+    ///
+    /// The wait ends with `body` at the latest.
     package static func during<Value: Sendable>(
         _ reason: String, _ progress: @escaping OperationContext.Progress, clock: any NodeClock = SystemClock(),
         _ body: (_ isOver: @escaping @Sendable () -> Void) async throws -> Value
@@ -44,7 +46,9 @@ package enum WaitNotice {
         return try await body { line.end() }
     }
 
-    /// The line, which is shown at most once, and ended only if it was shown.
+    /// The progress line.
+    ///
+    /// It is shown at most once, and completed only if it was shown.
     private final class Line: Sendable {
         private enum State {
             case hidden, shown, ended

@@ -17,7 +17,6 @@ package struct StepAttempt: Hashable, Sendable {
     /// That node's name, for messages.
     package var nodeName: String
 
-    /// An attempt of the step with `key`.
     package init(key: String, node: PeerID, nodeName: String) {
         self.key = key
         self.node = node

@@ -1,18 +1,18 @@
 package import ClusterModel
 
-/// Bytes of content that one piece of work moved, and that it did not have to move, by kind.
+/// The bytes of content that one piece of work transferred, or avoided transferring, by kind.
 package struct TransferredBytes: Sendable, Hashable {
     /// From other nodes.
     package var pulled: Int64 = 0
-    /// Of `pulled`: what each node served.
+    /// `pulled`, by the node that served it.
     package var served: [PeerID: Int64] = [:]
-    /// Of `pulled`: what came before the work waited for it.
+    /// The part of `pulled` that arrived before the work waited for it.
     package var prefetched: Int64 = 0
-    /// Not pulled: other layers of the node had them.
+    /// Not pulled, because other local layers had them.
     package var deduplicated: Int64 = 0
-    /// Not pulled: an earlier pull, cut off or ahead of time, had brought them.
+    /// Not pulled, because an interrupted pull or a prefetch had fetched them.
     package var resumed: Int64 = 0
-    /// Not pulled: nothing here reads them.
+    /// Not pulled, because nothing on this node reads them.
     package var leftOut: Int64 = 0
     /// From registries.
     package var registry: Int64 = 0

@@ -502,8 +502,15 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   /// The number of leading layers that make up the primary input.
   package var primary: UInt32 = 0
 
-  /// The build's ID. If empty, the peer offers no spare slot.
-  package var build: String = String()
+  /// The build's ID. If absent, the peer offers no spare slot.
+  package var build: String {
+    get {_build ?? String()}
+    set {_build = newValue}
+  }
+  /// Returns true if `build` has been explicitly set.
+  package var hasBuild: Bool {self._build != nil}
+  /// Clears the value of `build`. Subsequent reads from it will return its default value.
+  package mutating func clearBuild() {self._build = nil}
 
   package var priority: Int32 = 0
 
@@ -521,6 +528,7 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
 
   package init() {}
 
+  fileprivate var _build: String? = nil
   fileprivate var _estimate: Peerbuild_Peer_V1_DurationEstimate? = nil
 }
 
@@ -3386,7 +3394,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.layers) }()
       case 2: try { try decoder.decodeSingularUInt32Field(value: &self.primary) }()
-      case 70: try { try decoder.decodeSingularStringField(value: &self.build) }()
+      case 70: try { try decoder.decodeSingularStringField(value: &self._build) }()
       case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       case 100: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
       default: break
@@ -3405,9 +3413,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if self.primary != 0 {
       try visitor.visitSingularUInt32Field(value: self.primary, fieldNumber: 2)
     }
-    if !self.build.isEmpty {
-      try visitor.visitSingularStringField(value: self.build, fieldNumber: 70)
-    }
+    try { if let v = self._build {
+      try visitor.visitSingularStringField(value: v, fieldNumber: 70)
+    } }()
     if self.priority != 0 {
       try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 71)
     }
@@ -3420,7 +3428,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
   package static func ==(lhs: Peerbuild_Peer_V1_OfferRequest, rhs: Peerbuild_Peer_V1_OfferRequest) -> Bool {
     if lhs.layers != rhs.layers {return false}
     if lhs.primary != rhs.primary {return false}
-    if lhs.build != rhs.build {return false}
+    if lhs._build != rhs._build {return false}
     if lhs.priority != rhs.priority {return false}
     if lhs._estimate != rhs._estimate {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}

@@ -36,17 +36,15 @@ package struct PeerClient: Sendable {
         return try answer.records.map { try $0.canonicalKey.isEmpty ? nil : PeerMessage.record($0) }
     }
 
-    /// What it would cost the peer to run on `layers`, of which the first `primary` are the primary input.
+    /// Requests the peer's offer: its load, and the bytes that it would have to pull.
     package func offer(
-        _ layers: [LayerDescriptor], primary: Int, step: SlotRequest? = nil, at peer: PeerID,
-        within limit: Duration = Self.offerTimeout
+        _ query: OfferQuery, at peer: PeerID, within limit: Duration = Self.offerTimeout
     ) async throws -> Peerbuild_Peer_V1_OfferResponse {
         let request = Peerbuild_Peer_V1_OfferRequest.with {
-            $0.layers = layers.map(PeerMessage.layer)
-            $0.primary = UInt32(primary)
-            $0.build = step?.build.rawValue ?? ""
-            $0.priority = Int32(step?.priority.rawValue ?? 0)
-            if let estimate = step?.estimate { $0.estimate = PeerMessage.estimate(estimate) }
+            $0.layers = query.layers.map(PeerMessage.layer)
+            $0.primary = UInt32(query.primary)
+            if let step = query.step { ($0.build, $0.priority) = (step.build.rawValue, Int32(step.priority.rawValue)) }
+            if let estimate = query.estimate { $0.estimate = PeerMessage.estimate(estimate) }
         }
         return try await dialer.call(.offer, at: peer, request, timeout: limit)
     }

@@ -46,7 +46,7 @@ package struct Rebalancer: Sendable {
 
     /// The wait that the step still has here, if the question asks for it.
     private func ownOffer(_ query: OfferQuery) async -> [Candidate] {
-        guard query.includesCoordinator, let step = query.step?.estimate else { return [] }
+        guard query.includesCoordinator, let step = query.estimate else { return [] }
         let load = slots.current
         var offer = Candidate(
             peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued, bytesToPull: 0)

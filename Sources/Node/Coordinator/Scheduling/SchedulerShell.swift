@@ -150,7 +150,7 @@ package actor SchedulerShell {
     private func offers(_ query: OfferQuery) async -> [Candidate] {
         let here =
             query.includesCoordinator
-            ? [await ownOffer(query.layers, primary: query.primary, step: query.step)] : []
+            ? [await ownOffer(query.layers, primary: query.primary, step: query.step, estimate: query.estimate)] : []
         return here + (await Self.offers(of: query, dialer, within: PeerClient.offerTimeout))
     }
 
@@ -169,17 +169,17 @@ package actor SchedulerShell {
     }
 
     /// Returns this node's offer for a step whose first `primary` layers are its primary input.
-    private nonisolated func ownOffer(_ wanted: [LayerDescriptor], primary: Int, step: SlotRequest?) async -> Candidate {
+    private nonisolated func ownOffer(
+        _ wanted: [LayerDescriptor], primary: Int, step: SlotRequest?, estimate: DurationEstimate?
+    ) async -> Candidate {
         let load = steps.load(of: slots)
         let missing = wanted.indices.filter { !layers.contains(wanted[$0].id) }
         var offer = Candidate(
             peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued,
             bytesToPull: missing.map { wanted[$0] }.totalBytes,
             holdsPrimaryInput: primary > 0 && missing.first ?? primary >= primary, isRebalancing: steps.isRebalancing)
-        guard let step else { return offer }
-        // A rebalancer's query names no build.
-        if !step.build.rawValue.isEmpty { offer.offersSpareSlot = await slots.wouldGrantSpareSlot(to: step) }
-        if let estimate = step.estimate { offer.waitSeconds = await steps.expectedWait(of: estimate, for: slots) }
+        if let step { offer.offersSpareSlot = await slots.wouldGrantSpareSlot(to: step) }
+        if let estimate { offer.waitSeconds = await steps.expectedWait(of: estimate, for: slots) }
         return offer
     }
 
@@ -190,9 +190,12 @@ package actor SchedulerShell {
         guard request.layers.count <= PeerMessage.layersMax * PeerMessage.outputsMax else {
             throw PeerCallError.malformed("\(request.layers.count) layers")
         }
-        var step = SlotRequest(build: BuildID(request.build), priority: BuildPriority(code: request.priority))
-        if request.hasEstimate { step.estimate = PeerMessage.estimate(request.estimate) }
-        let offer = await ownOffer(try request.layers.map(PeerMessage.layer), primary: Int(request.primary), step: step)
+        let estimate = request.hasEstimate ? PeerMessage.estimate(request.estimate) : nil
+        let step = SlotRequest(
+            build: BuildID(request.build), priority: BuildPriority(code: request.priority), estimate: estimate)
+        let offer = await ownOffer(
+            try request.layers.map(PeerMessage.layer), primary: Int(request.primary),
+            step: request.hasBuild ? step : nil, estimate: estimate)
         var response = Peerbuild_Peer_V1_OfferResponse()
         response.slots = UInt32(offer.slots)
         response.running = UInt32(offer.running)
@@ -211,8 +214,7 @@ package actor SchedulerShell {
         of peer: PeerID, _ query: OfferQuery, _ calls: PeerClient, _ limit: Duration
     ) async -> Candidate? {
         guard
-            let offer = try? await calls.offer(
-                query.layers, primary: query.primary, step: query.step, at: peer, within: limit),
+            let offer = try? await calls.offer(query, at: peer, within: limit),
             !offer.draining
         else { return nil }
         var candidate = Candidate(

@@ -10,7 +10,7 @@ extension Node {
 
     package func usage(
         _ request: UsageRequest, at nodes: [String],
-        tell: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
+        onEvent: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
     ) async throws {
         let members = try Self.selectedMembers(nodes, of: await peers.cluster.allMembers)
         let service = UsageService(dialer: peers.cluster, disk: executing.disk)
@@ -18,8 +18,8 @@ extension Node {
             for (index, (name, member)) in members.enumerated() {
                 if index >= Self.concurrentQueriesMax { try await group.next() }
                 group.addTask {
-                    guard member.isUp else { return try await tell(name, .absent("it is dead")) }
-                    try await service.query(member, request) { try await tell(name, $0) }
+                    guard member.isUp else { return try await onEvent(name, .absent("it is dead")) }
+                    try await service.query(member, request) { try await onEvent(name, $0) }
                 }
             }
             try await group.waitForAll()

@@ -208,7 +208,7 @@ extension Node {
     }
 
     package func drain(
-        node name: String?, within timeout: Duration?, tell onProgress: @escaping @Sendable (DrainProgress) async throws -> Void
+        node name: String?, within timeout: Duration?, onProgress: @escaping @Sendable (DrainProgress) async throws -> Void
     ) async throws {
         try await server.drains.request(name, .drain(within: timeout), onProgress: onProgress)
     }

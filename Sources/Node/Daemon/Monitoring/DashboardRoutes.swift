@@ -20,7 +20,7 @@ struct DashboardRoutes: Sendable {
     private static let keepaliveInterval = Duration.seconds(10)
 
     let cluster: any DashboardStream
-    let records: any RecordedBuilds
+    let records: any DashboardHistoryReader
 
     /// Nil for a path that is not the page's.
     func respond(_ request: HTTPServerRequest) async -> HTTPServerResponse? {

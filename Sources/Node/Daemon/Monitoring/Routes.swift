@@ -16,7 +16,7 @@ package struct Routes: Sendable {
     /// `records` are the builds that the live page shows after their end.
     ///
     /// `certificateExpiry` returns the Unix time at which the node's current TLS certificate expires, if it has one.
-    package init(node: Node, records: any RecordedBuilds, certificateExpiry: @escaping @Sendable () -> Int?) {
+    package init(node: Node, records: any DashboardHistoryReader, certificateExpiry: @escaping @Sendable () -> Int?) {
         self.node = node
         metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
         dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records)
