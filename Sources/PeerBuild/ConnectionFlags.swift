@@ -3,7 +3,7 @@ internal import Client
 internal import Foundation
 internal import Rootless
 
-/// Which node a command talks to.
+/// The flags that select a node and configure TLS for the connection.
 struct ConnectionFlags: ParsableArguments {
     @Option(
         name: [.customLong("addr"), .customShort("H")],
@@ -25,13 +25,14 @@ struct ConnectionFlags: ParsableArguments {
     @Option(name: .customLong("tlsservername"), help: "Name in the node's certificate (default: the host in --addr)")
     var serverName: String?
 
-    /// What was asked for, and whether by the user rather than by default.
+    /// The addresses to try, and whether the user chose them.
     struct Choice: Hashable {
         let addresses: [NodeAddress]
         let isExplicit: Bool
     }
 
-    /// Flag, then `PEERBUILD_HOST`, then `BUILDKIT_HOST`, then the sockets of the user's node and of this machine's.
+    /// Returns the addresses from `--addr`, `PEERBUILD_HOST` or `BUILDKIT_HOST`, or else the user's and the system's
+    /// sockets.
     func choice(environment: [String: String]) throws(NodeAddressError) -> Choice {
         for text in [address, environment["PEERBUILD_HOST"], environment["BUILDKIT_HOST"]] {
             guard let text, !text.isEmpty else { continue }
@@ -61,7 +62,8 @@ struct ConnectionFlags: ParsableArguments {
         return try await NodeConnection.with(anyOf: choice.addresses, tls: tls, body)
     }
 
-    /// As `withNode`; with the default address and nobody there, a node in this process answers for earlier builds there.
+    /// Like `withNode`, but falls back to an embedded node with the state of earlier builds if no default node is
+    /// running.
     func withAnyNode<Result: Sendable>(
         _ body: @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {

@@ -2,10 +2,12 @@ internal import Dispatch
 internal import Glibc
 internal import Synchronization
 
-/// SIGINT and SIGTERM of a command, one watch at a time.
+/// Handles SIGINT and SIGTERM.
 ///
-/// Dispatch's sources for signals begin to work some time after they are made, and a signal in between is lost. A handler
-/// that writes to a pipe works at once.
+/// Only one instance may be active at a time.
+///
+/// Dispatch's signal sources become active some time after their creation, and lose signals until then. A handler that
+/// writes to a pipe is active at once.
 final class Interrupts {
     private static let signals = [SIGINT, SIGTERM]
     private static let ends: (reading: Int32, writing: Int32) = {
@@ -16,7 +18,7 @@ final class Interrupts {
 
     private let source: any DispatchSourceRead
 
-    /// Calls `arrived` for each signal from now on, with the count so far.
+    /// Calls `arrived` for each signal, with the number of signals so far.
     init(counting arrived: @escaping @Sendable (Int) -> Void) {
         source = DispatchSource.makeReadSource(fileDescriptor: Self.ends.reading, queue: .global())
         let count = Atomic(0)
@@ -34,15 +36,15 @@ final class Interrupts {
         }
     }
 
-    /// The first signal cancels, the second one quits at once.
+    /// Calls `cancel` on the first signal, and exits on the second.
     convenience init(_ cancel: @escaping @Sendable () -> Void) {
         self.init(counting: { if $0 == 1 { cancel() } else { _exit(ExitStatus.cancelled) } })
     }
 
-    /// From now on the signals do nothing.
+    /// Ignores further signals.
     func ignore() { source.cancel() }
 
-    /// From now on each of them ends the process, as without this.
+    /// Restores the default signal handling.
     func stop() {
         ignore()
         for number in Self.signals { signal(number, SIG_DFL) }

@@ -36,7 +36,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
         ])
 
     static func main() async {
-        // A reader that goes away is an error of the write, not the end of the process.
+        // A closed pipe should fail the write, not kill the process.
         signal(SIGPIPE, SIG_IGN)
         do {
             if try await BuildKitShims.run(CommandLine.arguments) { return }
@@ -55,7 +55,9 @@ struct PeerBuildCommand: AsyncParsableCommand {
         }
     }
 
-    /// The arguments without the program's name; those of `build` may be written as for buildx.
+    /// The arguments without the program name.
+    ///
+    /// Those of `build` may use buildx's syntax.
     private static var arguments: [String] {
         let all = CommandLine.arguments.dropFirst()
         guard let command = all.first, command == "build" || command == "b" else { return Array(all) }
@@ -64,7 +66,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
 
     private static var hint: UsageHint { UsageHint(Array(CommandLine.arguments.dropFirst()), of: Self.self) }
 
-    /// Says why and exits: 1 failed, 64 wrong use, 75 no node, 130 cancelled.
+    /// Prints the error and exits with the matching `ExitStatus`.
     private static func terminate(with error: any Error) -> Never {
         switch error {
         case let error as SolveError:
@@ -89,20 +91,20 @@ struct PeerBuildCommand: AsyncParsableCommand {
     }
 }
 
-/// What scripts see of how a command ended.
+/// The exit codes, which scripts rely on.
 enum ExitStatus {
     static let failed: Int32 = 1
     /// EX_USAGE of sysexits.h: an unknown flag or a bad value.
     static let usage: Int32 = 64
-    /// EX_TEMPFAIL of sysexits.h: nobody answers now.
+    /// EX_TEMPFAIL of sysexits.h: no node is reachable.
     static let unreachable: Int32 = 75
     /// 128 + SIGINT.
     static let cancelled: Int32 = 130
 }
 
-/// Errors whose description is the whole message for the user.
+/// An error whose description is the complete message for the user.
 protocol UserFacing: Error {
-    /// Whether a value is wrong in itself, whatever files and nodes exist.
+    /// Whether it is a usage error: a value that is invalid regardless of files and nodes.
     var isUsage: Bool { get }
 }
 

@@ -1,11 +1,11 @@
 internal import Foundation
 internal import Glibc
 
-/// The two streams of a command: results on standard output, all else on standard error.
+/// The output of a command: results go to standard output, and everything else to standard error.
 enum Terminal {
     private static let defaultColumns = 80
     private static let defaultLines = 24
-    /// Below this no table can be read.
+    /// The minimum width at which tables are readable.
     static let narrowest = 40
 
     static var isInteractive: Bool { isatty(STDERR_FILENO) == 1 }
@@ -13,7 +13,7 @@ enum Terminal {
     /// Width of the terminal on standard error.
     @Sendable static func columns() -> Int { size(of: STDERR_FILENO).map { Int($0.ws_col) } ?? defaultColumns }
 
-    /// Height of the same.
+    /// Height of the terminal on standard error.
     @Sendable static func lines() -> Int {
         size(of: STDERR_FILENO).flatMap { $0.ws_row > 0 ? Int($0.ws_row) : nil } ?? defaultLines
     }
@@ -33,7 +33,7 @@ enum Terminal {
     static func printError(_ text: String) { write(text + "\n", to: .standardError) }
     static func writeProgress(_ text: String) { write(text, to: .standardError) }
 
-    /// A reader that has gone (`| head`) is no failure of ours.
+    /// Ignores errors, because a closed pipe (`| head`) is not a failure of the command.
     private static func write(_ text: String, to file: FileHandle) {
         guard !text.isEmpty else { return }
         try? file.write(contentsOf: Data(text.utf8))

@@ -1,13 +1,15 @@
 internal import Client
 internal import Foundation
 
-/// Columns of text for a person to read.
+/// Formats tables that fit the terminal.
 enum TextTable {
-    /// What happens to a column, named by its header, when a table is too wide.
+    /// The treatment of a column, identified by its header, when the table is too wide.
     enum Overflow: Hashable {
-        /// Its cells go on a line below their row.
+        /// Its cells move to a line below their row.
         case below(String)
-        /// It is left out; JSON has it.
+        /// It is omitted.
+        ///
+        /// The JSON output still has it.
         case hidden(String)
 
         var header: String {
@@ -20,9 +22,9 @@ enum TextTable {
     private static let gap = 2
     private static let indent = "    "
 
-    /// Pads each column to its widest cell, in lines of at most `columns`, without spaces at their ends.
+    /// Pads each column to its widest cell, in lines of at most `columns` and without trailing spaces.
     ///
-    /// Columns give way in the order of `yielding`; if that is not enough, the widest cells are wrapped.
+    /// Columns are moved or hidden in the order of `overflowing`. If that is not enough, the widest cells are wrapped.
     static func format(
         _ header: [String], _ rows: [[String]], overflowing: [Overflow] = [], columns: Int = Terminal.resultColumns
     ) -> String {
@@ -32,7 +34,7 @@ enum TextTable {
         var kept: [Int] { header.indices.filter { column in !gone.contains { $0.header == header[column] } } }
         var excess: Int { kept.reduce(-gap) { $0 + widths[$1] + gap } - columns }
         for overflow in overflowing where excess > 0 { gone.append(overflow) }
-        // The last one that went may have made room for others.
+        // Removing a later column may have left enough space to restore an earlier one.
         for index in gone.indices.reversed() {
             let overflow = gone.remove(at: index)
             if excess > 0 { gone.insert(overflow, at: index) }
@@ -65,12 +67,12 @@ enum TextTable {
         }
     }
 
-    /// A text that goes with a table, in lines of the same width.
+    /// Wraps a text to the width of tables.
     static func paragraph(_ text: String, columns: Int = Terminal.resultColumns) -> String {
         ScreenText.wrapped(text, to: columns).joined(separator: "\n")
     }
 
-    /// How long ago something was, in its largest whole unit, such as `3h ago`.
+    /// Formats an age in its largest whole unit, such as `3h ago`.
     static func age(_ seconds: Double) -> String {
         let units = [("d", 86_400.0), ("h", 3_600), ("min", 60)]
         for (unit, length) in units where seconds >= length { return "\(Int(seconds / length))\(unit) ago" }

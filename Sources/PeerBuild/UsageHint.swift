@@ -1,20 +1,20 @@
 internal import ArgumentParser
 
-/// Words a command line that cannot be parsed: what is wrong with it, and what was probably meant.
+/// Explains a command line that cannot be parsed, and suggests what was probably meant.
 struct UsageHint {
-    /// Commands of other programs, and ours that do the same.
+    /// Maps commands of other programs to the equivalent PeerBuild commands.
     private static let synonyms = [
         "ps": "status", "ls": "status", "info": "status", "nodes": "status", "members": "status", "run": "node",
         "start": "node", "serve": "node", "daemon": "node", "join": "node", "logs": "attach", "stop": "leave",
         "kill": "cancel", "df": "du", "gc": "prune", "buildx": "build",
     ]
 
-    /// The command that the line names, as far as its words are commands, and the rest of the line.
+    /// The deepest subcommand that the arguments select, its path, and the remaining arguments.
     private var command: any ParsableCommand.Type
     private var path: String
     private var rest: ArraySlice<String>
 
-    /// `arguments` are without the program's name.
+    /// `arguments` do not include the program name.
     init(_ arguments: [String], of root: any ParsableCommand.Type) {
         (command, path) = (root, root.configuration.commandName ?? "")
         rest = arguments.dropFirst(arguments.first == "help" ? 1 : 0)
@@ -29,7 +29,7 @@ struct UsageHint {
         }
     }
 
-    /// Nil unless a word that is no command stands in the place of one.
+    /// The message for an unknown subcommand, or nil if there is none.
     var unknownCommand: String? {
         let names = command.configuration.subcommands.compactMap { $0.configuration.commandName }
         guard !names.isEmpty, let word = rest.first, !word.hasPrefix("-"), word != "help" else { return nil }
@@ -38,7 +38,7 @@ struct UsageHint {
             + "\n`\(path) --help` lists the commands."
     }
 
-    /// `message` is the parser's.
+    /// Improves the parser's error message.
     func text(for message: String) -> String {
         unknownCommand ?? (improved(message) + "\n`\(path) --help` shows the usage.")
     }
@@ -52,14 +52,14 @@ struct UsageHint {
         }
         let help = command.helpMessage(columns: 200).split { !$0.isLetter && !$0.isNumber && $0 != "-" }
         let options = help.filter { $0.hasPrefix("--") }.map(String.init)
-        // The parser takes `-tag` for `-t -a -g`, and names an option that nobody wrote.
+        // The parser reads `-tag` as `-t -a -g`, and reports an option that the user did not write.
         for word in rest.map({ $0.prefix { $0 != "=" } }) where word.count > 2 && options.contains("-" + word) {
             return "`\(word)` is not an option; did you mean `-\(word)`?"
         }
         return message.prefix(1).lowercased() + message.dropFirst()
     }
 
-    /// The name that a slip of the fingers or a short form most likely stands for.
+    /// Returns the name that the word most likely abbreviates or misspells.
     private static func nearest(to word: String, in names: [String]) -> String? {
         let word = word.lowercased()
         if word.count > 1, let name = names.first(where: { $0.hasPrefix(word) }) { return name }
@@ -67,7 +67,7 @@ struct UsageHint {
         return distances.filter { $0.0 <= ($0.1.count + 1) / 3 }.min { $0.0 < $1.0 }?.1
     }
 
-    /// Letters to add, drop or replace, or pairs to swap, from one word to the other.
+    /// Returns the edit distance, counting insertions, deletions, substitutions and swaps of adjacent letters.
     private static func distance(_ from: [UInt8], _ to: [UInt8]) -> Int {
         var rows = [Array(0...to.count)]
         for (row, letter) in from.enumerated() {

@@ -3,21 +3,21 @@ internal import Client
 internal import Foundation
 internal import Glibc
 
-/// `--detach`: the command runs once more in a session of its own, and that process stays the build's client.
+/// Implements `--detach`: reruns the command in its own session, and that process remains the build's client.
 ///
-/// So the build has secrets, agents, logins and a place for its outputs as long as it runs, no node keeps any of them, and
-/// somebody is there to take the build to the next node. The process has the command's standard input and standard error until
-/// the node has the files. Then it writes the build's reference to a pipe, which ends the command.
+/// The background process provides secrets, SSH agents, credentials and output destinations for the whole build, so no
+/// node stores them. It also handles failover. It shares the command's standard input and standard error until the
+/// context is uploaded. Then it writes the build's reference to a pipe, and the command exits.
 enum BackgroundClient {
-    /// Set in the environment of the process in the background.
+    /// Set in the environment of the background process.
     private static let variable = "PEERBUILD_BACKGROUND_CLIENT"
-    /// `POSIX_SPAWN_SETSID`, which only `_GNU_SOURCE` shows.
+    /// `POSIX_SPAWN_SETSID`, which is declared only with `_GNU_SOURCE`.
     private static let newSession: Int16 = 0x80
 
-    /// Whether this process is the one in the background.
+    /// Whether this is the background process.
     static var isThisProcess: Bool { ProcessInfo.processInfo.environment[variable] != nil }
 
-    /// Refuses what only a command that waits for the build can give.
+    /// Rejects flags that need the command to wait for the build.
     static func check(_ options: BuildFlags) throws {
         let late = [
             ("--check or --call", try options.frontendCall != nil), ("--iidfile", options.imageIDFile != nil),
@@ -34,10 +34,10 @@ enum BackgroundClient {
         }
     }
 
-    /// Starts the process and waits until it has left or ended.
+    /// Starts the background process and waits until it detaches or exits.
     ///
     /// - Returns: the build's reference.
-    /// - Throws: `ExitCode` of a process that ended before; it has said why.
+    /// - Throws: the `ExitCode` of a process that exited early. It has already printed its error.
     static func start() throws -> String {
         let pipe = Pipe()
         let process = try spawn(output: pipe.fileHandleForWriting.fileDescriptor)
@@ -52,7 +52,8 @@ enum BackgroundClient {
         throw ExitCode(signal != 0 ? 128 + signal : max(code, ExitStatus.failed))
     }
 
-    /// In the background: gives the reference to the command, and lets go of its streams, so that no pipe waits for the build.
+    /// Sends the reference to the foreground command and closes the shared streams, so that no pipe waits for the
+    /// build.
     static func detach(_ reference: String) {
         try? FileHandle.standardOutput.write(contentsOf: Data(reference.utf8))
         let nothing = open("/dev/null", O_RDWR | O_CLOEXEC)
@@ -61,7 +62,9 @@ enum BackgroundClient {
         close(nothing)
     }
 
-    /// Whether a flag names the descriptor as a file, as `--secret src=<(…)` does: the build reads it later.
+    /// Whether a flag refers to the descriptor by path, as `--secret src=<(…)` does.
+    ///
+    /// The build reads such a descriptor later.
     private static func isNamed(_ descriptor: Int32) -> Bool {
         let fields = CommandLine.arguments.flatMap { $0.split { $0 == "," || $0 == "=" } }
         return paths(of: descriptor).contains { fields.contains($0[...]) }
@@ -84,12 +87,12 @@ enum BackgroundClient {
             for text in arguments + variables { free(text) }
         }
         posix_spawn_file_actions_adddup2(&actions, output, STDOUT_FILENO)
-        // Locks and pipes of the caller must not last as long as the build.
+        // The caller's locks and pipes must not stay open for the whole build.
         for name in try FileManager.default.contentsOfDirectory(atPath: "/proc/self/fd") {
             guard let number = Int32(name), number > STDERR_FILENO, !isNamed(number) else { continue }
             posix_spawn_file_actions_addclose(&actions, number)
         }
-        // This thread blocks the signals that the process has to hear.
+        // This thread blocks signals that the child has to receive.
         var blocked = sigset_t()
         sigemptyset(&blocked)
         posix_spawnattr_setsigmask(&attributes, &blocked)

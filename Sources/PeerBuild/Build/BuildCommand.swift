@@ -87,7 +87,9 @@ struct BuildCommand: AsyncParsableCommand {
 
 /// `--metadata-file`.
 enum BuildMetadata {
-    /// The exporters' response; values that are base64 of a JSON object are shown as that object.
+    /// Formats the exporters' response.
+    ///
+    /// Values that are base64-encoded JSON objects are decoded.
     static func json(of response: [String: String]) throws -> Data {
         let values = response.mapValues { text -> Any in
             guard let data = Data(base64Encoded: text),

@@ -3,22 +3,22 @@ internal import Foundation
 internal import Rootless
 internal import TraceExport
 
-/// Runs a build for a command: finds its node, shows the progress, and cancels it when the user wants to leave.
+/// Runs a build for a command: selects the node, displays the progress, and cancels the build on a signal.
 struct BuildRunner {
     let node: ConnectionFlags
     let environment: [String: String]
-    /// Nil for what the environment says.
+    /// Nil to use `BUILDKIT_PROGRESS`.
     let progress: ProgressMode?
-    /// Whether this process goes on in the background once the node has the files.
+    /// Whether this process continues in the background once the context is uploaded.
     var detaches = false
-    /// Whether a build that succeeds ends with a summary, in the modes that people read.
+    /// Whether a successful build ends with a summary, in the human-readable progress modes.
     var summarises = false
 
     private var mode: ProgressMode {
         progress ?? environment["BUILDKIT_PROGRESS"].flatMap { try? ProgressMode.parse($0) } ?? .auto
     }
 
-    /// Starts the command again as the root of a user namespace, if an ordinary user has to build without a node.
+    /// Re-executes the command as root of a user namespace if an unprivileged user has to build without a node.
     ///
     /// Call it before the command reads its input.
     static func enterUserNamespaceIfNeeded(_ node: ConnectionFlags, _ environment: [String: String]) async throws {
@@ -63,7 +63,9 @@ struct BuildRunner {
         return outcome
     }
 
-    /// Draws the progress of `work`, which a signal cancels; `cleanUp` follows before signals end the process again.
+    /// Displays the progress of `work` and cancels it on a signal.
+    ///
+    /// `cleanUp` runs before the default signal handling is restored.
     func withProgress<Value: Sendable>(
         then cleanUp: () async -> Void, _ work: @escaping @Sendable (ProgressDisplay) async throws -> Value
     ) async -> Result<Value, any Error> {
@@ -84,7 +86,7 @@ struct BuildRunner {
         return result
     }
 
-    /// With the default address and nobody there: a node in this process.
+    /// Starts an embedded node if no address is given and no node listens at the default address.
     private func embeddedNode() async throws -> EmbeddedNode? {
         let choice = try node.choice(environment: environment)
         guard !choice.isExplicit else { return nil }
@@ -102,7 +104,7 @@ struct BuildRunner {
         return [try NodeAddress(parsing: embedded.address)]
     }
 
-    /// The logins that the Docker CLI has.
+    /// Reads the Docker CLI's registry credentials.
     static func credentials(_ environment: [String: String]) throws -> DockerConfig {
         try DockerConfig(directory: environment["DOCKER_CONFIG"] ?? (environment["HOME"] ?? "/root") + "/.docker")
     }

@@ -59,7 +59,7 @@ struct ExplainCommand: AsyncParsableCommand {
             .map { TextTable.paragraph($0, columns: columns) + "\n" }.joined() + table
     }
 
-    /// Such as `a:0.3s(queue 0.2s, pull 1.2MB)`.
+    /// Formats a candidate, such as `a:0.3s(queue 0.2s, pull 1.2MB)`.
     private static func candidate(_ candidate: Peerbuild_V1_Candidate) -> String {
         let score = String(format: "%.1f", candidate.scoreSeconds)
         let queue = String(format: "%.1f", candidate.queueDelaySeconds)

@@ -1,7 +1,7 @@
 internal import Client
 internal import Foundation
 
-/// Writes a build's progress as it comes, and redraws it ten times a second while it runs.
+/// Prints a build's progress as it arrives, and redraws it ten times per second.
 actor ProgressDisplay {
     private static let redrawMilliseconds = 100
 
@@ -19,7 +19,9 @@ actor ProgressDisplay {
         write(printer.text(for: update))
     }
 
-    /// Writes the end; nothing is shown after it.
+    /// Prints the final state.
+    ///
+    /// Later updates are ignored.
     func finish() {
         write(printer.end(at: Self.now()))
         printer = QuietProgress()

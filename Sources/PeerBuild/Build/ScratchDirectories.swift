@@ -2,7 +2,7 @@ internal import Foundation
 internal import Glibc
 internal import Synchronization
 
-/// Directories that a command makes and removes at its end.
+/// Temporary directories that a command removes when it ends.
 final class ScratchDirectories: Sendable {
     private let paths = Mutex<[String]>([])
 

@@ -23,7 +23,7 @@ struct DiskUsageCommand: AsyncParsableCommand {
     }
 }
 
-/// Whose cache a command is about.
+/// Selects the nodes whose cache a command works on.
 struct NodeSelectionFlags: ParsableArguments {
     @Option(help: "Select a node by name (repeatable; default: all nodes)") var node: [String] =
         []

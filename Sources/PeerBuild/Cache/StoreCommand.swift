@@ -29,7 +29,7 @@ struct StoreCommand: AsyncParsableCommand {
             if damagedBlobs + damagedLayers > 0 { throw ExitCode(1) }
         }
 
-        /// Prints what is damaged; returns how many blobs are.
+        /// Prints the corrupt blobs and returns their number.
         private func verifyBlobs(of store: StoreVerification) throws -> Int {
             var (count, damaged) = (0, 0)
             var bytes: Int64 = 0
@@ -45,7 +45,7 @@ struct StoreCommand: AsyncParsableCommand {
             return damaged
         }
 
-        /// Prints what is damaged; returns how many layers are.
+        /// Prints the corrupt layers and returns their number.
         private func verifyLayers(of store: StoreVerification) throws -> Int {
             var (count, damaged) = (0, 0)
             for layer in try store.layers() {

@@ -4,7 +4,7 @@ internal import Protos
 internal import Foundation
 internal import Synchronization
 
-/// Prints what nodes say of their caches, while they say it.
+/// Prints the nodes' cache usage as their responses arrive.
 final class UsagePrinter: Sendable {
     private let format: OutputFormat
     private let purpose: UsageReport.Purpose
@@ -15,9 +15,9 @@ final class UsagePrinter: Sendable {
         self.purpose = purpose
     }
 
-    /// Prints all that comes of a call, also when it fails in the end.
+    /// Runs the call and prints its results, even if it fails at the end.
     ///
-    /// - Throws: what `call` throws, or an exit status when a node has failed, or one of `names` was not asked.
+    /// - Throws: the error of `call`, or an exit code if a node failed or a requested node was not queried.
     func show(
         requestedNodes names: [String],
         _ call: (_ onEvent: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void) async throws -> Void

@@ -4,23 +4,25 @@ internal import GoFormats
 internal import Protos
 internal import Foundation
 
-/// What nodes have said of their caches, by node and in sum.
+/// The cache usage that the nodes have reported.
 struct UsageReport: Sendable, Hashable {
     private(set) var nodes: [String: Node] = [:]
 
-    /// A line of `du --format json` and `prune --format json`; field names are a contract that scripts rely on.
+    /// A line of `du --format json` and `prune --format json`.
+    ///
+    /// Scripts rely on the field names.
     struct Node: Encodable, Sendable, Hashable {
         var node: String
-        /// Bytes of all records, and of those that nothing uses.
+        /// The bytes of all records, and of the unused ones.
         var size: Int64 = 0
         var reclaimable: Int64 = 0
-        /// Of the node's file system; 0 when not known.
+        /// The free and total bytes of the node's file system, or 0 if unknown.
         var diskFree: Int64 = 0
         var diskSize: Int64 = 0
         var records: [Record] = []
-        /// Why the node has not told everything.
+        /// The reason why the node's report is incomplete.
         var error: String?
-        /// Why it was not asked.
+        /// The reason why the node was not queried.
         var absence: String?
     }
 
@@ -34,12 +36,14 @@ struct UsageReport: Sendable, Hashable {
         var mutable: Bool
         var shared: Bool
         var usageCount: Int64
-        /// RFC 3339.
+        /// Encoded as RFC 3339.
         var createdAt: Date
         var lastUsedAt: Date
     }
 
-    /// Adds what a node says; returns the node when that was the last of it.
+    /// Adds a response.
+    ///
+    /// Returns the node if this was its last response.
     mutating func apply(_ response: Peerbuild_V1_NodeUsage) -> Node? {
         var node = nodes[response.node] ?? Node(node: response.node)
         defer { nodes[response.node] = node }
@@ -58,19 +62,21 @@ struct UsageReport: Sendable, Hashable {
         return node
     }
 
-    /// What the records are.
+    /// Whether the records are in the cache or were removed from it.
     enum Purpose: Sendable { case kept, removed }
 
     private static let recordHeader = ["NODE", "ID", "TYPE", "RECLAIMABLE", "SIZE", "LAST USED", "DESCRIPTION"]
 
-    /// A table of what is kept; what was removed has been shown while it went.
+    /// Formats the records in the cache.
+    ///
+    /// Removed records are printed as they arrive.
     func recordTable(now: TimeInterval, columns: Int = Terminal.resultColumns) -> String {
         TextTable.format(
             Self.recordHeader, sorted.flatMap { node in node.records.map { [node.node] + $0.cells(now: now) } },
             overflowing: [.hidden("ID"), .below("DESCRIPTION")], columns: columns)
     }
 
-    /// The nodes that have told anything, and their sum.
+    /// Formats the totals of each node that has responded, and their sum.
     func nodeTable(_ purpose: Purpose, columns: Int = Terminal.resultColumns) -> String {
         let nodes = sorted.filter { $0.absence == nil && ($0.error == nil || !$0.records.isEmpty) }
         let rows = nodes.map { node in
@@ -101,7 +107,9 @@ extension UsageReport.Record {
         lastUsedAt = message.hasLastUsedAt ? message.lastUsedAt.date : createdAt
     }
 
-    /// Columns of a description in a table: commands can fill pages.
+    /// The maximum width of a description in a table.
+    ///
+    /// Commands can be very long.
     private static let descriptionMax = 130
 
     func cells(now: TimeInterval) -> [String] {

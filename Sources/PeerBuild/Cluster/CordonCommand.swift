@@ -4,7 +4,7 @@ internal import Client
 internal import Protos
 internal import Synchronization
 
-/// `peerbuild cordon`: no new steps for a node.
+/// `peerbuild cordon`.
 struct CordonCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "cordon", abstract: "Stop scheduling steps on a node; it still coordinates builds")

@@ -10,7 +10,7 @@ internal import Rootless
 
 /// `peerbuild doctor`.
 struct DoctorCommand: AsyncParsableCommand {
-    /// The node checks 64 members at a time, and gives each a minute at most.
+    /// The node checks 64 members at a time, each for at most a minute.
     private static let timeout = Duration.seconds(300)
 
     static let configuration = CommandConfiguration(
@@ -41,7 +41,9 @@ struct DoctorCommand: AsyncParsableCommand {
         if findings.contains(where: { $0.status == .error }) { throw ExitCode(ExitStatus.failed) }
     }
 
-    /// Asks the node; without an address, that is the one of the default socket or of the configuration.
+    /// Runs the checks through a node.
+    ///
+    /// Without an address, it tries the default and the configured sockets.
     private func diagnoseCluster(_ environment: [String: String]) async throws -> [Finding] {
         let choice = try node.choice(environment: environment)
         var addresses = choice.addresses
@@ -95,11 +97,13 @@ struct DoctorCommand: AsyncParsableCommand {
     }
 }
 
-/// What `doctor` prints; the field names of the JSON form are a contract.
+/// The output of `doctor`.
+///
+/// Scripts rely on the field names of its JSON form.
 struct DoctorReport: Encodable {
     let findings: [Finding]
 
-    /// For each node the checks that passed in one line, then each problem with its remedy.
+    /// Formats, for each node, the passed checks on one line and then each problem with its remedy.
     func text(columns: Int = Terminal.resultColumns) -> String {
         var lines: [String] = []
         func add(_ label: String, _ text: String) {

@@ -4,7 +4,7 @@ internal import Client
 internal import Protos
 internal import Synchronization
 
-/// `peerbuild drain`: makes a node ready to stop.
+/// `peerbuild drain`.
 struct DrainCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "drain", abstract: "Let a node finish its work and replicate its cache to other nodes",
@@ -27,7 +27,7 @@ struct DrainCommand: AsyncParsableCommand {
     }
 }
 
-/// How long a command waits for a drain.
+/// The timeout flag of `drain` and `leave`.
 struct DrainFlags: ParsableArguments {
     @Option(help: "Maximum time to wait, such as 10m (default: the node's --drain-timeout)") var timeout: DurationArgument?
 
@@ -36,7 +36,7 @@ struct DrainFlags: ParsableArguments {
         throw ValidationError("--timeout must be 24h at most")
     }
 
-    /// Shows what the node says whenever that changes, and returns its last word; nil if the node is too old.
+    /// Drains a node, prints its progress whenever that changes, and returns the final progress message.
     func run(_ node: String?, over connection: NodeConnection) async throws -> Peerbuild_V1_DrainProgress {
         let shown = Mutex("")
         return try await connection.drainFully(

@@ -1,8 +1,8 @@
 internal import Protos
 
-/// The `gossip` object of `status --format json`: counters by level, and what is not a number beside them.
+/// The `gossip` object of `status --format json`: nested counters, and the seeds, keys and warnings.
 struct GossipStatus: Encodable, Hashable {
-    /// A counter, or a level of them.
+    /// A counter, or an object of nested counters.
     enum Node: Encodable, Hashable {
         case count(UInt64)
         case level([String: Node])
@@ -19,7 +19,7 @@ struct GossipStatus: Encodable, Hashable {
     struct Seed: Encodable, Hashable {
         var name: String
         var addresses: [String]
-        /// Empty when it resolves.
+        /// Empty if the name resolves.
         var error: String
     }
 
@@ -37,7 +37,7 @@ struct GossipStatus: Encodable, Hashable {
         warnings = message.warnings
     }
 
-    /// Adds a counter whose name's dots are levels.
+    /// Inserts a counter at the path that its dotted name gives.
     static func put(_ count: UInt64, at path: ArraySlice<Substring>, into level: inout [String: Node]) {
         guard let first = path.first.map(String.init) else { return }
         guard path.count > 1 else {
@@ -50,7 +50,7 @@ struct GossipStatus: Encodable, Hashable {
         level[first] = .level(inner)
     }
 
-    /// The counters beside the other members of the object, not one level below.
+    /// A dynamic key, which lets the counters be direct members of the object.
     private struct Name: CodingKey {
         let stringValue: String
         var intValue: Int? { nil }

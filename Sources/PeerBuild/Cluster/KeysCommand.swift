@@ -3,7 +3,7 @@ internal import Client
 internal import Protos
 internal import Foundation
 
-/// `peerbuild keys`: the cluster keys, changed while the cluster runs.
+/// `peerbuild keys`.
 struct KeysCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "keys", abstract: "Manage cluster keys",
@@ -36,7 +36,7 @@ struct KeysCommand: AsyncParsableCommand {
             try await KeysCommand.run(node, .install, key: try Self.key(in: file), format: format)
         }
 
-        /// Longest file that is read: a key and some blank lines.
+        /// The maximum size of the file: one key and some blank lines.
         private static let bytesMax = 4_096
 
         static func key(in file: String) throws -> String {

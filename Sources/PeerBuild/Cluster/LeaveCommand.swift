@@ -4,7 +4,7 @@ internal import Client
 internal import Protos
 internal import Synchronization
 
-/// `peerbuild leave`: the addressed node drains, says good-bye and stops.
+/// `peerbuild leave`.
 struct LeaveCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "leave", abstract: "Drain the connected node, remove it from the cluster and stop it")

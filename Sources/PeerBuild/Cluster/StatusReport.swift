@@ -4,7 +4,9 @@ internal import GoFormats
 internal import Protos
 internal import Foundation
 
-/// What `status --format json` prints; field names are a contract that scripts rely on.
+/// The output of `status --format json`.
+///
+/// Scripts rely on the field names.
 struct StatusReport: Encodable, Hashable {
     var members: [Member]
     var builds: [Build]
@@ -25,16 +27,18 @@ struct StatusReport: Encodable, Hashable {
         var cacheKeys: UInt64
         var cacheBytes: UInt64
         var version: String
-        /// Seconds since the member wrote the load that is shown; negative before the first.
+        /// The age of the member's load record in seconds.
+        ///
+        /// Negative until the first record arrives.
         var loadAgeSeconds = -1.0
         var alternatives: [String] = []
-        /// What is wrong with it beside its state, such as `stalled`, `udp-blocked` or `disk-low`.
+        /// Problems in addition to the state, such as `stalled`, `udp-blocked` or `disk-low`.
         var conditions: [String] = []
-        /// Share of its processors' time that is used, 0 to 1.
+        /// The CPU utilization, from 0 to 1.
         var cpuBusy = 0.0
-        /// Bytes of memory that processes there could still get; 0 when not known.
+        /// The available memory in bytes, or 0 if unknown.
         var memoryFree: UInt64 = 0
-        /// Bytes that its root directory's file system still takes; 0 when not known.
+        /// The free bytes of the root directory's file system, or 0 if unknown.
         var diskFree: UInt64 = 0
     }
 
@@ -44,7 +48,9 @@ struct StatusReport: Encodable, Hashable {
         /// `seals`, `opens` or `retired`.
         var state: String
         var generation: UInt64
-        /// RFC 3339; empty unless retired.
+        /// RFC 3339.
+        ///
+        /// Empty unless the key is retired.
         var retiredUntil: String
 
         init(_ key: Peerbuild_V1_Key) {
@@ -66,7 +72,7 @@ struct StatusReport: Encodable, Hashable {
         var started: String
     }
 
-    /// Of the answering node, since it started.
+    /// The counters of the responding node since it started.
     struct Counters: Encodable, Hashable {
         var verticesExecuted: UInt64 = 0
         var layerBytesPulled: UInt64 = 0
@@ -78,11 +84,11 @@ struct StatusReport: Encodable, Hashable {
         var registryBytesPulled: UInt64 = 0
         var bloomHits: UInt64 = 0
         var bloomHitsDenied: UInt64 = 0
-        /// Of the links to peers, by level.
+        /// Nested counters of the links to peers.
         var links: [String: GossipStatus.Node] = [:]
     }
 
-    /// A link to a peer, since it was made.
+    /// A link to a peer, with its counters since it was established.
     struct Link: Encodable, Hashable {
         var peer: String
         var address: String
@@ -90,7 +96,7 @@ struct StatusReport: Encodable, Hashable {
         var cipher: String
         var ageSeconds: Double
         var openStreams: UInt32
-        /// Of sealed records.
+        /// The bytes of encrypted records.
         var bytesOut: UInt64
         var bytesIn: UInt64
     }
@@ -151,13 +157,13 @@ struct StatusReport: Encodable, Hashable {
 }
 
 extension StatusReport.Member {
-    /// Of the columns that `cells` fills.
+    /// The headers of the columns in `cells`.
     static let header = [
         "NAME", "ADDRESS", "STATE", "AGE", "RUNNING", "QUEUED", "CPU", "MEMORY FREE", "DISK FREE", "KEYS", "CACHE",
         "PLATFORMS", "LABELS",
     ]
 
-    /// A line of the table, `-` where nothing is known.
+    /// The member's table row, with `-` for unknown values.
     var cells: [String] {
         let hasLoad = loadAgeSeconds >= 0
         var row = [name, address, ([state] + conditions).joined(separator: ",")]
@@ -189,7 +195,7 @@ extension StatusReport.Counters {
         }
     }
 
-    /// What the answering node has moved and what it did not have to, in a line; nil before anything has.
+    /// One line with the bytes that the node has transferred and saved, or nil if all are zero.
     var moved: String? {
         let parts = [
             ("pulled", layerBytesPulled), ("served", layerBytesServed), ("from registries", registryBytesPulled),

@@ -9,9 +9,9 @@ struct TopCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "top", abstract: "Display a live view of running and queued steps")
 
-    /// The size of a screen that is no terminal.
+    /// The assumed size if the output is not a terminal.
     private static let plainSize = (columns: 80, rows: Int.max)
-    /// The only picture waits this long for nodes that say nothing.
+    /// The maximum wait for silent nodes when the view is printed only once.
     private static let timeout = Duration.seconds(3)
 
     @OptionGroup var node: ConnectionFlags
@@ -28,7 +28,8 @@ struct TopCommand: AsyncParsableCommand {
                     guard isLive || view.isComplete || .now - start > Self.timeout else { return true }
                     let size = Self.size
                     let rows = view.rows(columns: size.columns, rowsMax: isLive ? size.rows - 1 : .max)
-                    // Over the last picture, so that nothing flickers, and an interrupt leaves nothing to restore.
+                    // Overwrite the previous frame. That avoids flicker, and an interrupt leaves no terminal state to
+                    // restore.
                     let screen = "\u{1B}[H" + rows.joined(separator: "\u{1B}[K\n") + "\u{1B}[J"
                     Terminal.printResult(isLive ? screen : rows.joined(separator: "\n"))
                     return isLive

@@ -1,18 +1,18 @@
 internal import Foundation
 internal import GoFormats
 
-/// The cluster as `peerbuild top` draws it, from the stream of the live page.
+/// The state that `peerbuild top` displays, built from the dashboard's event stream.
 struct TopView {
-    /// The fields that it shows of any line.
+    /// The displayed fields of any kind of line.
     private struct Item: Decodable {
         var name, state, kind, node, home, wait, drain, key: String?
         var slots, start, end, queued, expected, total, completed, free, bytes: Int64?
         var conditions: [String]?
     }
 
-    /// Pulls of the last milliseconds that count as bytes that come to a node.
+    /// Transfers that ended within this many milliseconds count towards a node's PULLS column.
     private static let pullWindow: Int64 = 10_000
-    /// Milliseconds after which a home knows that its step only follows the run of another home's.
+    /// The time in milliseconds after which a coordinator knows that its step is shared with another coordinator.
     private static let followingDelay: Int64 = 2_000
     private static let nameWidth = 14
 
@@ -21,7 +21,9 @@ struct TopView {
     /// The node's time in milliseconds since 1970.
     private var now: Int64 = 0
 
-    /// Takes whole lines; true when they end a round of news.
+    /// Applies complete lines.
+    ///
+    /// Returns true if they end a batch of changes.
     mutating func apply(_ text: [UInt8]) -> Bool {
         var isRoundOver = false
         for line in text.split(separator: UInt8(ascii: "\n")) {
@@ -44,20 +46,22 @@ struct TopView {
         return isRoundOver
     }
 
-    /// Whether each live member has told of itself.
+    /// Whether every live member has sent its state.
     var isComplete: Bool {
         let members = items("m/")
         return !members.isEmpty && members.allSatisfy { $0.item.state != "alive" || sources[$0.name] != nil }
     }
 
-    /// The things of a kind, with the rest of their keys.
+    /// Returns the items whose keys have the prefix, each with the rest of its key.
     private func items(_ prefix: String, of source: String? = nil) -> [(name: String, item: Item)] {
         let tables = source.map { [sources[$0] ?? [:]] } ?? Array(sources.values)
         return tables.flatMap { $0.filter { $0.key.hasPrefix(prefix) } }
             .map { (String($0.key.dropFirst(prefix.count)), $0.value) }.sorted { $0.name < $1.name }
     }
 
-    /// The lines of a screen; each table gives up rows when there are more than `rowsMax`.
+    /// Formats the screen.
+    ///
+    /// If there are more lines than `rowsMax`, each table is shortened.
     func rows(columns: Int, rowsMax: Int) -> [String] {
         let steps = items("s/").map(\.item).filter { $0.end == nil && $0.kind == "run" }
         var keys: Set<String?> = []
@@ -125,7 +129,9 @@ struct TopView {
         text.count <= width ? text : text.prefix(max(0, width - 1)) + "…"
     }
 
-    /// Names come from clients: none may steer the terminal.
+    /// Removes control characters.
+    ///
+    /// Names come from clients and must not control the terminal.
     private static func printable(_ text: String) -> String {
         let hidden: [Unicode.GeneralCategory] = [.control, .format]
         return String(

@@ -4,7 +4,7 @@ internal import Client
 internal import Protos
 internal import Synchronization
 
-/// `peerbuild uncordon`: takes `cordon` and `drain` back.
+/// `peerbuild uncordon`.
 struct UncordonCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "uncordon", abstract: "Return a cordoned or drained node to service")

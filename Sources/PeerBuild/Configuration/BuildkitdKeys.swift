@@ -7,12 +7,14 @@ internal import Worker
 
 /// The keys of `buildkitd.toml` and how buildkitd reads their values (BuildKit v0.32, `cmd/buildkitd/config`).
 enum BuildkitdKeys {
-    /// The tables that buildkitd has too; it ignores keys in them that it does not know.
+    /// The tables that buildkitd also has.
+    ///
+    /// It ignores unknown keys in them.
     static let tables: Set<String> = [
         "log", "grpc", "otel", "cdi", "worker", "registry", "dns", "history", "frontend", "system", "cache",
     ]
 
-    /// Keys and tables for parts that a node does not have.
+    /// Keys and tables for features that a node does not have.
     static let unsupported: Set<String> = [
         "otel", "system", "cache", "ghacache", "debugAddress", "securityDescriptor", "snapshotter", "rootless",
         "cniConfigPath", "cniBinaryPath", "cniPoolSize", "bridgeName", "proxySnapshotterPath",
@@ -20,7 +22,9 @@ enum BuildkitdKeys {
         "userRemapUnsupported",
     ]
 
-    /// Unsupported keys that protect something, by their path; `worker` is the name of the worker table in use.
+    /// Returns the paths of unsupported keys that affect security.
+    ///
+    /// `worker` is the name of the worker table in use.
     static func protections(worker: String) -> [(key: [String], feature: String)] {
         [
             (["worker", worker, "apparmor-profile"], "AppArmor profiles"),

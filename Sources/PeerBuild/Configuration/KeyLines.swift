@@ -1,6 +1,6 @@
 internal import OCI
 
-/// The lines on which the keys of a TOML text stand, as the parser tells no positions of values.
+/// Maps the keys of a TOML text to their line numbers, which the parser does not report.
 struct KeyLines {
     private var lines: [[String]: Int] = [:]
 
@@ -17,10 +17,10 @@ struct KeyLines {
         }
     }
 
-    /// The line, counted from 1, of a key given by its path.
+    /// Returns the 1-based line of a key.
     func line(of key: [String]) -> Int? { lines[key.map { $0.lowercased() }] }
 
-    /// A dotted key stands for each of its parents too, unless they have lines of their own.
+    /// Records the line for a key and for each of its parents that has no line yet.
     private mutating func remember(_ key: [String], _ line: Int) {
         for count in 1...max(1, key.count) where count <= key.count {
             let prefix = key.prefix(count).map { $0.lowercased() }

@@ -3,17 +3,19 @@ internal import Client
 internal import ControlAPI
 internal import Foundation
 
-/// What the executable does when a link named `buildkitd` or `buildctl` starts it.
+/// The behaviour of the executable when it is started through a link named `buildkitd` or `buildctl`.
 ///
 /// The docker-container and kubernetes drivers of buildx need these two programs in a builder's image.
 enum BuildKitShims {
-    /// Runs the program that the first argument names; false if that is neither.
+    /// Runs the program in the first argument.
+    ///
+    /// Returns false if it is neither of the two.
     static func run(_ arguments: [String]) async throws -> Bool {
         guard let name = arguments.first?.split(separator: "/").last, name == "buildkitd" || name == "buildctl"
         else { return false }
         let rest = Array(arguments.dropFirst())
         if rest == ["--version"] || rest == ["-v"] {
-            // buildx wants four words, and takes the third.
+            // buildx expects four words, and reads the third.
             let version = PeerBuildCommand.version
             Terminal.printResult("\(name) peerbuild \(APIRelease.text(ofNode: version)) \(version)")
         } else if name == "buildkitd" {
@@ -35,7 +37,7 @@ enum BuildKitShims {
     }
 }
 
-/// The commands of `buildctl` that the drivers give.
+/// The `buildctl` commands that the drivers run.
 private struct BuildctlCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "buildctl", abstract: "Provide the buildctl commands that the drivers of buildx need",
@@ -44,7 +46,7 @@ private struct BuildctlCommand: ParsableCommand {
 
     @OptionGroup var node: ConnectionFlags
 
-    /// The node that flag or environment name, else that of `buildkitd`, else that of `peerbuild node`.
+    /// Returns the address from the flag or the environment, or else the sockets of `buildkitd` and `peerbuild node`.
     private static func addresses(_ node: ConnectionFlags) throws -> [NodeAddress] {
         let choice = try node.choice(environment: ProcessInfo.processInfo.environment)
         return try (choice.isExplicit ? [] : NodeAddress.list(BuildkitdArguments.socket)) + choice.addresses
@@ -53,7 +55,7 @@ private struct BuildctlCommand: ParsableCommand {
     struct Dial: AsyncParsableCommand {
         static let configuration = CommandConfiguration(
             commandName: "dial-stdio", abstract: "Proxy standard input and output to the node")
-        /// buildx runs the command as soon as the container has started, and does not run it again.
+        /// buildx runs the command as soon as the container has started, and does not retry.
         private static let startTimeout = Duration.seconds(30)
 
         @OptionGroup var node: ConnectionFlags

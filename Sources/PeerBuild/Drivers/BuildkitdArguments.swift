@@ -3,36 +3,36 @@ internal import ClusterModel
 internal import Daemon
 internal import Worker
 
-/// The command line of buildkitd, in a node's terms.
+/// Translates buildkitd's command line to node settings.
 ///
-/// Flags that both have, and those that only a node has, pass as they are.
+/// Flags that a node also has, or that only a node has, are passed through.
 struct BuildkitdArguments {
-    /// A place inside the volume that the drivers of buildx keep, which a real buildkitd may have used before.
+    /// A directory in the volume of buildx's drivers, which a real buildkitd may have used before.
     static let root = "/var/lib/buildkit/peerbuild"
     static let socket = "unix:///run/buildkit/buildkitd.sock"
 
-    /// Flags that tune parts which a node does not have: those without a value, and those with one.
+    /// Flags for features that a node does not have: first the switches, then those with a value.
     private static let ignoredSwitches: Set<String> = [
         "rootless", "oci-worker-rootless", "save-cache-debug",
     ]
     private static let ignoredOptions: Set<String> = [
         "debugaddr", "group", "otel-socket-path", "oci-worker-snapshotter", "oci-cni-pool-size",
     ]
-    /// Flags that are a setting of the node under another name.
+    /// Flags that correspond to a node's flag, possibly under another name.
     private static let renamed = [
         "oci-worker-labels": "label", "oci-worker-platform": "platform", "oci-worker-net": "network-mode",
         "oci-worker-binary": "runtime", "allow-insecure-entitlement": "allow-insecure-entitlement", "addr": "addr",
     ]
-    /// Flags whose meaning a node cannot give, by their beginning.
+    /// The prefixes of flags that a node cannot honour.
     private static let unsupportedPrefixes = ["oci-", "containerd-", "proxy-network"]
 
     /// The arguments for `peerbuild node`.
     private(set) var passed: [String] = []
-    /// What the other flags say; its remarks name those without effect.
+    /// The settings from the translated flags, with warnings about those that have no effect.
     private(set) var values = SettingValues()
     private var problems: [String] = []
 
-    /// Reads flags with one dash or two, and values behind `=` or as the next argument.
+    /// Parses flags with one or two dashes, and with values after `=` or in the next argument.
     init(_ arguments: [String]) throws(ConfigurationError) {
         var rest = arguments[...]
         while let argument = rest.popFirst() {
@@ -47,17 +47,17 @@ struct BuildkitdArguments {
         guard problems.isEmpty else { throw ConfigurationError(problems: problems, isUsage: true) }
     }
 
-    /// What holds unless flags, environment or file say otherwise.
+    /// Returns the defaults of a node that runs as `buildkitd`.
     static func defaults(hasKey: Bool) -> SettingValues {
         var values = SettingValues()
         values.set(\.root, [root], origin: nil)
         values.set(\.api.addresses, [socket, LoadedConfiguration.defaultSocket], origin: nil)
-        // Lone builders may share the machine's network.
+        // Several standalone builders may share the host's network, so they must not use a fixed port.
         if !hasKey { values.set(\.cluster.bind, ["127.0.0.1:0"], origin: nil) }
         return values
     }
 
-    /// False if buildkitd has no such flag without a value.
+    /// Returns false if buildkitd has no such switch.
     private mutating func readSwitch(_ name: String, _ text: String?) -> Bool {
         let known = ["debug", "trace", "oci-worker-gc", "oci-worker-no-process-sandbox", "cdi-disabled"]
         guard Self.ignoredSwitches.contains(name) || known.contains(name) else { return false }
@@ -76,13 +76,13 @@ struct BuildkitdArguments {
         return true
     }
 
-    /// False if the flag is for `peerbuild node` to read.
+    /// Returns false if the flag is passed to `peerbuild node`.
     private mutating func readOption(_ name: String, _ inline: String?, _ rest: inout ArraySlice<String>) -> Bool {
         guard
             Self.renamed[name] != nil || Self.ignoredOptions.contains(name) || Self.unsupportedPrefixes.contains(where: name.hasPrefix)
         else { return false }
         let origin = "--\(name)"
-        // An unknown flag may have no value, and the next argument is a flag then.
+        // An unknown flag may have no value. The next argument is then another flag.
         let text = inline ?? (rest.first?.hasPrefix("-") == false ? rest.removeFirst() : "")
         switch name {
         case _ where Self.ignoredOptions.contains(name): values.warnings.append("\(origin) has no effect in PeerBuild")
@@ -107,7 +107,9 @@ struct BuildkitdArguments {
         return true
     }
 
-    /// Reads `RESERVED[,FREE[,MAXIMUM]]` in megabytes; an empty part or 0 sets nothing.
+    /// Parses `RESERVED[,FREE[,MAXIMUM]]` in megabytes.
+    ///
+    /// An empty part or 0 sets nothing.
     private mutating func readSpace(_ text: String, origin: String) {
         let parts = text.split(separator: ",", maxSplits: 2, omittingEmptySubsequences: false)
         let limits: [SettingValues.Property] = [\.disk.reserved, \.disk.minimumFree, \.disk.maximum]

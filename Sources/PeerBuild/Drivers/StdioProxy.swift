@@ -2,14 +2,17 @@ internal import Client
 internal import Foundation
 internal import Glibc
 
-/// Carries bytes between standard input and output and a Unix socket.
+/// Proxies standard input and output to a Unix socket.
 enum StdioProxy {
     /// The capacity of a pipe.
     private static let bufferBytes = 64 << 10
 
-    /// Returns when the node has closed the connection or nobody reads standard output; the end of input is passed on.
+    /// Runs until the node closes the connection or standard output is closed.
     ///
-    /// The process has to end then: a thread may still wait for input. Throws `CallFailure` if it cannot connect.
+    /// The end of input is forwarded.
+    ///
+    /// The process must exit afterwards, because a thread may still be blocked on input. Throws `CallError` if it
+    /// cannot connect.
     static func run(to path: String) async throws {
         let node = socket(AF_UNIX, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
         var address = sockaddr_un()
@@ -50,7 +53,9 @@ enum StdioProxy {
         }
     }
 
-    /// The bytes that a call has moved, nil at the end; waits for a descriptor that its owner has made non-blocking.
+    /// Retries a read or write, polling if the descriptor is non-blocking.
+    ///
+    /// Returns the byte count, or nil at EOF or on an error.
     private static func moved(_ descriptor: CInt, when event: CInt, _ call: () -> Int) -> Int? {
         while true {
             let count = call()

@@ -30,7 +30,7 @@ struct CertificateWatcher: Sendable {
             do {
                 try api.reloadTLS()
                 let texts = current.map { String(decoding: $0 ?? Data(), as: UTF8.self) }
-                // The HTTP port uses TLS only if there is an authority.
+                // The HTTP port uses TLS only if there is a CA.
                 if texts.count == 3 {
                     try https?.replaceCertificates(authority: texts[0], certificate: texts[1], key: texts[2])
                 }

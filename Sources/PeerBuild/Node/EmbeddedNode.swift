@@ -5,27 +5,30 @@ internal import Foundation
 internal import Logging
 internal import Daemon
 
-/// A node inside the process of one command, for a first build without a daemon.
+/// A node that runs inside a command's process, for builds without a daemon.
 ///
-/// Its state stays, in the user's state directory (XDG Base Directory Specification), so that the next build is warm.
+/// Its state persists in the user's state directory (XDG Base Directory Specification), so the next build has a warm
+/// cache.
 struct EmbeddedNode {
     private static let shutdownGracePeriod = Duration.milliseconds(200)
     private static let name = "embedded"
-    /// Longest wait for other commands that use the state directory, and the time between two looks.
+    /// The maximum wait for other commands that use the state directory.
     private static let lockTimeout = Duration.seconds(3_600)
     private static let lockPollInterval = Duration.milliseconds(200)
-    /// A node writes its name into the directory soon after it has locked it.
+    /// A node writes its name into the directory shortly after it locks it.
     private static let nameFileTimeout = Duration.seconds(2)
 
-    /// Where its client API listens: `unix:///PATH`.
+    /// The address of its client API: `unix:///PATH`.
     let address: String
     private let running: RunningNode
     private let directory: String
 
-    /// Whether a command has left state here.
+    /// Whether an earlier command has left state.
     static var hasState: Bool { FileManager.default.fileExists(atPath: root(ProcessInfo.processInfo.environment)) }
 
-    /// Starts the node; while another command has the state directory, it says so and waits.
+    /// Starts the node.
+    ///
+    /// While another command uses the state directory, it prints a message and waits.
     static func start() async throws -> EmbeddedNode {
         let environment = ProcessInfo.processInfo.environment
         let start = ContinuousClock.now

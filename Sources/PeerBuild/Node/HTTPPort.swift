@@ -8,7 +8,7 @@ internal import Daemon
 
 /// A node's HTTP port.
 ///
-/// It is bound before the node starts, because the node tells its steps and peers the number.
+/// It is bound before the node starts, because the node announces the port to peers and blocks it for steps.
 struct HTTPPort {
     private let socket: ListeningSocket
     let address: PeerAddress
@@ -17,7 +17,7 @@ struct HTTPPort {
     private let takenPort: UInt16?
     private let sharedURL: String?
 
-    /// Nil for `--http off`.
+    /// Returns nil for `--http off`.
     init?(_ configuration: NodeConfiguration) throws {
         guard let wanted = configuration.http.address.requested else { return nil }
         let api = configuration.api
@@ -58,7 +58,7 @@ struct HTTPPort {
 
     var hasTLS: Bool { if case .certified = access { true } else { false } }
 
-    /// Begins to answer requests.
+    /// Starts serving requests.
     func serve(_ running: RunningNode, logger: Logger) throws -> HTTPServer {
         let node = running.node
         if let url = sharedURL ?? node.dashboardURL { node.dashboard.setURL(url, isShared: sharedURL != nil) }

@@ -3,7 +3,7 @@ internal import Foundation
 internal import Logging
 internal import Telemetry
 
-/// The log of a node: standard error, as text or one JSON object a line.
+/// Creates loggers that write to standard error, as text or as one JSON object per line.
 enum LogSetup {
     static func logger(level: NodeConfiguration.Log.Level, format: NodeConfiguration.Log.Format) -> Logger {
         var logger = Logger(label: "peerbuild") { label in
@@ -24,7 +24,7 @@ enum LogSetup {
         return logger
     }
 
-    /// Names the build that the task works for, and its trace if that is recorded.
+    /// The ID of the current task's build, and its trace ID if the trace is sampled.
     fileprivate static var build: Logger.Metadata {
         guard let scope = BuildScope.current, !scope.build.isEmpty else { return [:] }
         var metadata: Logger.Metadata = ["build": .string(scope.build)]

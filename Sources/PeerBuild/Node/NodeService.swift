@@ -9,10 +9,10 @@ internal import Daemon
 internal import Rootless
 
 extension NodeCommand {
-    /// Steps and connections that may end by themselves after the word to stop, before they are ended.
+    /// The time that calls and connections get to finish during shutdown.
     private static let shutdownGracePeriod = Duration.seconds(3)
 
-    /// Runs a node until it is told to stop: by a signal, or by `peerbuild leave`.
+    /// Runs a node until a signal or `peerbuild leave` stops it.
     static func serve(_ loaded: LoadedConfiguration, inherited: InheritedSockets) async throws {
         let logger = LogSetup.logger(level: loaded.configuration.log.level, format: loaded.configuration.log.format)
         for file in loaded.files { logger.info("reading settings from \(file)") }
@@ -51,7 +51,9 @@ extension NodeCommand {
         }
     }
 
-    /// Applies `grpc.uid` and `grpc.gid`; after a failure the socket stays with the node's own user and group.
+    /// Applies `grpc.uid` and `grpc.gid`.
+    ///
+    /// On failure, the socket keeps the node's user and group.
     private static func setSocketOwners(_ api: NodeConfiguration.API, except: [APIAddress], _ logger: Logger) {
         guard api.socketUID != nil || api.socketGID != nil else { return }
         for case .unix(let path) in api.serverAddresses.filter({ !except.contains($0) })
@@ -110,14 +112,16 @@ final class RunningNode: Sendable {
         }
     }
 
-    /// Returns when the drain is over that SIGTERM or SIGINT begins, at a second signal, or when the node has left the cluster.
+    /// Waits until a drain after SIGTERM or SIGINT has finished, a second signal arrives, or the node has left the
+    /// cluster.
     ///
-    /// Ends neither the node nor its client API. The service manager gets the `notice` when the drain begins.
+    /// It stops neither the node nor its client API. `notification` is sent to the service manager when the drain
+    /// starts.
     func waitForShutdown(logger: Logger, notification: SystemdNotification) async {
         let (stopEvents, requestStop) = AsyncStream.makeStream(of: Void.self)
         let (drainEvents, startDrain) = AsyncStream.makeStream(of: Void.self)
         let signals = Interrupts(counting: { ($0 == 1 ? startDrain : requestStop).yield() })
-        // No task group: it would wait for children that end with `stop` only, or cancel the calls under way with them.
+        // No task group: it would wait for children that end only with `stop`, or cancel the running calls with them.
         let drain = Task { [node] in
             for await _ in drainEvents {
                 notification.send(logger: logger)
@@ -138,7 +142,9 @@ final class RunningNode: Sendable {
         drain.cancel()
     }
 
-    /// Leaves the cluster and ends the node; calls under way get their answers if they have them within the grace.
+    /// Leaves the cluster and stops the node.
+    ///
+    /// Running calls may finish within the grace period.
     func stop(grace: Duration) async {
         server.stop(grace: grace)
         await node.stop(leaving: true)
@@ -149,7 +155,9 @@ final class RunningNode: Sendable {
     }
 }
 
-/// Why a node did not start or ended; the text is the whole message.
+/// An error that prevented a node from starting or running.
+///
+/// The description is the complete message.
 struct NodeServiceError: Error, CustomStringConvertible, UserFacing {
     let description: String
 

@@ -5,13 +5,13 @@ internal import Rootless
 extension RootlessError: UserFacing {}
 
 extension UserDirectories {
-    /// Those of this process; nil where it uses the machine's directories.
+    /// The directories of this process, or nil if it uses the system's directories.
     static let current = apply ? UserDirectories(environment: ProcessInfo.processInfo.environment) : nil
 
-    /// Makes the directory of the socket if a node listens there, for this user alone.
+    /// Creates the socket's directory, accessible only to this user, if the node listens there.
     func createSocketDirectory(for addresses: [APIAddress]) {
         guard addresses.contains(.unix(path: socket)) else { return }
-        // If it cannot be made, the server says so.
+        // If this fails, the server reports the error.
         try? FileManager.default.createDirectory(
             at: URL(fileURLWithPath: socket).deletingLastPathComponent(), withIntermediateDirectories: true,
             attributes: [.posixPermissions: 0o700])

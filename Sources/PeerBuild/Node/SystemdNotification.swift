@@ -2,14 +2,14 @@ internal import Foundation
 internal import Glibc
 internal import Logging
 
-/// What a node tells the service manager that has started it, as sd_notify(3) describes it.
+/// A notification to the service manager; see sd_notify(3).
 enum SystemdNotification {
-    /// Clients are served.
+    /// The node serves clients.
     case ready
-    /// A drain of at most this time has begun, and the node stops after it.
+    /// A drain with this timeout has started, after which the node stops.
     case stopping(after: Duration)
 
-    /// Seconds that a node needs to stop after its drain, on a busy machine.
+    /// The seconds that a node needs to stop after its drain, on a busy machine.
     private static let stopSeconds: Int64 = 30
 
     private var text: String {
@@ -21,7 +21,9 @@ enum SystemdNotification {
         }
     }
 
-    /// Sends it to `NOTIFY_SOCKET`, if that is set; a failure is a line in the log.
+    /// Sends the notification to `NOTIFY_SOCKET`, if that is set.
+    ///
+    /// A failure is logged.
     func send(logger: Logger) {
         guard let name = ProcessInfo.processInfo.environment["NOTIFY_SOCKET"], !name.isEmpty else { return }
         let failure = Self.send(text, to: name)
@@ -30,7 +32,9 @@ enum SystemdNotification {
             "cannot notify the service manager at NOTIFY_SOCKET=\(name): \(String(cString: strerror(failure)))")
     }
 
-    /// Gives 0 or the number of the error; a name that begins with `@` is an abstract one.
+    /// Returns 0 or an errno value.
+    ///
+    /// A name that starts with `@` is an abstract socket.
     private static func send(_ text: String, to name: String) -> Int32 {
         var address = sockaddr_un()
         address.sun_family = sa_family_t(AF_UNIX)

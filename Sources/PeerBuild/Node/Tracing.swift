@@ -5,14 +5,16 @@ internal import Logging
 internal import Telemetry
 internal import TraceExport
 
-/// Sends this process's spans to the collector that the environment names.
+/// Exports this process's spans to the collector that the environment configures.
 struct Tracing: Sendable {
     private let exporter: SpanExporter
     private let sending: Task<Void, Never>
 
     var spans: SpanQueue { exporter.queue }
 
-    /// Begins to send a node's spans; nil without a collector.
+    /// Starts exporting a node's spans.
+    ///
+    /// Returns nil without a collector.
     static func ofNode(_ name: String, logger: Logger) -> Tracing? {
         let settings = TraceSettings(environment: ProcessInfo.processInfo.environment)
         for warning in settings.warnings { logger.warning("\(warning)") }
@@ -25,16 +27,16 @@ struct Tracing: Sendable {
         return Tracing(exporter: exporter, sending: Task { await exporter.run() })
     }
 
-    /// Sends the last spans, for `SpanExporter.flushLimit` at most.
+    /// Exports the remaining spans, within the exporter's flush timeout.
     func stop() async {
         sending.cancel()
         await sending.value
         await exporter.flush()
     }
 
-    /// Begins a client's span.
+    /// Starts a client's span.
     ///
-    /// The exporter has to be flushed after the build; without one the span goes by way of the node.
+    /// The caller must flush the exporter after the build. Without an exporter, the span is sent through the node.
     static func ofClient(_ environment: [String: String]) -> (trace: ClientTrace, exporter: SpanExporter?) {
         let settings = TraceSettings(environment: environment)
         for warning in settings.warnings { Terminal.printError("peerbuild: \(warning)") }

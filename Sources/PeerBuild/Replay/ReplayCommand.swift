@@ -19,7 +19,7 @@ struct ReplayCommand: AsyncParsableCommand {
 
     func run() async throws {
         do { try await replay() } catch {
-            // These know only the image, not its name, and repeat words of whoever made it.
+            // These errors lack the image's name, and may contain untrusted text from the image.
             let text: String
             switch error {
             case is RecordedBuildError, is StoredImageError: text = "\(options.image): \(error)"
@@ -64,7 +64,7 @@ struct ReplayCommand: AsyncParsableCommand {
                 try BuildMetadata.json(of: outcome.exporterResponse), to: file, flag: "--metadata-file")
         }
         guard let archive else { return }
-        // The build has its own way to end; from here on there are only files to remove.
+        // The build handled its own signals. From here on, a signal only has to remove the temporary files.
         let interrupts = Interrupts {
             scratch.remove()
             _exit(ExitStatus.cancelled)
@@ -84,7 +84,7 @@ struct ReplayCommand: AsyncParsableCommand {
         return try RecordedBuild(statement: statement)
     }
 
-    /// Where the image is: a file or directory of that name, else a registry.
+    /// Opens the image: a file or directory with that name if there is one, or else a registry.
     private func store(_ credentials: DockerConfig, _ scratch: ScratchDirectories) async throws -> any ImageStore {
         var name = options.image
         let layout = "oci-layout://"

@@ -1,7 +1,9 @@
 internal import ArgumentParser
 internal import Client
 
-/// Flags of `peerbuild replay`; those that `build` has too mean the same.
+/// The flags of `peerbuild replay`.
+///
+/// Those that `build` also has mean the same.
 struct ReplayFlags: ParsableArguments {
     @Argument(help: "Image in a registry, or an OCI layout directory or archive") var image: String
 
@@ -37,7 +39,7 @@ struct ReplayFlags: ParsableArguments {
         }
     }
 
-    /// The same as arguments of `build`, with a context and a Dockerfile.
+    /// Returns the equivalent arguments of `build`, with a context and a Dockerfile.
     func buildArguments(context: String, file: String, platform: String) -> [String] {
         func flags(_ name: String, _ values: [String]) -> [String] { values.map { "--\(name)=\($0)" } }
         var arguments = ["--platform=\(platform)", "--file=\(file)"]

@@ -3,19 +3,21 @@ internal import Client
 internal import Foundation
 internal import Provenance
 
-/// What a node is asked for to build an image again from its provenance.
+/// Derives the solve options that rebuild an image from its provenance.
 struct ReplayPlan {
     private(set) var request: SolveOptions
-    /// Remarks for the user before the build.
+    /// Warnings to print before the build.
     let warnings: [String]
 
-    /// Plans the build of `platform`; with an `archive` it is to run all steps again and to end there.
+    /// Plans the build for `platform`.
+    ///
+    /// With an `archive`, all steps run without the cache and the image is written there.
     init(
         _ recorded: RecordedBuild, _ options: ReplayFlags, platform: String, archive: String?,
         _ system: BuildPlan.ClientSystem
     ) throws {
         let (context, file) = try Self.inputs(of: recorded, options, system)
-        // Both would change the result.
+        // Both variables would change the result.
         var system = system
         system.environment["SOURCE_DATE_EPOCH"] = nil
         system.environment["DOCKER_DEFAULT_PLATFORM"] = nil
@@ -36,7 +38,7 @@ struct ReplayPlan {
         }
         try addDockerfile(recorded, system)
         guard let archive else {
-            // So that the new image can be built again too; other outputs would get a file more.
+            // Record provenance so that the new image can be replayed too. Other outputs must not get an extra file.
             let isStored = request.exporters.allSatisfy { ["image", "oci"].contains($0.type) }
             request.attributes["attest:provenance"] = "mode=max" + (isStored ? "" : ",inline-only=true")
             return
@@ -44,14 +46,14 @@ struct ReplayPlan {
         request.attributes["attest:provenance"] = "mode=max"
         request.attributes["no-cache"] = ""
         request.attributes.merge(recorded.placements.options) { own, _ in own }
-        // Whoever set it wants equal times: layers can be the same to the byte.
+        // With SOURCE_DATE_EPOCH, timestamps are meant to be reproducible, so layers can be byte-identical.
         let hasTime = recorded.options["build-arg:SOURCE_DATE_EPOCH"] != nil
         request.exporters = [
             .init(type: "oci", attributes: hasTime ? ["rewrite-timestamp": "true"] : [:], target: .file(archive))
         ]
     }
 
-    /// The context and the path of the Dockerfile.
+    /// Returns the context and the path of the Dockerfile.
     private static func inputs(
         of recorded: RecordedBuild, _ options: ReplayFlags, _ system: BuildPlan.ClientSystem
     ) throws -> (context: String, file: String) {
@@ -65,7 +67,7 @@ struct ReplayPlan {
                     + "does not contain; supply them with \(flags.joined(separator: " and "))")
         }
         if let address = recorded.context {
-            // Nothing that a stranger's provenance names is read from this machine.
+            // Provenance is untrusted, so it must not make the client read local paths.
             guard BuildPlan.isURL(address) else {
                 throw BuildPlanError("its provenance names the context \(address), which is not a URL")
             }
@@ -82,7 +84,7 @@ struct ReplayPlan {
         return (context, try write(text, recorded, beside: options.context, system))
     }
 
-    /// Writes the recorded Dockerfile, with the list of ignored files that belongs to it.
+    /// Writes the recorded Dockerfile, and copies the matching .dockerignore file.
     private static func write(
         _ text: [UInt8], _ recorded: RecordedBuild, beside context: String?, _ system: BuildPlan.ClientSystem
     ) throws -> String {
@@ -98,7 +100,7 @@ struct ReplayPlan {
         return path
     }
 
-    /// A client may have had the Dockerfile of a context that it did not have.
+    /// Adds the recorded Dockerfile of a build that had a remote context but a local Dockerfile.
     private mutating func addDockerfile(_ recorded: RecordedBuild, _ system: BuildPlan.ClientSystem) throws {
         guard recorded.context != nil, let name = recorded.options["dockerfilekey"],
             request.directories[name] == nil, let text = recorded.dockerfile

@@ -1,11 +1,11 @@
 internal import ImageDiff
 internal import Provenance
 
-/// What came of building an image again, in words.
+/// Formats the comparison of an image with its rebuild.
 struct ReplayReport {
-    /// Files of one step that are named.
+    /// The maximum number of files that are listed for one step.
     private static let filesMax = 20
-    /// Longest text of an image, and longest line, that is shown whole.
+    /// The maximum lengths of a text from the image, and of a line.
     private static let textMax = 300
     private static let lineMax = 2000
 
@@ -14,7 +14,9 @@ struct ReplayReport {
     let now: RecordedBuild
     let difference: ImageDifference
 
-    /// Sources that the second build read otherwise count: what was made of them proves nothing.
+    /// Whether the image is reproduced.
+    ///
+    /// If a source has changed, equal results prove nothing.
     var isReproduced: Bool { difference.isReproduced && changedSources.isEmpty }
 
     private var changedSources: [String] { now.changedSources(since: first) }
@@ -28,7 +30,7 @@ struct ReplayReport {
         if !difference.settings.isEmpty {
             lines.append("  changed configuration: " + Self.shown(difference.settings.joined(separator: ", ")))
         }
-        // Names of nodes and steps are strangers' as well.
+        // The names of nodes and steps are untrusted too.
         return lines.map(Self.line).joined(separator: "\n")
     }
 
@@ -43,7 +45,7 @@ struct ReplayReport {
         return "\(image) reproduces: all files are the same, only times differ, in \(Self.count(times, "layer"))"
     }
 
-    /// Where the commands ran this time.
+    /// Describes where the commands ran this time.
     private var places: String {
         let commands = now.steps.filter { !$0.command.isEmpty }
         let places = first.placements
@@ -82,7 +84,7 @@ struct ReplayReport {
 
     private static func count(_ number: Int, _ noun: String) -> String { "\(number) \(noun)\(number == 1 ? "" : "s")" }
 
-    /// Text with words of strangers as one line, without what a terminal would obey.
+    /// Converts untrusted text to one line without control characters.
     static func line(_ text: String) -> String { shown(text, upTo: lineMax) }
 
     private static func shown(_ text: String, upTo max: Int = textMax) -> String {

@@ -5,7 +5,7 @@ internal import Client
 extension ProgressMode: ExpressibleByArgument {}
 
 extension ProgressMode {
-    /// Reads a mode as buildx does, where `none` is another name for `quiet`.
+    /// Parses a mode as buildx does, where `none` is an alias of `quiet`.
     static func parse(_ text: String) throws -> ProgressMode {
         guard let mode = ProgressMode(rawValue: text == "none" ? "quiet" : text) else {
             throw ValidationError("must be auto, tty, plain, quiet, none or rawjson")
@@ -86,12 +86,12 @@ struct BuildFlags: ParsableArguments {
     var policies: [String] = []
     @OptionGroup var ignored: IgnoredFlags
 
-    /// The request to the frontend that replaces the build; nil for a build.
+    /// The frontend subrequest that replaces the build, or nil for a normal build.
     var frontendCall: FrontendCall? {
         get throws(BuildPlanError) { try FrontendCall(call ?? (check ? "check" : "build")) }
     }
 
-    /// The attestations that are wanted, by type, with their options.
+    /// The options of the requested attestations, by type.
     var attestations: [String: String] {
         get throws {
             var wanted: [String: String] = [:]

@@ -5,9 +5,9 @@ internal import Foundation
 internal import GoFormats
 internal import OCI
 
-/// What is refused before a node is asked.
+/// Client-side validation.
 extension BuildPlan {
-    /// Refuses values that the node would refuse later, so that they count as wrong use.
+    /// Rejects values that the node would reject later, so that they are reported as usage errors.
     func checkValues(_ options: BuildFlags) throws(BuildPlanError) {
         func require(
             _ flag: String, _ values: [String?], _ form: String, _ isValid: (String) -> Bool
@@ -36,7 +36,9 @@ extension BuildPlan {
         if let problem = DockerfileBuild.problem(in: request.attributes) { throw BuildPlanError(usage: problem) }
     }
 
-    /// Whether the policy beside the Dockerfile applies; fails for all that `--policy` asks to evaluate.
+    /// Returns whether the policy next to the Dockerfile applies.
+    ///
+    /// Throws if `--policy` asks to evaluate a policy.
     static func usesDefaultPolicy(_ options: BuildFlags) throws(BuildPlanError) -> Bool {
         var applies = true
         for text in options.policies {
@@ -52,7 +54,7 @@ extension BuildPlan {
         return applies
     }
 
-    /// Refuses to build a local Dockerfile that has a policy beside it.
+    /// Rejects a local Dockerfile that has a Rego policy next to it.
     func rejectLocalPolicy() throws(BuildPlanError) {
         guard let directory = request.directories["dockerfile"], let name = request.attributes["filename"] else {
             return

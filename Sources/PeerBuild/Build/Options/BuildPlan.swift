@@ -2,25 +2,25 @@ internal import Client
 internal import Foundation
 internal import OCI
 
-/// What flags and files of a command line ask a node to build.
+/// Translates the flags of a command line to solve options.
 struct BuildPlan {
-    /// What standard input and the file system are to a plan, so that mapping flags needs neither.
+    /// The environment, standard input and temporary directories, injected so that tests can replace them.
     struct ClientSystem {
         var environment: [String: String]
-        /// Reads standard input whole.
+        /// Reads all of standard input.
         var standardInput: () throws -> [UInt8]
-        /// An empty directory of ours that lasts as long as the build.
+        /// Creates an empty directory that exists until the build ends.
         var temporaryDirectory: () throws -> String
         /// The downloaded Dockerfile, if `-f` is an HTTP or HTTPS URL.
         var remoteDockerfile: [UInt8]?
     }
 
     static let defaultDockerfile = "Dockerfile"
-    /// Longest Dockerfile or archive that is taken from standard input.
+    /// The maximum size of a Dockerfile or archive on standard input.
     static let standardInputBytesMax = 1 << 30
 
     private(set) var request = SolveOptions()
-    /// Remarks for the user before the build.
+    /// Warnings to print before the build.
     private(set) var warnings: [String] = []
 
     init(_ options: BuildFlags, _ system: ClientSystem) throws {
@@ -37,7 +37,7 @@ struct BuildPlan {
         if let file = options.imageIDFile { try OutputPath.checkFile(file, flag: "--iidfile") }
         if let file = options.metadataFile { try OutputPath.checkFile(file, flag: "--metadata-file") }
         for (type, value) in try options.attestations { request.attributes["attest:" + type] = value }
-        // buildx checks the last one itself; `mode=delete` needs no permission here.
+        // `buildx.local.delete` is checked by buildx itself. Here, `mode=delete` needs no entitlement.
         request.entitlements += options.allowed.filter { !$0.isEmpty && $0 != "buildx.local.delete" }
         try checkValues(options)
         try addPolicy(options, system)
@@ -119,7 +119,7 @@ struct BuildPlan {
         request.directories["dockerfile"] = directory
     }
 
-    /// Standard input is an archive of the context, or a Dockerfile without one.
+    /// Handles standard input, which is either an archive of the context or a Dockerfile without a context.
     private mutating func addStandardInput(_ bytes: [UInt8], _ options: BuildFlags, _ system: ClientSystem) throws {
         if Self.isArchive(bytes) {
             let id = ClientBuild.randomID()
@@ -186,7 +186,7 @@ struct BuildPlan {
                 let (name, value) = try Self.pair(text, flag: "--build-arg")
                 request.attributes["build-arg:" + name] = value
             } else if let value = system.environment[text] {
-                // Without a value the variable is passed on; an unset one leaves the Dockerfile's default.
+                // Without a value, use the environment variable. If that is unset, the Dockerfile's default applies.
                 request.attributes["build-arg:" + text] = value
             }
         }
@@ -241,7 +241,9 @@ struct BuildPlan {
         }
     }
 
-    /// A regular file is read when a step asks for it; anything else, such as the pipe of `<(command)`, is read now.
+    /// Defers reading a regular file until a step requests it.
+    ///
+    /// Anything else, such as the pipe of `<(command)`, is read now.
     private static func secret(in path: String) throws -> SolveOptions.SecretSource {
         let file = try FileHandle(forReadingFrom: URL(fileURLWithPath: path))
         defer { try? file.close() }
@@ -275,7 +277,7 @@ struct BuildPlan {
     // MARK: Cache
 
     private mutating func addCache(_ options: BuildFlags, _ system: ClientSystem) throws {
-        // Several images may share one flag.
+        // One flag may list several images.
         for text in options.cacheFrom.flatMap({ $0.contains("=") ? [$0] : $0.split(separator: ",").map(String.init) }) {
             var option = try Self.cacheOption(text, flag: "--cache-from", system)
             if option.type == "local", option.attributes["digest"] == nil {
@@ -305,7 +307,7 @@ struct BuildPlan {
         request.attributes["cache-imports"] = try imports.json()
     }
 
-    /// Field names as BuildKit's JSON has them.
+    /// A cache import with the field names of BuildKit's JSON.
     private struct CacheImport: Encodable {
         let type: String
         let attributes: [String: String]
@@ -321,7 +323,7 @@ struct BuildPlan {
         let fields = try CSVFields(text, flag: flag)
         guard let type = fields["type"] else { throw BuildPlanError(usage: "\(flag) \(text): type is missing") }
         var attributes = fields.attributes(without: ["type"])
-        // Keys from the command line and a session token from the environment would not belong together.
+        // Do not combine keys from the command line with a session token from the environment.
         if type != "s3" || attributes["access_key_id"] == nil {
             for (name, variable) in cacheVariables[type] ?? [:] where attributes[name] == nil {
                 attributes[name] = system.environment[variable].flatMap { $0.isEmpty ? nil : $0 }
@@ -330,7 +332,7 @@ struct BuildPlan {
         return .init(type: type, attributes: attributes)
     }
 
-    /// The environment variables that give a backend's attributes their defaults, as in buildx.
+    /// The environment variables that provide defaults for a backend's attributes, as in buildx.
     private static let cacheVariables = [
         "gha": ["token": "ACTIONS_RUNTIME_TOKEN", "url": "ACTIONS_CACHE_URL", "url_v2": "ACTIONS_RESULTS_URL"],
         "s3": [
@@ -339,7 +341,7 @@ struct BuildPlan {
         ],
     ]
 
-    // MARK: Texts
+    // MARK: Parsing
 
     static func pair(_ text: String, flag: String) throws(BuildPlanError) -> (String, String) {
         guard let equals = text.firstIndex(of: "="), equals > text.startIndex else {
@@ -352,7 +354,7 @@ struct BuildPlan {
         ["http://", "https://", "git://", "ssh://", "git@", "github.com/"].contains { text.hasPrefix($0) }
     }
 
-    /// Whether the bytes begin like gzip, bzip2, xz or zstd data, or are a tar archive.
+    /// Whether the bytes start like gzip, bzip2, xz or zstd data, or like a tar archive.
     static func isArchive(_ bytes: [UInt8]) -> Bool {
         if ArchiveCompression(startOf: bytes) != nil { return true }
         return bytes.count >= 262 && bytes[257..<262].elementsEqual("ustar".utf8)
@@ -368,7 +370,8 @@ struct BuildPlan {
         }
     }
 
-    /// Same for the same directory of the same machine, so that a node finds the tree of the last build.
+    /// Returns a key that is stable for a directory on one machine, so that the node reuses the previous build's
+    /// context.
     private static func sharedKey(_ directory: String) -> String {
         let path = URL(fileURLWithPath: directory).standardizedFileURL.path
         let place = Digest.of(Array((ProcessInfo.processInfo.hostName + ":" + path).utf8))

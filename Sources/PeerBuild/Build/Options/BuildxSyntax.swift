@@ -1,7 +1,7 @@
-/// Rewrites a command line in the syntax of Docker's tools (spf13/pflag) to one that swift-argument-parser reads the same way.
+/// Rewrites a command line from the syntax of Docker's tools (spf13/pflag) to that of swift-argument-parser.
 ///
-/// In that syntax a switch takes `=true` or `=false`, a value may be empty or begin with a dash, and the value of a
-/// one-letter option may follow it directly, as in `-tname`.
+/// In pflag, a switch accepts `=true` or `=false`, a value may be empty or start with a dash, and a short option's
+/// value may follow it directly, as in `-tname`.
 enum BuildxSyntax {
     /// The flags of `peerbuild build` that take no value.
     static let switches: Set<String> = [
@@ -13,7 +13,9 @@ enum BuildxSyntax {
         "c": "cpu-shares", "H": "addr",
     ]
 
-    /// What cannot be read stays as it is, for the parser to report.
+    /// Rewrites the arguments.
+    ///
+    /// Invalid ones are left unchanged for the parser to report.
     static func normalized(_ arguments: [String]) -> [String] {
         var (rest, result) = (arguments[...], [String]())
         while let argument = rest.popFirst() {
@@ -25,7 +27,7 @@ enum BuildxSyntax {
             for (name, inline) in flags {
                 let flag = "--" + name
                 if switches.contains(name), let isOn = boolean(inline ?? "true") {
-                    // The last one counts.
+                    // The last occurrence wins.
                     result.removeAll { $0 == flag }
                     if isOn { result.append(flag) }
                 } else if let value = inline ?? rest.popFirst() {
@@ -38,12 +40,14 @@ enum BuildxSyntax {
         return result
     }
 
-    /// A Boolean as Go's `strconv.ParseBool` reads it.
+    /// Parses a Boolean like Go's `strconv.ParseBool`.
     static func boolean(_ text: String) -> Bool? {
         ["1": true, "t": true, "true": true, "0": false, "f": false, "false": false][text.lowercased()]
     }
 
-    /// The long names in one argument, with the value that is part of it; nil if it is no flag.
+    /// Returns the long names in one argument, each with its inline value.
+    ///
+    /// Returns nil if the argument is not a flag.
     private static func flags(in argument: String) -> [(name: String, value: String?)]? {
         if argument.hasPrefix("--") {
             let parts = argument.dropFirst(2).split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)

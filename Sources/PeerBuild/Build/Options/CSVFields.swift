@@ -1,6 +1,6 @@
 internal import GoFormats
 
-/// A flag's value such as `type=oci,"dest=a,b.tar"`: comma-separated fields, quoted as CSV has it.
+/// A flag value of comma-separated fields with CSV quoting, such as `type=oci,"dest=a,b.tar"`.
 struct CSVFields: Hashable {
     private(set) var fields: [Field] = []
 
@@ -10,9 +10,11 @@ struct CSVFields: Hashable {
         let value: String?
     }
 
-    /// Splits `text`; `flag` is for messages.
+    /// Parses `text`.
     ///
-    /// Names are read in lower case unless `keepsCase` says that they belong to somebody else, such as a scanner.
+    /// `flag` appears in errors.
+    ///
+    /// Keys are lowercased unless `keepsCase` is set, which is for keys that are passed on, such as to an SBOM scanner.
     init(_ text: String, flag: String, keepsCase: Bool = false) throws(BuildPlanError) {
         for part in try Self.split(text, flag: flag) {
             let pair = part.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
@@ -23,14 +25,14 @@ struct CSVFields: Hashable {
 
     subscript(key: String) -> String? { fields.last { $0.key == key }?.value }
 
-    /// The fields as attributes without those named.
+    /// Returns the fields as attributes, except for the given keys.
     func attributes(without names: Set<String>) -> [String: String] {
         var attributes: [String: String] = [:]
         for field in fields where !names.contains(field.key) { attributes[field.key] = field.value ?? "" }
         return attributes
     }
 
-    /// Attributes as one line that reads back as they are.
+    /// Formats attributes as one line that parses to the same attributes.
     static func text(_ attributes: [String: String]) -> String {
         attributes.sorted { $0.key < $1.key }.map { name, value in
             let field = value.isEmpty ? name : "\(name)=\(value)"
@@ -48,7 +50,7 @@ struct CSVFields: Hashable {
     }
 }
 
-/// A build that can't be submitted as asked.
+/// An error that prevents a build from being submitted.
 struct BuildPlanError: Error, Hashable, CustomStringConvertible, UserFacing {
     let description: String
     let isUsage: Bool
@@ -56,6 +58,6 @@ struct BuildPlanError: Error, Hashable, CustomStringConvertible, UserFacing {
     /// A failure that depends on files or on the environment.
     init(_ description: String) { (self.description, isUsage) = (description, false) }
 
-    /// A flag whose value is wrong in itself.
+    /// A usage error: an invalid flag value.
     init(usage description: String) { (self.description, isUsage) = (description, true) }
 }

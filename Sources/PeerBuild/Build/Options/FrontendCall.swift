@@ -1,10 +1,11 @@
-/// `--call NAME[,format=json][,ignorestatus=true]`: a request that the frontend answers without building.
+/// The value of `--call NAME[,format=json][,ignorestatus=true]`: a subrequest that the frontend answers without
+/// building.
 struct FrontendCall: Hashable {
     private var name = ""
     private var isJSON = false
     private var ignoresStatus = false
 
-    /// Nil for `build`.
+    /// Returns nil for `build`.
     init?(_ text: String) throws(BuildPlanError) {
         guard !text.isEmpty else { return nil }
         for field in try CSVFields(text, flag: "--call").fields {
@@ -20,12 +21,14 @@ struct FrontendCall: Hashable {
         if name == "build" { return nil }
     }
 
-    /// What the frontend is told; `+forward` lets the built-in one pass the request to the one that `# syntax=` names.
+    /// The frontend attributes.
+    ///
+    /// `+forward` lets the built-in frontend forward the request to the one in `# syntax=`.
     var attributes: [String: String] {
         ["requestid": "frontend." + name, "frontend.caps": "moby.buildkit.frontend.subrequests+forward"]
     }
 
-    /// The text for standard output and the exit status, from the metadata of the frontend's result.
+    /// Extracts the output and the exit status from the metadata of the frontend's result.
     func answer(in metadata: [String: [UInt8]]) -> (text: String, status: Int32) {
         let values = metadata.mapValues { String(decoding: $0, as: UTF8.self) }
         let status = values["result.statuscode"].flatMap { Int32($0) } ?? 0

@@ -1,6 +1,8 @@
 internal import ArgumentParser
 
-/// Flags of `docker buildx build` that have no meaning here; each gets a warning.
+/// Flags of `docker buildx build` that have no effect here.
+///
+/// Each one produces a warning.
 struct IgnoredFlags: ParsableArguments {
     @Option(help: "Ignored; use --addr to select the node") var builder: String?
     @Flag(name: [.customShort("D"), .long], help: "Ignored; use --progress plain or `peerbuild explain`")

@@ -1,7 +1,7 @@
 internal import Foundation
 internal import OCI
 
-/// An image in an OCI layout directory, named `DIR`, `DIR:TAG` or `DIR@DIGEST`.
+/// An image in an OCI layout directory, given as `DIR`, `DIR:TAG` or `DIR@DIGEST`.
 struct ImageLayout {
     let directory: String
     let tag: String

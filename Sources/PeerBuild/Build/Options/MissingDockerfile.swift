@@ -1,14 +1,14 @@
 internal import Client
 internal import Foundation
 
-/// A context without a Dockerfile, where no flag names another one.
+/// The error for a context without a Dockerfile, with a suggestion for `-f`.
 struct MissingDockerfile: Error, CustomStringConvertible, UserFacing {
-    /// Names in the context that are looked into for one.
+    /// The number of directory entries that are searched for a Dockerfile.
     private static let searchedMax = 200
 
     let description: String
 
-    /// Nil when the build has a Dockerfile, or gets it from elsewhere than the top of its context.
+    /// Returns nil if the Dockerfile exists, or is not expected at the top of the context.
     init?(_ request: SolveOptions) {
         let files = FileManager.default
         let others = ["context:dockerfile", "build-arg:BUILDKIT_SYNTAX"]

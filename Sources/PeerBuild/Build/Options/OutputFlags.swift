@@ -2,7 +2,7 @@ internal import Client
 internal import Exporters
 internal import Interfaces
 
-/// `--output`, `--push`, `--load`, `--tag` and `--annotation` as exporters.
+/// Translates `--output`, `--push`, `--load`, `--tag` and `--annotation` to exporters.
 struct OutputFlags {
     private(set) var exporters: [Client.SolveOptions.Exporter] = []
 
@@ -36,7 +36,9 @@ struct OutputFlags {
         guard onStandardOutput < 2 else { throw BuildPlanError(usage: "only one --output can go to standard output") }
     }
 
-    /// One `--output`; nil for `type=cacheonly`.
+    /// Parses one `--output`.
+    ///
+    /// Returns nil for `type=cacheonly`.
     private static func exporter(_ text: String) throws(BuildPlanError) -> Client.SolveOptions.Exporter? {
         if text == "-" { return .init(type: "tar", target: .standardOutput) }
         if !text.contains("=") { return .init(type: "local", target: .directory(text)) }
@@ -76,7 +78,7 @@ struct OutputFlags {
         }
     }
 
-    /// `[TYPE:]KEY=VALUE`; types are those of image indexes and manifests.
+    /// Adds `[TYPE:]KEY=VALUE`, where the types select image indexes or manifests.
     private static func annotate(_ exporter: inout Client.SolveOptions.Exporter, _ text: String) throws(BuildPlanError) {
         let (name, value) = try BuildPlan.pair(text, flag: "--annotation")
         let types = ["index", "manifest", "index-descriptor", "manifest-descriptor"]

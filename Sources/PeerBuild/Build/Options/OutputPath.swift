@@ -1,11 +1,13 @@
 internal import Foundation
 internal import Glibc
 
-/// Places that a build's results are written to on this side.
+/// Checks and writes output paths on the client.
 ///
-/// They are looked at before the build begins: what could not be written would only be known at its end.
+/// They are checked before the build starts. Otherwise an unwritable path would be noticed only at its end.
 enum OutputPath {
-    /// Refuses a file that cannot be written; with `createsParents` its directory need not exist yet.
+    /// Rejects a file that cannot be written.
+    ///
+    /// With `createsParents`, its directory does not have to exist yet.
     static func checkFile(_ path: String, flag: String, createsParents: Bool = false) throws(BuildPlanError) {
         if let isDirectory = isDirectory(path) {
             guard !isDirectory else { throw writeError(path, flag, EISDIR) }
@@ -21,7 +23,7 @@ enum OutputPath {
         guard access(directory, W_OK | X_OK) == 0 else { throw writeError(path, flag, errno, "directory \(directory)") }
     }
 
-    /// Refuses a directory that is none, or that cannot be made.
+    /// Rejects a path that is not a writable directory and cannot be created as one.
     static func checkDirectory(_ path: String, flag: String) throws(BuildPlanError) {
         var existing = path
         while isDirectory(existing) == nil, errno == ENOENT, existing != "/", existing != "." {
@@ -44,7 +46,9 @@ enum OutputPath {
         }
     }
 
-    /// Whether a directory is at a path, links followed; nil with `errno` set when nothing is.
+    /// Returns whether the path is a directory, following symlinks.
+    ///
+    /// Returns nil with `errno` set if it does not exist.
     private static func isDirectory(_ path: String) -> Bool? {
         guard access(path, F_OK) == 0 else { return nil }
         var isDirectory: ObjCBool = false

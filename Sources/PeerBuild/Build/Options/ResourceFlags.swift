@@ -1,7 +1,7 @@
 internal import GoFormats
 internal import ArgumentParser
 
-/// `--resource`, and the older flags for single resources.
+/// `--resource`, and the legacy flags for single resources.
 struct ResourceFlags: ParsableArguments {
     @Option(
         name: .customLong("resource"),
@@ -17,7 +17,7 @@ struct ResourceFlags: ParsableArguments {
     @Option(help: .hidden) var cpusetCpus: String?
     @Option(help: .hidden) var cpusetMems: String?
 
-    /// The limits as attributes of the Dockerfile frontend.
+    /// Returns the limits as attributes of the Dockerfile frontend.
     func attributes() throws(BuildPlanError) -> [String: String] {
         let single = [
             ("memory", memory), ("memory-swap", memorySwap), ("cpu-shares", cpuShares), ("cpu-period", cpuPeriod),

@@ -1,16 +1,16 @@
 internal import Foundation
 internal import Synchronization
 
-/// An `ssh-agent` for `--ssh ID=KEYFILE` that lasts as long as this process.
+/// An `ssh-agent` for `--ssh ID=KEYFILE` that runs as long as this process.
 enum SSHKeyAgent {
-    /// Each agent ends when the pipe to its command closes.
+    /// Each agent exits when its pipe closes.
     private static let pipes = Mutex<[Pipe]>([])
 
     /// Starts an agent with the keys, and returns its socket in `directory`.
     static func start(keys: [String], in directory: String) throws -> String {
         let (process, input, output) = (Process(), Pipe(), Pipe())
         let socket = directory + "/agent"
-        // Only standard input gets around ssh-add's refusal of files that others can read; buildx takes those.
+        // ssh-add rejects key files that others can read, except on standard input. buildx accepts such files.
         let script = #"for key; do ssh-add -q - <"$key" || exit; done; echo ready; exec cat >/dev/null 2>&1"#
         process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
         process.arguments = ["ssh-agent", "-a", socket, "sh", "-c", script, "sh"] + keys
