@@ -1,12 +1,16 @@
 package import ClusterModel
 
-/// Where a digest stands: two replicas of one owner are equal when their positions are.
+/// The version of a digest.
+///
+/// Two replicas of one owner's digest are equal if their positions are.
 package struct MapPosition: Hashable, Sendable {
-    /// Names a history of the digest; later ones are higher, 0 is none.
+    /// Identifies a history of the digest.
+    ///
+    /// Later epochs are higher, and 0 means none.
     package var epoch: UInt32
-    /// Deltas since the epoch began.
+    /// The number of deltas since the epoch started.
     package var sequence: UInt32
-    /// XOR over the published short hashes, mixed: 0 for none.
+    /// The XOR of the mixed published short hashes; 0 if there are none.
     package var root: UInt64
 
     package init(epoch: UInt32, sequence: UInt32, root: UInt64) {
@@ -17,20 +21,22 @@ package struct MapPosition: Hashable, Sendable {
 
     /// Encoded size in bytes.
     static let byteCount = 16
-    /// No sequence reaches this, so that there is always a next one: an owner begins a new epoch before.
+    /// An exclusive bound on sequences, so that a next one always exists.
+    ///
+    /// An owner starts a new epoch before reaching it.
     static let sequencesEnd = UInt32.max
 
-    /// What a short hash adds to a root, or takes from it.
+    /// Returns the value that is XORed into a root when a short hash is added or removed.
     static func mix(_ short: UInt32) -> UInt64 { SplitMix64.mix(UInt64(short) &+ 0x6D61_7020_726F_6F74) }
 
-    /// What the digest of `owner` adds to the root over all nodes.
+    /// Returns the contribution of `owner`'s digest to the root over all nodes.
     func contribution(of owner: PeerID) -> UInt32 {
-        // A digest that nobody has seen and one that is empty from its start are the same to everybody.
+        // Callers skip initial positions, so an unknown digest and one that has always been empty give the same root.
         let place = SplitMix64.mix(owner.rawValue ^ UInt64(epoch) << 32 ^ UInt64(sequence))
         return UInt32(truncatingIfNeeded: SplitMix64.mix(place ^ root) >> 32)
     }
 
-    /// Nothing was ever published in this epoch.
+    /// Whether nothing has been published in this epoch.
     var isInitial: Bool { sequence == 0 && root == 0 }
 
     func isBehind(_ other: MapPosition) -> Bool { (epoch, sequence) < (other.epoch, other.sequence) }
@@ -49,7 +55,7 @@ package struct MapPosition: Hashable, Sendable {
     }
 }
 
-/// What a node remembers of its digest over a restart: 25 bytes.
+/// The state of a node's digest that persists across restarts: 25 bytes.
 package struct SavedPosition: Hashable, Sendable {
     package var position: MapPosition
     package var rate: FalseHitRate

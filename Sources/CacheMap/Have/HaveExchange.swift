@@ -1,18 +1,18 @@
 package import ClusterModel
 
-/// Asks peers for exact keys by datagram, some at once, and says when a stream has to ask instead.
+/// Queries peers for exact keys by datagram, and reports when a stream must be used instead.
 ///
-/// A pure state machine: hand in answers and the time, carry out what comes back.
+/// It is a pure state machine: pass in responses and the time, and perform the returned effects.
 package struct HaveExchange: Sendable {
     package enum Effect: Sendable, Hashable {
         case send(HaveQuery, to: PeerID)
-        /// The peer's exact word on one question.
+        /// The peer has responded to a query.
         case answered(QuestionID, HaveResponse, by: PeerID)
-        /// No answer in time, or the question is too big for a datagram: ask by stream.
+        /// The query timed out or does not fit a datagram; use a stream instead.
         case unanswered(QuestionID, by: PeerID)
     }
 
-    /// Names one question to one peer.
+    /// Identifies one query to one peer.
     package struct QuestionID: Hashable, Sendable {
         package let number: UInt32
     }
@@ -23,18 +23,21 @@ package struct HaveExchange: Sendable {
         var deadline: MonotonicInstant
     }
 
-    /// A datagram's answer is waited for this long: four round trips of a slow link, or a busy loop.
+    /// The timeout of a query: four round trips of a slow link, or a busy event loop.
     package static let responseTimeout: Duration = .milliseconds(100)
-    /// Questions under way; beyond it streams are used.
+    /// The maximum number of outstanding queries; further ones use streams.
     package static let queriesMax = 1_024
 
     private var queries: [UInt32: Query] = [:]
     private var number: UInt32
 
-    /// `first` differs from start to start, so that a late answer to the former process is not taken for one to this.
+    /// `first` must differ between starts, so that a late response to the previous process is not mistaken for a
+    /// current one.
     package init(first: UInt32) { number = first }
 
-    /// Asks `peer`; the question's outcome comes as an effect, of this call or of a later one.
+    /// Queries `peer`.
+    ///
+    /// The outcome is an effect of this call or a later one.
     package mutating func ask(
         _ keys: [CacheKey], _ peer: PeerID, datagramBytesMax: Int, at now: MonotonicInstant
     ) -> (QuestionID, [Effect]) {
@@ -48,7 +51,9 @@ package struct HaveExchange: Sendable {
         return (id, [.send(request, to: peer)])
     }
 
-    /// An answer that came: only the one who was asked can give it, once, and about as many keys.
+    /// Handles a response.
+    ///
+    /// It counts once, and only if it comes from the queried peer and has the right number of keys.
     package mutating func answered(_ answer: HaveResponse, by peer: PeerID) -> [Effect] {
         guard let query = queries[answer.number], query.peer == peer,
             query.keys.count == answer.sizes.count
@@ -57,13 +62,13 @@ package struct HaveExchange: Sendable {
         return [.answered(QuestionID(number: answer.number), answer, by: peer)]
     }
 
-    /// Gives up what is overdue.
+    /// Expires overdue queries.
     package mutating func expire(at now: MonotonicInstant) -> [Effect] {
         let overdue = queries.filter { $0.value.deadline <= now }.sorted { $0.key < $1.key }
         for (number, _) in overdue { queries[number] = nil }
         return overdue.map { .unanswered(QuestionID(number: $0.key), by: $0.value.peer) }
     }
 
-    /// When `expire` is to be called next.
+    /// The time at which `expire` must be called next.
     package var nextAt: MonotonicInstant? { queries.values.map(\.deadline).min() }
 }
