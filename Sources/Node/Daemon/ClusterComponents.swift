@@ -12,7 +12,7 @@ internal import Sodium
 internal import Wire
 internal import Worker
 
-/// The parts of a node that know the other nodes: links, membership, keys, and who holds which result.
+/// The components of a node that deal with other nodes: links, membership, keys and the cache map.
 struct ClusterComponents: Sendable {
     let links: PeerLinks
     let cluster: ClusterShell
@@ -21,22 +21,26 @@ struct ClusterComponents: Sendable {
     let stalls: StallMonitor
     let seeds: SeedResolver
     let discovery: MDNSDiscovery?
-    /// The members of the last run, and where those of this run are written down.
+    /// Persists the known members across restarts.
     let snapshotFile: MemberSnapshotFile
     /// The address that peers use.
     let address: PeerAddress
-    /// Where the node listens for peers.
+    /// The port on which the node listens for peers.
     let boundPort: UInt16
-    /// Addresses of this machine that the others are told of.
+    /// The addresses of this machine that were announced at startup.
     let announcedAddresses: [String]
-    /// Protocol period of the membership: what is collected is announced this long before.
+    /// The gossip protocol period.
+    ///
+    /// An eviction is announced this long in advance.
     let gossipPeriod: Duration
-    /// Fires when the load record has to change.
+    /// Fires when the load record needs an update.
     let loadSignal = LoadSignal()
 
-    /// Binds the peer port; the cluster hears nothing before `ClusterShell.run`.
+    /// Binds the peer port.
     ///
-    /// - Throws: `NodeError.nothingToAdvertise` when peers could not reach the bound address.
+    /// Nothing is sent to the cluster before `ClusterShell.run`.
+    ///
+    /// - Throws: `NodeError.nothingToAdvertise` if peers could not reach the bound address.
     init(_ settings: NodeConfiguration, root: NodeRoot, jobs: TaskRegistry, logger: Logger) async throws {
         links = try PeerLinks(configuration: Self.linkConfiguration(settings, root), logger: logger)
         let bound = try await links.start()
@@ -100,7 +104,9 @@ struct ClusterComponents: Sendable {
         return configuration
     }
 
-    /// What peers are told of where this node is, the best address first; nothing when none can be found.
+    /// Returns the addresses to advertise, the preferred one first.
+    ///
+    /// Empty if none can be found.
     private static func advertised(_ settings: NodeConfiguration, _ bound: PeerAddress) -> [PeerAddress] {
         let given = settings.cluster.advertise.prefix(NodeConfiguration.advertiseMax).map {
             PeerAddress(host: $0.host, port: $0.port == 0 ? bound.port : $0.port)
@@ -131,7 +137,8 @@ struct ClusterComponents: Sendable {
             start: { jobs.start(nil, $0) })
     }
 
-    /// Makes the cache map's exchange from the records that are here, whenever the cluster's map key changes.
+    /// Returns a factory that builds the cache map exchange from the local records, whenever the cluster's map key
+    /// changes.
     private static func exchangeMaker(
         _ settings: NodeConfiguration, _ root: NodeRoot, _ membership: Membership, period: Duration
     ) -> CacheMapShell.ExchangeMaker {
@@ -143,7 +150,7 @@ struct ClusterComponents: Sendable {
         exchange.datagramBytesMax = membership.directBytesMax
         let (selfID, records) = (root.selfID, root.stores.records)
         return { [map, exchange] mapKey, epoch, clusterSize, last in
-            // Equal on all nodes of a cluster, secret from everybody else.
+            // The key is the same on all nodes of a cluster, and secret from outsiders.
             guard let hashKey = MapHashKey(bytes: mapKey) else {
                 throw NodeError.root("-", "the cluster key gives no hash key")
             }
@@ -157,7 +164,7 @@ struct ClusterComponents: Sendable {
     }
 }
 
-/// Lets the cache map and the key ring ask for a load record before the node exists as a whole.
+/// Lets the cache map and the key ring request a load report before the node is fully initialized.
 actor LoadSignal {
     private var action: (@Sendable () async -> Void)?
 

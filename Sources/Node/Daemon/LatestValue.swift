@@ -1,4 +1,6 @@
-/// Takes values to one worker: while it is busy the newest waits, and those before it are dropped.
+/// Passes values to one consumer.
+///
+/// While it is busy, only the latest value is kept.
 struct LatestValue<Value: Sendable>: Sendable {
     private let values: AsyncStream<Value>
     private let feed: AsyncStream<Value>.Continuation
@@ -7,7 +9,9 @@ struct LatestValue<Value: Sendable>: Sendable {
 
     func put(_ value: Value) { feed.yield(value) }
 
-    /// Does `work` with one value after the other until the task is cancelled; to be called once.
+    /// Calls `work` for each value until the task is cancelled.
+    ///
+    /// Call it only once.
     func forEach(_ work: @Sendable (Value) async -> Void) async {
         for await value in values { await work(value) }
     }

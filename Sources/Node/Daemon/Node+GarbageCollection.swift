@@ -18,16 +18,22 @@ internal import Snapshots
 internal import Tasks
 internal import Worker
 
-/// What a node keeps between builds: layers, blobs, and directories of clients and of cache mounts.
+/// The disk usage of the node's cache: layers, blobs, build contexts and cache mounts.
 extension Node: LocalCache {
     private static let second: Int64 = 1_000_000_000
-    /// SQLite alone keeps some mebibytes of journal.
+    /// Internal data is reported from this size.
+    ///
+    /// SQLite's journal alone takes some mebibytes.
     private static let internalBytesMin: Int64 = 16 << 20
-    /// In front of a pull's layer: what only says hex digits is a layer.
+    /// The ID prefix of a partially fetched layer.
+    ///
+    /// An ID of only hex digits is a complete layer.
     static let pullPrefix = "pull:"
-    /// Keys that other nodes' digests are searched for in one go; builds have a turn then.
+    /// The number of keys that are looked up in the cache map at once, so that builds are not blocked for long.
     private static let keyBatchSize = 1_024
-    /// Records of one layer that tell who has it: a base image is part of thousands.
+    /// Holders are determined only for layers with at most this many records.
+    ///
+    /// A base image is part of thousands.
     private static let recordsPerLayerMax = 64
 
     var stores: NodeStores { root.stores }
@@ -37,7 +43,7 @@ extension Node: LocalCache {
         let contexts = await coordinator.local.usage()
         let repositories = await executing.repositories.store.usage()
         let awaited = await coordinator.solver.awaitedHere
-        // A large store takes a while: nobody else waits for it.
+        // This takes a while for a large store, so it must not block other tasks.
         return try await BlockingThread.run { [self] in
             let versions = executing.mounts.snapshotLayers
             let directories = directoryUsage(contexts, repositories)
@@ -50,7 +56,7 @@ extension Node: LocalCache {
         }
     }
 
-    /// Counts the layer of a cache mount's version as a part of its directory, with which it goes.
+    /// Counts the snapshot layer of a cache mount as part of its directory, because they are evicted together.
     private static func folding(_ versions: [String: Digest], in records: [CacheUsage]) -> [CacheUsage] {
         guard !versions.isEmpty else { return records }
         let layers = Set(versions.values.map(\.hex))
@@ -69,14 +75,14 @@ extension Node: LocalCache {
             records: executing.records, digests: peers.digests, dialer: peers.cluster)
     }
 
-    /// Lets the disk's keeper see and remove what lies on it.
+    /// Connects the garbage collector to the node's stores.
     func startGarbageCollector() async {
         await executing.disk.start(
             GarbageCollector.Backend(
                 report: { [weak self] in
                     guard let self else { throw CancellationError() }
                     return try await diskUsage()
-                }, leasedByPeers: { [weak self] in await self?.promised($0) ?? [] },
+                }, leasedByPeers: { [weak self] in await self?.leaseAtHolders($0) ?? [] },
                 remove: { [weak self] in try await self?.removeUsage($0, leasedUntil: $1, removed: $2) },
                 layerBytes: { [snapshots = stores.snapshots] in snapshots.totals.bytes }))
     }
@@ -101,9 +107,11 @@ extension Node: LocalCache {
         }
     }
 
-    /// Nodes that keep layers of this one longer, as far as their digests tell: whoever has a record has all its layers.
+    /// Returns the peers that keep each layer longer than this node, according to the cache map.
+    ///
+    /// A peer that has a record has all of its layers.
     private func preferredHolders() async throws -> [Digest: [PeerID]] {
-        // A draining node may leave, and counts on this node's copy.
+        // A draining node may leave, and relies on this node's replica.
         let staying = Set(peers.cluster.peersInService)
         guard !staying.isEmpty else { return [:] }
         let keys = try await BlockingThread.run { [stores] in try stores.records.keysByLayer() }
@@ -117,7 +125,7 @@ extension Node: LocalCache {
             }
         }
         return keys.reduce(into: [:]) { keepers, entry in
-            // All records that name a layer go with it: who lacks one of them is no keeper.
+            // Evicting a layer deletes all of its records, so a holder must have every one of them.
             guard entry.value.count <= Self.recordsPerLayerMax else { return }
             var counts: [PeerID: Int] = [:]
             for key in entry.value { for peer in holders[key] ?? [] { counts[peer, default: 0] += 1 } }
@@ -127,8 +135,8 @@ extension Node: LocalCache {
         }
     }
 
-    /// The names of those layers that one of their keepers has, and keeps for the lifetime of a lease.
-    private func promised(_ entries: [CacheUsage]) async -> Set<String> {
+    /// Leases the layers at their preferred holders, and returns the IDs of those that were leased.
+    private func leaseAtHolders(_ entries: [CacheUsage]) async -> Set<String> {
         var wanted: [PeerID: [Digest]] = [:]
         for entry in entries {
             guard let layer = Digest(hex: entry.id) else { continue }
@@ -141,7 +149,7 @@ extension Node: LocalCache {
                     var kept: Set<Digest> = []
                     for start in stride(from: 0, to: layers.count, by: PeerMessage.layersMax) {
                         let some = Array(layers[start..<min(layers.count, start + PeerMessage.layersMax)])
-                        // A node that does not answer promises nothing more.
+                        // Stop at the first call that the holder does not answer.
                         guard let answer = try? await calls.lease(some, at: keeper) else { break }
                         kept.formUnion(answer)
                     }
@@ -183,13 +191,13 @@ extension Node: LocalCache {
             usage.text = facts.text
             usage.isMutable = true
             usage.isInUse = isInUse
-            // The layer has the same files: without the directory's names they would stay on the disk.
+            // The layer shares the directory's files, which stay on the disk until both are removed.
             usage.parents = layer.map { [$0.hex] } ?? []
             return usage
         }
     }
 
-    /// Layers that came in part.
+    /// Returns the usage of partially fetched layers.
     private func pullUsage() throws -> [CacheUsage] {
         try stores.snapshots.partialPulls.list().compactMap { layer, path, isInUse in
             let directory = PersistentDirectory(path: path)
@@ -204,7 +212,9 @@ extension Node: LocalCache {
         }
     }
 
-    /// What the node keeps for itself, which has limits of its own; a little is not worth a line.
+    /// Returns the usage of the node's internal data, which has its own limits.
+    ///
+    /// A small amount is not reported.
     private func internalUsage() -> [CacheUsage] {
         let names = [
             "records.sqlite", "records.sqlite-wal", "records.sqlite.corrupt", "layer-blobs", "downloads", "history",
@@ -219,9 +229,9 @@ extension Node: LocalCache {
     }
 }
 
-/// How a node lets go of what it keeps, unless somebody needs it.
+/// The eviction of cache entries that are not in use.
 extension Node {
-    /// Layers whose records are deleted with one write to the disk; builds wait meanwhile.
+    /// The number of layers whose records are deleted in one transaction, during which builds wait.
     private static let removalBatchSize = 256
 
     package func removeUsage(
@@ -230,13 +240,15 @@ extension Node {
         try await removeUsage(records, leasedUntil: nil, removed: removed)
     }
 
-    /// Removes what is not in use; after `promisedUntil` only what does not count on another node's copy.
+    /// Removes the entries that are not in use.
+    ///
+    /// Once the leases have expired, it skips those that rely on a peer's replica.
     func removeUsage(
         _ records: [CacheUsage], leasedUntil: ContinuousClock.Instant?,
         removed: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws {
         var layers: [(Digest, CacheUsage)] = []
-        // The rest first: a full disk has room for the records' changes then.
+        // Remove other entries before layers, so that a full disk has space for the changes to the records.
         for usage in records {
             if !usage.isMutable, let layer = Digest(hex: usage.id) {
                 layers.append((layer, usage))
@@ -251,7 +263,9 @@ extension Node {
         }
     }
 
-    /// Removes what is no layer, unless it is in use; returns whether it is gone.
+    /// Removes an entry other than a layer, unless it is in use.
+    ///
+    /// Returns whether it was removed.
     private func remove(_ usage: CacheUsage) async throws -> Bool {
         if usage.kind == "exec.cachemount" {
             return try await BlockingThread.run { [steps] in steps.removeCacheMount(usage.id) }
@@ -267,38 +281,39 @@ extension Node {
         return try stores.blobs.evict(blob)
     }
 
-    /// Removes layers with their records, except those that are served, built on, awaited or promised to a peer.
+    /// Removes layers with their records, except those that are pinned, awaited or leased to a peer.
     private func remove(
         _ wanted: [(layer: Digest, usage: CacheUsage)], _ leasedUntil: ContinuousClock.Instant?,
         _ removed: (CacheUsage) async throws -> Void
     ) async throws {
         let condemned = executing.records.beginEviction(await unneeded(wanted.map(\.layer)))
         defer { executing.records.finishEviction(of: condemned) }
-        // Nobody finds them from here on, but somebody may just have done so.
+        // Lookups no longer find these layers, but one may just have done so.
         if stores.blobs.hasLeases { try await Task.sleep(for: settings.process.evictionDelay) }
         let layers = await unneeded(condemned)
         let usages = Dictionary(wanted) { first, _ in first }
-        // Nobody must be told of a record whose layers go: the keys first, a period later the records, then the layers.
+        // Never advertise a record whose layers are gone: withdraw the keys, wait a gossip period, then delete records
+        // and layers.
         let isLast = layers.count == stores.snapshots.totals.layers
         let keys = Set(
             try layers.flatMap { try stores.records.keys(using: $0) }
                 + stores.records.keysWithoutLayers(onlyStale: !isLast))
         await peers.digests.remove(try keys.flatMap { try [$0] + stores.records.aliases(of: $0) })
         do { try await remove(layers, usages, keys, isLast: isLast, leasedUntil, removed) } catch {
-            // Whoever was to hear of it has gone: what is left is there for the other nodes again.
+            // The caller has disconnected. Advertise the remaining records to the other nodes again.
             try await readvertise(keys)
             throw error
         }
         try await readvertise(keys)
     }
 
-    /// Removes layers whose keys other nodes are no longer told of.
+    /// Removes layers whose keys are no longer advertised.
     private func remove(
         _ layers: [Digest], _ usages: [Digest: CacheUsage], _ keys: Set<CacheKey>, isLast: Bool,
         _ leasedUntil: ContinuousClock.Instant?, _ removed: (CacheUsage) async throws -> Void
     ) async throws {
         if !keys.isEmpty, !peers.cluster.livePeers.isEmpty { try await Task.sleep(for: peers.gossipPeriod) }
-        // On a full disk this fails, and must not keep the layers from going; the next garbage collection repeats it.
+        // This fails on a full disk, which must not prevent the eviction. The next garbage collection repeats it.
         try? stores.records.delete(stores.records.keysWithoutLayers(onlyStale: !isLast), layers: [])
         for start in stride(from: 0, to: layers.count, by: Self.removalBatchSize) {
             let isLeasedOrEvicting = leasedUntil.map { ContinuousClock.now < $0 } ?? true
@@ -311,7 +326,7 @@ extension Node {
         }
     }
 
-    /// Tells the others of those keys again whose records have stayed.
+    /// Advertises the keys again whose records still exist.
     private func readvertise(_ keys: Set<CacheKey>) async throws {
         let entries = try keys.flatMap { key in
             guard let record = try stores.records.record(for: key) else { return [MapEntry]() }
@@ -322,7 +337,7 @@ extension Node {
         if !entries.isEmpty { await peers.digests.add(entries) }
     }
 
-    /// Those layers that no build of this node awaits, and no snapshot, transfer or promise needs.
+    /// Returns the layers that no build of this node awaits, and that are neither pinned nor leased.
     private func unneeded(_ layers: [Digest]) async -> [Digest] {
         let awaited = await coordinator.solver.awaitedHere
         return layers.filter {
@@ -330,13 +345,16 @@ extension Node {
         }
     }
 
-    /// Removes layers and the records that need them; returns those that are gone.
+    /// Removes layers and the records that need them.
+    ///
+    /// Returns the removed layers.
     private static func remove(_ layers: [Digest], from stores: NodeStores) throws -> [Digest] {
         let keys = Array(Set(try layers.flatMap { try stores.records.keys(using: $0) }))
         do {
             try stores.records.delete(keys, layers: layers)
         } catch {
-            // A full disk takes no change before something is gone. Records whose layers are gone are not found.
+            // On a full disk, the database can change only after space is freed. Lookups skip records whose layers are
+            // gone.
             for layer in layers { try? stores.snapshots.remove(layer) }
             try stores.records.delete(keys, layers: layers)
         }
@@ -349,17 +367,17 @@ extension Node {
     }
 }
 
-/// What is known of the layers without looking at the disk, kept right in the background.
+/// The background maintenance of the layers' sizes and last-used times.
 extension Node {
-    /// Between two writes of the times of use: what a crash may lose of them.
+    /// The interval between writes of the last-used times, which bounds what a crash loses.
     private static let flushInterval = Duration.seconds(60)
-    /// Writes between two comparisons with the disk: an hour.
+    /// The number of flushes between two reconciliations with the disk: one hour.
     private static let flushesPerReconciliation = 60
-    /// Manifests that are read in one go; then builds have a turn.
+    /// The number of manifests that are read at once, before pausing for builds.
     private static let readBatchSize = 16
     private static let readBatchDelay = Duration.milliseconds(20)
 
-    /// Writes times of use and compares with the disk, again and again until the task is cancelled.
+    /// Periodically flushes the last-used times and reconciles the layers with the disk, until the task is cancelled.
     func maintainLayerMetadata() async {
         var count = 0
         while !Task.isCancelled {
@@ -380,7 +398,7 @@ extension Node {
         }
     }
 
-    /// Finds out the sizes of layers that nobody has told of, such as those of an earlier version.
+    /// Determines the sizes of layers that have no metadata, such as after the record store was replaced.
     func reconcileLayerSizes() async throws {
         let unsized = try root.stores.snapshots.recount()
         for start in stride(from: 0, to: unsized.count, by: Self.readBatchSize) {

@@ -23,10 +23,10 @@ internal import Synchronization
 internal import Wire
 internal import Worker
 
-/// One node: everything it keeps, runs and serves, assembled.
+/// A node, assembled from its components.
 ///
-/// All nodes are equal. Each floor stands on those before it: what lies on the disk, the other nodes, work for all nodes,
-/// builds of this node's own clients, and the server for peers.
+/// All nodes are equal. Each component depends only on those before it: the root directory, the cluster, execution, the
+/// coordinator of this node's builds, and the server for peers.
 package final class Node: Sendable {
     let settings: NodeConfiguration
     let logger: Logger
@@ -37,7 +37,7 @@ package final class Node: Sendable {
     let steps: ContainerExecutor
     let executing: ExecutionParts
     let coordinator: Coordinator
-    /// Builds of this node's clients, which its client API begins.
+    /// The builds of this node's clients.
     package let builds: BuildController
     /// Records of the cluster's builds.
     package let history: ClusterHistory
@@ -45,18 +45,20 @@ package final class Node: Sendable {
 
     let machine: MachineSampler
     let addressAnnouncer: Mutex<AddressAnnouncer>
-    /// Until when the node is not ready; nil once it has met another node, and for a node without seeds.
+    /// The end of the seed timeout.
+    ///
+    /// Nil once the node has reached another node, or if it has no seeds.
     let joinDeadline: Mutex<ContinuousClock.Instant?>
     private let listeners = LatestValue<Void>()
     private let leaving = Mutex<AsyncStream<Void>.Continuation?>(nil)
 
     var selfID: PeerID { root.selfID }
-    /// Where peers reach this node, for people.
+    /// The advertised address, for messages.
     package var peerAddress: String { "\(peers.address)" }
 
-    /// Opens the root directory, cleans what a crash left, and binds the peer port.
+    /// Opens the root directory, cleans up after a crash, and binds the peer port.
     ///
-    /// `run` starts the cluster's work.
+    /// Call `run` to join the cluster.
     package init(_ settings: NodeConfiguration, logger: Logger) async throws {
         self.settings = settings
         self.logger = logger
@@ -134,13 +136,13 @@ package final class Node: Sendable {
             [blobs = stores.blobs, fetcher = executing.fetcher] document in
             let use = blobs.lease()
             defer { use.end() }
-            // Another node may have made the image, where its layers are.
+            // The image may have been exported on the node that holds its layers.
             _ = try await fetcher.fetchBlob(document)
             return try blobs.read(document.digest, maximum: document.size)
         }
     }
 
-    /// The node as BuildKit's clients list it (`buildctl debug workers`).
+    /// Describes the node as a BuildKit worker (`buildctl debug workers`).
     private static func worker(_ settings: NodeConfiguration, id: PeerID) -> WorkerDescription {
         let prefix = NodeInfo.workerPrefix
         var worker = WorkerDescription(
@@ -155,7 +157,7 @@ package final class Node: Sendable {
         return worker
     }
 
-    /// Lets the floors call each other and this node, which is there as a whole now.
+    /// Connects the components to each other and to the node, which is now fully initialized.
     private func connectComponents() async {
         await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
@@ -168,9 +170,9 @@ package final class Node: Sendable {
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.closePorts() } }
     }
 
-    // MARK: Life
+    // MARK: Lifecycle
 
-    /// Joins the cluster and serves peers until the task is cancelled or the node was told to leave.
+    /// Joins the cluster and serves peers until the task is cancelled or the node leaves.
     package func run() async throws {
         await peers.links.setQueuedMessage { [server] in server.services[$0]?.service.queuedMessage }
         await peers.links.setHandler { [server] service, peer, stream in
@@ -178,7 +180,7 @@ package final class Node: Sendable {
         }
         let (left, continuation) = AsyncStream.makeStream(of: Void.self)
         leaving.withLock { $0 = continuation }
-        // Beside the rest: builds need not wait for it, and what stops the node ends it first.
+        // Background jobs: builds do not wait for them, and `stop` cancels them.
         let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
         jobs.start { [executing] in await executing.fitness.watch(report) }
         if settings.disk.copiesMin > 1 {
@@ -203,15 +205,17 @@ package final class Node: Sendable {
             group.addTask { await self.peers.keys.run() }
             group.addTask { await self.history.run() }
             group.addTask { for await _ in left { return } }
-            // Only the word to leave, or cancellation, ends one of them.
+            // A child task ends only when the node leaves, or on cancellation.
             await group.next()
             group.cancelAll()
         }
     }
 
-    /// Ends everything: builds, steps, links; steps that other nodes run for this one go on there for a while.
+    /// Stops builds, steps and links.
     ///
-    /// With `leaving` the cluster is told good-bye first.
+    /// Steps that other nodes run for this one continue there for a while.
+    ///
+    /// With `leaving`, the node first announces that it leaves the cluster.
     package func stop(leaving isLeaving: Bool) async {
         let reason = "node \(settings.name) is stopping; submit the build again to another node"
         executing.executor.parting.begin()
@@ -227,11 +231,11 @@ package final class Node: Sendable {
         coordinator.downloads.shutdown()
     }
 
-    /// Takes nodes on this node's links as seeds, beside those that it was given.
+    /// Adds the nodes that multicast DNS discovers to the configured seeds.
     private func discover() async {
         guard let discovery = peers.discovery else { return }
         await peers.seeds.setDiscovered([])
-        // Anybody on the link can cause a change: there is one look-up at a time.
+        // Anyone on the local network can cause a change, so only one lookup runs at a time.
         let found = LatestValue<[PeerAddress]>()
         jobs.start { [seeds = peers.seeds, cluster = peers.cluster] in
             await found.forEach { addresses in

@@ -1,6 +1,6 @@
 package import ClusterModel
 
-/// Why a node cannot start or do what it was asked.
+/// The reason why a node cannot start or perform a request.
 package enum NodeError: Error, CustomStringConvertible {
     case rootInUse(String)
     case root(String, String)

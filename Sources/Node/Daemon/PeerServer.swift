@@ -21,11 +21,12 @@ internal import Wire
 
 /// Serves the streams that peers open.
 struct PeerServer: Sendable {
-    /// Keys in one "have" question.
+    /// The maximum number of keys in one `have` request.
     static let keysMax = 1_024
-    /// Longest time between the start of a pull's stream and the name of what is pulled, which a puller sends at once:
-    /// meanwhile the stream is one of those that are served.
-    static let pullRequestLimit = Duration.seconds(10)
+    /// The timeout for the request that opens a pull.
+    ///
+    /// Until it arrives, the stream occupies one of the transfer slots.
+    static let pullRequestTimeout = Duration.seconds(10)
 
     let cluster: ClusterShell
     let drains: DrainService
@@ -154,7 +155,7 @@ struct PeerServer: Sendable {
         return response
     }
 
-    /// A question by datagram.
+    /// Responds to a `have` query that arrived as a datagram.
     func answer(_ request: HaveQuery) -> HaveResponse {
         let load = executing.slots.current
         return HaveResponse(
@@ -170,7 +171,7 @@ struct PeerServer: Sendable {
             response.digest = Data(
                 try await executing.integrity.checking { try contents.digest(chain, selections) }.bytes)
         } catch let error where error is SnapshotError || error is CorruptDataError {
-            // This node lacks the tree: the requester goes on to another holder.
+            // This node lacks the snapshot, so the requester tries another holder.
             throw error
         } catch {
             response.error = "\(error)"
@@ -192,9 +193,9 @@ struct PeerServer: Sendable {
         return .with { $0.layers = layers.map { Data($0.bytes) } }
     }
 
-    /// Of what is to be pulled.
+    /// Receives the digest that a peer wants to pull.
     private func pulled(_ stream: any PeerStream) async throws -> Digest {
-        let request = try await stream.receive(Peerbuild_Peer_V1_PullRequest.self, timeout: Self.pullRequestLimit)
+        let request = try await stream.receive(Peerbuild_Peer_V1_PullRequest.self, timeout: Self.pullRequestTimeout)
         return try PeerMessage.digest(request.digest)
     }
 
@@ -212,7 +213,7 @@ struct PeerServer: Sendable {
         }
     }
 
-    /// Verifies what a peer says it received wrong bytes of, then acknowledges.
+    /// Verifies content that a peer reports as corrupt, then acknowledges the report.
     private func corruption(
         _ request: Peerbuild_Peer_V1_PullRequest, from peer: PeerID
     ) async throws -> Google_Protobuf_Empty {

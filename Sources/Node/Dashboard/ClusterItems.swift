@@ -6,22 +6,23 @@ internal import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// The lines of all nodes, at the node where somebody looks.
+/// Aggregates the dashboard lines of all nodes on the node that a viewer is connected to.
 ///
-/// The node has one stream to each peer however many look, and none while nobody does. It passes lines on without reading
-/// their objects.
+/// The node keeps one stream to each peer regardless of the number of viewers, and none without viewers. It forwards
+/// lines without parsing their JSON.
 final class ClusterItems: DashboardStream {
-    /// Pages and terminals at one node.
+    /// The maximum number of dashboards and `top` commands on one node.
     static let subscribersMax = 32
-    /// Bytes of the lines of all nodes.
+    /// The maximum total size of the lines of all nodes.
     private static let bytesMax = 64 << 20
-    /// Between two looks at the members.
+    /// The interval at which the member list is refreshed.
     private static let membersInterval = Duration.seconds(1)
-    /// Before a peer is asked again that has ended its stream.
+    /// The backoff before reconnecting to a peer whose stream has ended.
     private static let retryDelay = (first: Duration.seconds(1), last: Duration.seconds(60))
-    /// Turns without news after which a watcher hears the time: both ends then notice a connection that is gone.
+    /// The number of samples after which a viewer gets the time even without changes, so that both ends detect a broken
+    /// connection.
     private static let samplesPerKeepalive = 8
-    /// The source of the lines about members, which are the watched node's own view.
+    /// The source name of the lines about members, which are this node's own view.
     private static let viewSource = "-"
 
     private struct State {
@@ -61,7 +62,9 @@ final class ClusterItems: DashboardStream {
         }
     }
 
-    /// The lines that a watcher lacks, those of each source behind a line that names it.
+    /// Returns the lines that a viewer lacks.
+    ///
+    /// Each source's lines follow a line with its name.
     private func changes(since cursors: inout [String: ItemTable.Cursor]) -> [[UInt8]] {
         state.withLock { state in
             var lines: [[UInt8]] = []
@@ -79,7 +82,9 @@ final class ClusterItems: DashboardStream {
         }
     }
 
-    /// Takes a message of `LiveRequest.watch`.
+    /// Applies a message of a `watch` stream.
+    ///
+    /// Its first byte is 1 if it resets the source's lines, and otherwise 0.
     private func merge(_ message: [UInt8], from source: String) {
         state.withLock { state in
             if message.first == 1 { state.remove(source) }
@@ -92,7 +97,7 @@ final class ClusterItems: DashboardStream {
         }
     }
 
-    // MARK: While somebody looks
+    // MARK: While there are viewers
 
     private func aggregate() async {
         let followed = Followed()
@@ -115,7 +120,7 @@ final class ClusterItems: DashboardStream {
         let peers = Mutex<Set<PeerID>>([])
     }
 
-    /// Takes a node's lines for as long as it lives.
+    /// Streams a node's lines for as long as it is alive.
     private func follow(_ peer: PeerID, _ followed: Followed) async {
         defer { followed.peers.withLock { _ = $0.remove(peer) } }
         let source = "\(peer)"

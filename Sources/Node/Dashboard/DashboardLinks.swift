@@ -6,20 +6,26 @@ internal import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// Chooses the address that a build's link names.
+/// Chooses the address in a build's dashboard link.
 ///
-/// The link has to work when the build's home has died. So it names the address that all nodes share, if the operator has
-/// given one, else the page of the next node, and the home's own only where the client could reach no other.
+/// The link must still work after the coordinator has died. It uses the shared URL if one is configured, or else the
+/// next node's dashboard. It uses the coordinator's own only if the client could reach no other.
 final class DashboardLinks: Sendable {
-    /// A build waits this long for a peer's address, once for each peer and `memory`.
+    /// The maximum time that a build waits for a peer's address.
+    ///
+    /// The result is cached for `addressTTL`.
     private static let responseTimeout = Duration.milliseconds(250)
-    /// A peer may have restarted with another address meanwhile.
+    /// The time for which a peer's address is cached.
+    ///
+    /// The peer may restart with another one.
     private static let addressTTL = Duration.seconds(30)
     private static let addressBytesMax = 200
     private static let plain = CharacterSet(
         charactersIn: "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._")
 
-    /// This node's page, such as `http://127.0.0.1:8372`; pending where it serves none.
+    /// This node's dashboard URL, such as `http://127.0.0.1:7980`.
+    ///
+    /// It stays pending if the node serves no dashboard.
     let own = Promise<(address: String, isShared: Bool)>()
     private let dialer: any PeerDialer
     private let neighbour = Mutex<(id: PeerID, address: String?, asked: ContinuousClock.Instant)?>(nil)
@@ -45,7 +51,7 @@ final class DashboardLinks: Sendable {
         return address
     }
 
-    /// A peer's address, if it is one that this node's client can open.
+    /// Returns a peer's URL if this node's client can open it.
     private static func address(_ text: String, isOnThisMachine: Bool) -> String? {
         guard text.utf8.count <= addressBytesMax, text.utf8.allSatisfy({ (0x21..<0x7F).contains($0) }),
             let url = URL(string: text), ["http", "https"].contains(url.scheme), let host = url.host()

@@ -5,11 +5,12 @@ package import Interfaces
 internal import SwiftProtobuf
 internal import Tasks
 
-/// A node's share of the live page: it tells peers of itself, and shows its watchers the whole cluster.
+/// A node's dashboard service: it publishes the node's state to peers, and streams the whole cluster's state to
+/// viewers.
 package final class DashboardService: BuildObserver {
-    /// Between two writes of the savings: what a crash may lose of them.
+    /// The interval between writes of the savings, which bounds what a crash loses.
     private static let maintenanceInterval = Duration.seconds(60)
-    /// For a peer to say what it wants.
+    /// The timeout for a peer's request.
     private static let requestTimeout = Duration.seconds(10)
 
     private let own: LocalItems
@@ -18,7 +19,9 @@ package final class DashboardService: BuildObserver {
     private let links: DashboardLinks
     private let jobs: TaskRegistry
 
-    /// Keeps the savings in a file below `root`, and shows nothing of its node before `show`.
+    /// Stores the savings in a file below `root`.
+    ///
+    /// The node's state is published only after `show`.
     package init(root: String, costs: StepCosts, dialer: any PeerDialer, jobs: TaskRegistry) {
         self.jobs = jobs
         savings = SavingsStore(path: root + "/savings", costs: costs, dialer: dialer)
@@ -27,16 +30,18 @@ package final class DashboardService: BuildObserver {
         links = DashboardLinks(dialer: dialer)
     }
 
-    /// The stream for pages and terminals.
+    /// The event stream for dashboards and `peerbuild top`.
     package var cluster: any DashboardStream { all }
 
-    /// Names the node, once; it is not kept alive by that.
+    /// Sets the node, once, as a weak reference.
     package func show(_ node: any DashboardSource) { own.source.fulfil { [weak node] in node } }
 
-    /// Says once where people reach this node's page; a shared address leads to other nodes too.
+    /// Sets the dashboard's URL, once.
+    ///
+    /// A shared URL also leads to other nodes.
     package func setURL(_ address: String, isShared: Bool) { links.own.fulfil((address, isShared)) }
 
-    /// Forgets old builds and writes the savings, again and again until the task is cancelled.
+    /// Periodically expires old builds and writes the savings, until the task is cancelled.
     package func run() async {
         while (try? await Task.sleep(for: Self.maintenanceInterval)) != nil {
             own.expire()
@@ -52,16 +57,16 @@ package final class DashboardService: BuildObserver {
         jobs.start { [savings] in await savings.count(timeline, registryBytes: registryBytesSaved) }
     }
 
-    /// Serves one stream of the service `live`.
+    /// Serves one stream of the `live` peer service.
     ///
-    /// - Throws: when the peer sends what no node would, and when too many nodes watch.
+    /// - Throws: if the request is invalid, or too many nodes are subscribed.
     package func serve(_ stream: any PeerStream) async throws {
         switch try await stream.receive(Peerbuild_Peer_V1_LiveRequest.self, timeout: Self.requestTimeout).request {
         case .watch:
             try await withThrowingTaskGroup(of: Void.self) { group in
                 defer { group.cancelAll() }
                 group.addTask { try await self.own.watch { try await stream.send($0) } }
-                // The peer says nothing more: an end or a reset means that nobody looks there.
+                // The peer sends nothing more. An end or a reset means that it has no viewers left.
                 group.addTask { _ = try await stream.receive() }
                 try await group.next()
             }

@@ -4,17 +4,17 @@ internal import Cluster
 internal import Interfaces
 internal import Synchronization
 
-/// The lines that a node has to tell of itself: its builds, its pulls, its disk, its savings.
+/// The dashboard lines about this node: its builds, transfers, disk and savings.
 ///
-/// Nothing is written while nobody looks. Builds never wait for it: it reads their state, and they do not know of it.
+/// The lines exist only while there are subscribers. It samples the builds' state, so builds never wait for it.
 final class LocalItems: Sendable {
-    /// Between two looks at the builds.
+    /// The interval at which builds are sampled.
     static let sampleInterval = Duration.milliseconds(250)
-    /// Looks at the builds for one at disk and health.
+    /// The number of build samples per sample of disk and health.
     private static let samplesPerSnapshot = 4
-    /// Nodes at which somebody looks at the same time.
+    /// The maximum number of subscribed nodes.
     private static let subscribersMax = 256
-    /// Builds that are over stay in the lanes for ten minutes, in nanoseconds, unless there are more than these.
+    /// Finished builds stay visible for ten minutes (in nanoseconds), within the limits of `endedMax`.
     private static let finishedBuildTTL: Int64 = 600_000_000_000
     private static let endedMax = (builds: 64, steps: 2_000)
 
@@ -29,10 +29,10 @@ final class LocalItems: Sendable {
         subscribers = SubscriberCount(limit: Self.subscribersMax, jobs: jobs)
     }
 
-    /// The node, once it is there as a whole.
+    /// The node, once it is fully initialized.
     var node: (any DashboardSource)? { (try? source.outcome?.get())?() }
 
-    /// Keeps the last story of a build for the lanes.
+    /// Keeps the final timeline of a build.
     func keep(_ timeline: BuildTimeline) {
         ended.withLock { ended in
             ended.append(timeline)
@@ -43,13 +43,13 @@ final class LocalItems: Sendable {
         }
     }
 
-    /// Forgets builds that have been over for long.
+    /// Removes finished builds whose TTL has expired.
     func expire() {
         let oldest = UnixTime.now() - Self.finishedBuildTTL
         ended.withLock { $0 = $0.filter { $0.summary.ended ?? 0 >= oldest } }
     }
 
-    /// Gives `write` all lines and then their changes, in the messages of `LiveRequest.watch`, until the task is cancelled.
+    /// Writes all lines and then their changes as messages of a `watch` stream, until the task is cancelled.
     func watch(_ write: ([UInt8]) async throws -> Void) async throws {
         try await subscribers.during {
             var cursor: ItemTable.Cursor?
@@ -74,7 +74,7 @@ final class LocalItems: Sendable {
             defer { samples += 1 }
             if let node {
                 let lines = samples.isMultiple(of: Self.samplesPerSnapshot) ? [await node.snapshot().line, savings.line] : []
-                // A build that ends meanwhile is in both, never in neither.
+                // Read the running builds first. A build that ends meanwhile is then in both lists, never in neither.
                 let running = node.timelines
                 let (all, recent) = (running + ended.withLock { $0.reversed() }, node.pulls.pulls)
                 tables.withLock { tables in

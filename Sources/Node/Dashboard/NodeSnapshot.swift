@@ -1,20 +1,20 @@
 package import DashboardModel
 package import Interfaces
 
-/// A node at one moment, beside its builds.
+/// A node's disk and health at one moment.
 package struct NodeSnapshot: Sendable {
-    /// Bytes of the file system of its root directory; nil when that does not answer.
+    /// The bytes of the root directory's file system, or nil if they cannot be read.
     package var disk: (free: Int64, total: Int64)?
-    /// Bytes of its layers.
+    /// The total size of the node's layers.
     package var cacheBytes: Int64 = 0
-    /// The last words of its drain, while it is out of service.
+    /// The last progress message of the node's drain, while it is out of service.
     package var drain: String?
-    /// Things that an operator should look at.
+    /// Warnings for the operator.
     package var warnings: [String] = []
 
     package init() {}
 
-    /// Sizes are told in steps of this, so that a busy disk does not change the line all the time.
+    /// Free space is rounded to this, so that a busy disk does not change the line constantly.
     private static let sizeStep: Int64 = 1 << 20
     private static let warningsMax = 8
 
@@ -29,13 +29,13 @@ package struct NodeSnapshot: Sendable {
     }
 }
 
-/// The parts of its node that the live page reads.
+/// The state of a node that the dashboard reads.
 package protocol DashboardSource: AnyObject, Sendable {
-    /// The builds that the node leads now.
+    /// The running builds that the node coordinates.
     var timelines: [BuildTimeline] { get }
-    /// The bytes that came from other nodes lately.
+    /// The recent transfers from other nodes.
     var pulls: RecentPulls { get }
-    /// Its disk and health.
+    /// Samples the node's disk and health.
     func snapshot() async -> NodeSnapshot
     /// All members as the node sees them.
     func members() async -> [MemberView]

@@ -8,11 +8,13 @@ package import OCI
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// Counts what the builds of this node did not have to do, and keeps that over a restart.
+/// Counts the work that this node's builds saved, and persists the counts across restarts.
 final class SavingsStore: Sendable {
-    /// For a holder to say what its steps took.
+    /// The timeout for a holder's response with the run times of steps.
     private static let responseTimeout = Duration.seconds(3)
-    /// Holders that are asked for one build, those with the most keys first.
+    /// The maximum number of holders that are queried for one build.
+    ///
+    /// Those with the most keys come first.
     private static let holdersMax = 8
     /// The maximum number of keys in one request to a holder.
     static let keysMax = 1_024
@@ -31,7 +33,9 @@ final class SavingsStore: Sendable {
 
     var line: ItemLine { state.withLock { $0.hours.line } }
 
-    /// Counts a build that is over; the time of a cached step is in its record, at whichever node ran it.
+    /// Counts a finished build.
+    ///
+    /// The run time of a cached step is in its record, on the node that ran it.
     func count(_ timeline: BuildTimeline, registryBytes: Int64) async {
         var counts = HourlySavings.Counts()
         (counts.builds, counts.registryBytes) = (1, registryBytes)
@@ -54,7 +58,9 @@ final class SavingsStore: Sendable {
         }
     }
 
-    /// `nodes` are asked beside the holders that the cache map names, which knows nothing of a step that has just ended.
+    /// Sums the run times.
+    ///
+    /// It queries `nodes` as well as the holders from the cache map, which lacks steps that just finished.
     private func milliseconds(of keys: [Digest], foundAt nodes: [String?]) async -> Int64 {
         var known = keys.map(milliseconds(of:))
         var wanted: [PeerID: [Int]] = [:]
@@ -76,22 +82,26 @@ final class SavingsStore: Sendable {
         return known.reduce(0) { $0 + Int64($1) }
     }
 
-    /// The time that the step of a key took by this node's record; 0 when that is not known here.
+    /// Returns the run time in this node's record for the key, or 0 if there is none.
     func milliseconds(of key: Digest) -> UInt32 { UInt32(exactly: (costs.seconds(key) * 1_000).rounded(.up)) ?? 0 }
 
-    /// Writes what has changed; a full disk costs the counts only.
+    /// Writes the counts if they have changed.
+    ///
+    /// Errors are ignored, because only the counts are lost.
     func write() {
         guard let text = state.withLock({ exchange(&$0.isWritten, with: true) ? nil : $0.hours.text }) else { return }
         try? Data(text.utf8).write(to: URL(filePath: path))
     }
 }
 
-/// Finds out what the steps of cache keys took when they ran.
+/// Looks up the run times of cached steps.
 package struct StepCosts: Sendable {
     let seconds: @Sendable (Digest) -> Double
     let holders: @Sendable ([Digest]) async -> [[PeerID]]
 
-    /// `seconds` reads this node's record, and gives 0 without one; `holders` names the peers that may have each record.
+    /// `seconds` reads this node's record, and returns 0 without one.
+    ///
+    /// `holders` returns the peers that may have each record.
     package init(
         seconds: @escaping @Sendable (Digest) -> Double, holders: @escaping @Sendable ([Digest]) async -> [[PeerID]]
     ) {

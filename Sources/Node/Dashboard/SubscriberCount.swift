@@ -1,9 +1,9 @@
 internal import Cluster
 internal import Synchronization
 
-/// Does some work for as long as anybody looks, and not otherwise.
+/// Runs background work only while there are subscribers.
 final class SubscriberCount: Sendable {
-    /// So many look already that no more may.
+    /// The maximum number of subscribers is reached.
     struct LimitReached: Error, CustomStringConvertible {
         let limit: Int
 
@@ -19,10 +19,12 @@ final class SubscriberCount: Sendable {
         self.jobs = jobs
     }
 
-    /// Whether anybody looks: the work asks that now and then, and ends if not.
+    /// Whether there are subscribers.
+    ///
+    /// The work polls this and ends if there are none.
     var hasSubscribers: Bool { state.withLock { $0.subscribers > 0 } && !Task.isCancelled }
 
-    /// Counts a watcher while `body` runs, and starts `work` unless it runs.
+    /// Counts a subscriber while `body` runs, and starts `work` unless it is running.
     func during(_ body: () async throws -> Void, work: @escaping @Sendable () async -> Void) async throws {
         let isFirst = try state.withLock { state in
             guard state.subscribers < limit else { throw LimitReached(limit: limit) }
@@ -32,7 +34,7 @@ final class SubscriberCount: Sendable {
         defer { state.withLock { $0.subscribers -= 1 } }
         if isFirst {
             jobs.start { [self] in
-                // Somebody may come while the work ends.
+                // A subscriber may arrive while the work is ending.
                 repeat { await work() } while shouldContinue()
             }
         }

@@ -1,20 +1,22 @@
-/// One build as the live page shows it, while it runs and afterwards.
+/// The dashboard's view of one running or finished build.
 package struct BuildTimeline: Sendable, Hashable {
-    /// Steps that are told of: more fit no screen.
+    /// The maximum number of steps in a timeline.
+    ///
+    /// More do not fit on a screen.
     package static let stepsMax = 5_000
 
-    /// All but the steps.
+    /// The build without its steps.
     package struct Summary: Sendable, Hashable {
         package var reference: String
-        /// For people; empty when the request gives no hint.
+        /// The display name, or empty if the request has no hint for one.
         package var name: String
         package var coordinator = ""
         /// Nanoseconds since 1970.
         package var started: Int64
         package var ended: Int64?
-        /// Why it failed.
+        /// The error of a failed build.
         package var error: String?
-        /// All its steps, also those beyond `stepsMax`.
+        /// The number of all steps, including those beyond `stepsMax`.
         package var total = 0
         package var completed = 0
         package var cached = 0
@@ -29,7 +31,7 @@ package struct BuildTimeline: Sendable, Hashable {
             name = hints.compactMap(\.self).first { !$0.isEmpty && $0 != "." } ?? ""
         }
 
-        /// Its line, whose key is `b/` and the reference.
+        /// The summary's line, with the key `b/REFERENCE`.
         package var line: ItemLine {
             var line = ItemLine("b/\(reference)")
             line.add("name", name)
@@ -45,7 +47,9 @@ package struct BuildTimeline: Sendable, Hashable {
     }
 
     package var summary: Summary
-    /// In the order in which they came: later stories of a build only add to the end.
+    /// The steps in order of appearance.
+    ///
+    /// Later timelines of a build only append steps.
     package var steps: [StepTimeline]
 
     package init(_ summary: Summary, steps: [StepTimeline]) {
@@ -53,7 +57,7 @@ package struct BuildTimeline: Sendable, Hashable {
         self.steps = steps
     }
 
-    /// All its lines, each with its end, as its record keeps them.
+    /// All lines, each with a newline, as stored in the build's history record.
     package var text: [UInt8] {
         var text = summary.line.bytes + [UInt8(ascii: "\n")]
         for (index, step) in steps.enumerated() {
@@ -64,10 +68,10 @@ package struct BuildTimeline: Sendable, Hashable {
     }
 }
 
-/// Hears of the builds that a node leads.
+/// Observes the builds that a node coordinates.
 package protocol BuildObserver: Sendable {
-    /// The address at which people see the build; nil when no page shows it.
+    /// Returns the URL of the build in the dashboard, or nil if there is no dashboard.
     func link(to reference: String) async -> String?
-    /// Takes the last story of a build, and the bytes of registries' images that it used without a pull.
+    /// Receives a build's final timeline, and the bytes of the images that it used without pulling them.
     func ended(_ timeline: BuildTimeline, registryBytesSaved: Int64)
 }

@@ -1,21 +1,21 @@
-/// The work that a node's builds did not have to do, for each hour of the last day.
+/// The work that a node's builds saved, for each hour of the last day.
 ///
-/// The page adds up the hours since its own midnight.
+/// The dashboard sums the hours since the viewer's midnight.
 package struct HourlySavings: Sendable, Hashable {
-    /// A day on which clocks change has 25.
+    /// A day on which daylight saving time ends has 25 hours.
     package static let hoursMax = 25
     private static let nanosecondsPerHour: Int64 = 3_600_000_000_000
 
     /// Counts of one hour, or of one build.
     package struct Counts: Sendable, Hashable {
         package var builds: Int64 = 0
-        /// Commands that ran.
+        /// RUN steps that were executed.
         package var ran: Int64 = 0
-        /// Commands that were cached, or ran for another build.
+        /// RUN steps that were cached, or shared with another build.
         package var saved: Int64 = 0
-        /// The time that those took when they ran, as far as a node knows it.
+        /// The original run time of the saved steps, where a node knows it.
         package var savedMilliseconds: Int64 = 0
-        /// Of images that builds used without a pull.
+        /// The bytes of images that builds used without pulling them.
         package var registryBytes: Int64 = 0
 
         package init() {}
@@ -31,7 +31,7 @@ package struct HourlySavings: Sendable, Hashable {
     /// By hours since 1970.
     private var hours: [Int64: Counts] = [:]
 
-    /// Reads what `text` gave, and leaves out lines that it cannot read.
+    /// Parses the output of `text`, and skips invalid lines.
     package init(text: String = "") {
         for line in text.split(separator: "\n").suffix(Self.hoursMax) {
             let numbers = line.split(separator: " ").compactMap { UInt64($0).flatMap(Int64.init(exactly:)) }
@@ -40,14 +40,14 @@ package struct HourlySavings: Sendable, Hashable {
         }
     }
 
-    /// A line of numbers for each hour.
+    /// The stored form: one line of numbers for each hour.
     package var text: String {
         sorted.map { ([$0.key] + $0.value.numbers).map(String.init).joined(separator: " ") + "\n" }.joined()
     }
 
     private var sorted: [(key: Int64, value: Counts)] { hours.sorted { $0.key < $1.key } }
 
-    /// Counts at `time`, in nanoseconds since 1970, and forgets hours that are not of the day before it.
+    /// Adds counts at `time`, in nanoseconds since 1970, and drops the hours outside the preceding day.
     package mutating func add(_ counts: Counts, at time: Int64) {
         let hour = time / Self.nanosecondsPerHour
         let sums = zip(hours[hour, default: Counts()].numbers, counts.numbers).map { $0.addingReportingOverflow($1) }
@@ -55,7 +55,7 @@ package struct HourlySavings: Sendable, Hashable {
         hours = hours.filter { (hour - Int64(Self.hoursMax) + 1...hour).contains($0.key) }
     }
 
-    /// Its line, whose key is `d`.
+    /// The dashboard line, with the key `d`.
     package var line: ItemLine {
         var line = ItemLine("d")
         let objects = sorted.map { hour, counts in

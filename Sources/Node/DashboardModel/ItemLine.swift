@@ -1,17 +1,18 @@
-/// One thing that the live page shows, as a line: its key, a tab, and a JSON object.
+/// One dashboard item as a line: its key, a tab and a JSON object.
 ///
-/// Fields without a value are left out. Texts come from clients and steps: they are cut, and never end a line.
+/// Fields without a value are omitted. Texts come from clients and steps, so they are truncated and never contain a
+/// line break.
 package struct ItemLine: Sendable {
-    /// Longest text of a field in bytes, unless its writer says otherwise: a screen's width several times.
+    /// The default maximum size of a text field in bytes: several screen widths.
     package static let textBytesMax = 400
 
     package let key: String
     private var fields: [UInt8] = []
 
-    /// `key` has no control characters.
+    /// `key` must not contain control characters.
     package init(_ key: String) { self.key = key }
 
-    /// The line without its end.
+    /// The line without a newline.
     package var bytes: [UInt8] { Array(key.utf8) + [UInt8(ascii: "\t")] + object }
 
     /// The line without its key.
@@ -60,7 +61,7 @@ package struct ItemLine: Sendable {
     private static func quoted(_ text: String, _ bytesMax: Int) -> [UInt8] {
         var bytes = [UInt8(ascii: "\"")]
         for byte in text.utf8 {
-            // Not inside a character.
+            // Do not truncate inside a character.
             if bytes.count > bytesMax, !UTF8.isContinuation(byte) {
                 bytes += Array("…".utf8)
                 break

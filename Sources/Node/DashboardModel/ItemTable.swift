@@ -1,26 +1,30 @@
-/// The lines of one node by their keys, for readers at any pace.
+/// The dashboard lines of one node by key, for readers of any speed.
 ///
-/// It keeps nothing for a reader. A reader says how far it has come and gets the present line of each key that has changed
-/// since; one that has fallen too far behind gets all lines anew.
+/// It keeps no state per reader. A reader presents its cursor and gets the current line of each key that has changed
+/// since. A reader that has fallen too far behind gets all lines again.
 package struct ItemTable: Sendable {
-    /// Lines of one node: four builds of the greatest size.
+    /// The maximum number of lines: four builds of the maximum size.
     package static let linesMax = 20_000
-    /// Bytes of those lines.
+    /// The maximum total size of the lines.
     package static let bytesMax = 8 << 20
-    /// Longest line; those that nodes write stay far below.
+    /// The maximum size of a line.
+    ///
+    /// Valid lines are much shorter.
     package static let lineBytesMax = 32 << 10
-    /// Changes that a reader may miss without a new beginning.
+    /// The number of changes that a reader may miss without a reset.
     package static let changesMax = 4_096
 
-    /// The place of a reader.
+    /// A reader's position.
     package struct Cursor: Sendable, Hashable {
         fileprivate var table: UInt64
         fileprivate var change: Int
     }
 
-    /// Lines for a reader; a key and a tab without an object say that the thing is gone.
+    /// Lines for a reader.
+    ///
+    /// A key and a tab without an object mean that the item was removed.
     package struct Changes: Sendable, Hashable {
-        /// Whether the reader has to forget what it had.
+        /// Whether the reader must discard its previous lines.
         package var isReset: Bool
         package var lines: [[UInt8]]
     }
@@ -29,16 +33,18 @@ package struct ItemTable: Sendable {
     private var lines: [String: [UInt8]] = [:]
     private var changed: [String] = []
     private var droppedChanges = 0
-    /// Of all lines.
+    /// The total size of the lines.
     package private(set) var bytes = 0
 
-    /// Tables that follow each other before a reader need different numbers.
+    /// Successive tables that one reader sees need different numbers.
     package init(number: UInt64) { self.number = number }
 
-    /// The place behind the last change.
+    /// The position after the last change.
     package var cursor: Cursor { Cursor(table: number, change: droppedChanges + changed.count) }
 
-    /// Sets a line; false when the table has no room for it, or would grow by more than `room` bytes.
+    /// Sets a line.
+    ///
+    /// Returns false if the table is full, or would grow by more than `bytesAvailable`.
     @discardableResult
     package mutating func set(_ line: [UInt8], for key: String, bytesAvailable: Int = .max) -> Bool {
         let old = lines[key]
@@ -53,18 +59,18 @@ package struct ItemTable: Sendable {
         return true
     }
 
-    /// Takes a line away, if it is there.
+    /// Removes a line if it exists.
     package mutating func remove(_ key: String) {
         guard let old = lines.removeValue(forKey: key) else { return }
         bytes -= old.count
         recordChange(key)
     }
 
-    /// Takes lines of another node, each with its end; a line that no node would write is left out.
+    /// Applies newline-terminated lines from another node, and skips invalid ones.
     package mutating func merge(_ text: ArraySlice<UInt8>, bytesAvailable: Int) {
         let limit = bytes + bytesAvailable
         for line in text.split(separator: UInt8(ascii: "\n")) {
-            // The stream gives a meaning to a carriage return, and to `@` at the beginning.
+            // A carriage return and a leading `@` have a special meaning in the stream.
             guard let tab = line.firstIndex(of: UInt8(ascii: "\t")), line.first != UInt8(ascii: "@"),
                 !line.contains(UInt8(ascii: "\r")), tab - line.startIndex <= ItemLine.textBytesMax
             else { continue }
@@ -74,7 +80,9 @@ package struct ItemTable: Sendable {
         }
     }
 
-    /// The news for a reader at `mark`, or for a new one; nil when there is none.
+    /// Returns the changes since `cursor`, or all lines for a new reader.
+    ///
+    /// Returns nil if nothing has changed.
     package func changes(since cursor: Cursor?) -> Changes? {
         guard let cursor, cursor.table == number, cursor.change >= droppedChanges else {
             return Changes(isReset: true, lines: Array(lines.values))
@@ -94,10 +102,10 @@ package struct ItemTable: Sendable {
 }
 
 extension ItemTable.Changes {
-    /// A piece ends with the first line that makes it this long.
+    /// A chunk ends with the first line that makes it at least this long.
     package static let chunkBytes = 64 << 10
 
-    /// Gives `write` the lines, each with its end, in pieces, so that a slow reader holds up one piece only.
+    /// Writes the newline-terminated lines in chunks, so that a slow reader holds only one chunk.
     package func write(_ write: (_ chunk: [UInt8]) async throws -> Void) async rethrows {
         var chunk: [UInt8] = []
         for line in lines {
@@ -110,6 +118,6 @@ extension ItemTable.Changes {
         if !chunk.isEmpty { try await write(chunk) }
     }
 
-    /// Lines in the order in which they are written.
+    /// Creates incremental changes from lines in output order.
     package init(_ lines: [[UInt8]]) { self.init(isReset: false, lines: lines) }
 }

@@ -1,15 +1,17 @@
 package import ClusterModel
 
-/// The last bytes that came to a node from others: the arrows of the live page.
+/// A node's most recent transfers from other nodes, which the dashboard draws as arrows.
 package struct RecentPulls: Sendable {
-    /// Pulls that are kept; the oldest goes first.
+    /// The number of pulls that are kept.
+    ///
+    /// The oldest is dropped first.
     package static let pullsMax = 64
-    /// Bytes of a holder that come within a second of its last ones, in nanoseconds, belong to the same pull.
+    /// Bytes from a holder that arrive within one second (in nanoseconds) of its previous ones belong to the same pull.
     private static let gapMax: Int64 = 1_000_000_000
 
-    /// Bytes of one holder without a pause.
+    /// An uninterrupted transfer from one holder.
     package struct Pull: Sendable, Hashable {
-        /// Counts the node's pulls.
+        /// The sequence number among the node's pulls.
         package let number: Int
         package let holder: PeerID
         /// Nanoseconds since 1970.
@@ -23,7 +25,7 @@ package struct RecentPulls: Sendable {
 
     package init() {}
 
-    /// Notes bytes that have come at `time`, in nanoseconds since 1970.
+    /// Records bytes that arrived at `time`, in nanoseconds since 1970.
     package mutating func add(_ bytes: Int64, from holder: PeerID, at time: Int64) {
         guard bytes > 0 else { return }
         if let index = pulls.lastIndex(where: { $0.holder == holder }), time - pulls[index].ended < Self.gapMax {

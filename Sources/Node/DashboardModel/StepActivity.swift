@@ -1,21 +1,21 @@
 package import OCI
 
-/// A vertex's way to its result, as far as neither BuildKit's progress nor the build's report tell it.
+/// The scheduling details of a vertex that are in neither BuildKit's progress nor the build's report.
 package struct StepActivity: Sendable, Hashable {
-    /// The beginning of the line of progress that a step shows while another build runs it.
+    /// The prefix of the progress message that a step shows while another build runs it.
     package static let followingWait = "waiting for another build"
 
-    /// The build that it runs for first.
+    /// The build that requested the execution first.
     package var build: String?
-    /// Its cache key, which equal steps of other homes have too.
+    /// The cache key, which equal steps of other coordinators share.
     package var key: Digest?
-    /// When its inputs were made, and it only lacked a node; nanoseconds since 1970.
+    /// The time at which its inputs were ready and it started to wait for a node, in nanoseconds since 1970.
     package var queued: Int64?
-    /// When it got its slot.
+    /// The time at which it got a slot.
     package var ran: Int64?
-    /// The reason of its present wait, once that has lasted a second.
+    /// The reason of its current wait, once that has lasted a second.
     package var wait: String?
-    /// Seconds that steps of its name took before, as far as its home has seen any.
+    /// The estimated duration from earlier steps with the same name, if the coordinator has seen any.
     package var expectedSeconds: Double?
 
     package init() {}

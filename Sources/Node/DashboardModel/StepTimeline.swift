@@ -1,39 +1,39 @@
 internal import OCI
 package import Interfaces
 
-/// One vertex of a build as the live page shows it.
+/// The dashboard's view of one vertex of a build.
 package struct StepTimeline: Sendable, Hashable {
-    /// The work of a vertex.
+    /// The type of a vertex's operation.
     package enum Kind: String, Sendable {
         /// A command in a container, which takes a slot.
         case run
-        /// A copy, a merge or a difference of files.
+        /// A file, merge or diff operation.
         case files
-        /// An image of a registry.
+        /// An image from a registry.
         case image
         /// Any other source.
         case source
-        /// No operation of the graph: an export, or a note.
+        /// Not an operation of the graph: an export or a message.
         case other
     }
 
-    /// The place of a vertex on its way, or the way in which it has ended.
+    /// The current or final state of a vertex.
     package enum State: String, Sendable {
-        /// It waits for its inputs, or nobody wanted it.
+        /// Waiting for its inputs, or not needed.
         case pending
         case queued, running
-        /// It runs for another build.
+        /// Running for another build.
         case following
         case ran, loaded, shared, failed, cancelled
-        /// Its record was at the home, or at another node.
+        /// A cache hit on the coordinator, or on another node.
         case here, peer
-        /// A later step was found, so nobody looked for its own record.
+        /// A later step was a cache hit, so this one was not looked up.
         case cached
     }
 
-    /// Hex digits of a digest that name a step or its key.
+    /// The number of hex digits that identify a step or its cache key.
     package static let digits = 12
-    /// Inputs and candidates that a line names.
+    /// The maximum number of inputs and of candidates in a line.
     private static let listMax = 64
     private static let errorBytesMax = 2_000
 
@@ -49,7 +49,7 @@ package struct StepTimeline: Sendable, Hashable {
         self.activity = activity
     }
 
-    /// Its state as the build with that reference sees it.
+    /// Returns the state from the perspective of the given build.
     package func state(in build: String) -> State {
         let isShared = activity.build.map { $0 != build } ?? false
         guard progress.completed != nil else {
@@ -62,17 +62,19 @@ package struct StepTimeline: Sendable, Hashable {
         case .executed: return isShared ? .shared : .ran
         case .loaded: return .loaded
         case .merged: return .shared
-        // A report says so until it is told better, a moment after the end.
+        // The report has this outcome until it is updated, shortly after the step ends.
         case .cachedLocal: return progress.isCached ? .here : .ran
         case .cachedPeer: return .peer
         case nil: return progress.isCached ? .cached : .ran
         }
     }
 
-    /// The key of its line.
+    /// Returns the key of the step's line.
     package func key(in build: String) -> String { "s/\(Self.short(progress.digest))/\(build)" }
 
-    /// Its line; `place` counts the build's steps in the order in which they came.
+    /// Returns the step's line.
+    ///
+    /// `index` is its position among the build's steps.
     package func line(in build: String, index: Int) -> ItemLine {
         var line = ItemLine(key(in: build))
         line.add("place", number: Int64(index))

@@ -1,13 +1,15 @@
-/// Keeps a table's lines of builds as their stories are: writes what has changed, and nothing else.
+/// Keeps the lines of builds in a table in sync with their timelines, and writes only what has changed.
 package struct TimelineTracker: Sendable {
-    /// The stories as far as the table has them.
+    /// The part of each timeline that is in the table.
     private var written: [String: (summary: BuildTimeline.Summary, steps: [StepTimeline])] = [:]
 
     package init() {}
 
-    /// Makes `table` show these builds and no others; of two with one reference the first counts.
+    /// Updates `table` to contain exactly these builds.
     ///
-    /// Steps for which the table has no room are tried again next time.
+    /// Of two with the same reference, the first wins.
+    ///
+    /// Steps that do not fit are retried in the next call.
     package mutating func show(_ timelines: [BuildTimeline], in table: inout ItemTable) {
         var seen: Set<String> = []
         let timelines = timelines.filter { seen.insert($0.summary.reference).inserted }
@@ -17,7 +19,7 @@ package struct TimelineTracker: Sendable {
             table.remove(old.summary.line.key)
             written[reference] = nil
         }
-        // All builds before any steps: a full table then still names them.
+        // Write all builds before any steps, so that a full table still lists them.
         for summary in timelines.map(\.summary) where written[summary.reference]?.summary != summary {
             let line = summary.line
             guard table.set(line.bytes, for: line.key) else { continue }
@@ -34,7 +36,7 @@ package struct TimelineTracker: Sendable {
             guard table.set(line.bytes, for: line.key) else { break }
             if index < steps.count { steps[index] = step } else { steps.append(step) }
         }
-        // One array for both makes the next comparison cheap.
+        // Sharing the array's storage makes the next comparison cheap.
         written[reference]?.steps = steps == timeline.steps ? timeline.steps : steps
     }
 }

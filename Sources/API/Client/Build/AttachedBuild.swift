@@ -3,19 +3,19 @@ internal import GRPCCore
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// A build of any client at any node of a cluster, by its reference.
+/// A build on any node of the cluster, identified by its reference.
 package struct AttachedBuild: Sendable {
     private let reference: String
 
     package init(reference: String) { self.reference = reference }
 
-    /// Shows the build from its beginning to its end, by the next address when a node dies; `notice` gets lines for the user.
+    /// Streams the build's progress from its start, and fails over to the next address if a node dies.
     ///
-    /// Cancelling the task leaves the build as it is.
+    /// `notice` receives messages for the user. Cancelling the task does not cancel the build.
     ///
-    /// - Returns: the digests of the images that it exported.
-    /// - Throws: `BuildFailure` when the build failed or was cancelled; `CallFailure` when no node knows its end;
-    ///   `UnreachableError` when no node answers.
+    /// - Returns: the digests of the exported images.
+    /// - Throws: `SolveError` if the build failed or was cancelled, `CallError` if no node knows its result, or
+    ///   `UnreachableError`.
     package func follow(
         atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, notice: @escaping @Sendable (String) -> Void,
         report: @escaping @Sendable (ProgressUpdate) async -> Void
@@ -40,9 +40,9 @@ package struct AttachedBuild: Sendable {
         return end.images
     }
 
-    /// Cancels the build, and returns when it has ended.
+    /// Cancels the build and waits until it has ended.
     ///
-    /// - Throws: `CallFailure` when it has ended otherwise, or no node knows it.
+    /// - Throws: `CallError` if it ended in another way, or no node knows it.
     package func cancel(on connection: NodeConnection) async throws {
         _ = try await connection.call("cancel") {
             try await Peerbuild_V1_Builds.Client(wrapping: connection.client)

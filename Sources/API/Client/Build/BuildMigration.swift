@@ -3,7 +3,7 @@ internal import GRPCCore
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// A node that drains has ended a build, which goes on at another one.
+/// Signals that a draining node has ended a build, which continues on another node.
 package struct BuildMigrated: Error, Sendable, CustomStringConvertible {
     let from: NodeAddress
     let to: NodeAddress
@@ -11,16 +11,16 @@ package struct BuildMigrated: Error, Sendable, CustomStringConvertible {
     package var description: String { "the node at \(from) is draining; the build fails over to \(to)" }
 }
 
-/// Takes a build away from a home that drains, once another node has been seen to take builds from this client.
+/// Migrates a build away from a draining coordinator, after checking that another node accepts builds from this client.
 struct BuildMigration: Sendable {
-    /// Between two questions whether the home wants that.
+    /// The interval at which the client asks whether the coordinator wants to hand over the build.
     private static let pollInterval = Duration.seconds(1)
-    /// For the answer of the home, and of a node that may be the next one.
+    /// The timeout of calls to the coordinator and to candidate nodes.
     private static let responseTimeout = Duration.seconds(5)
 
     let reference: String
     let coordinator: NodeConnection
-    /// The addresses that the user has named.
+    /// The addresses that the user specified.
     let addresses: [NodeAddress]
     let tls: NodeConnection.TLS?
 
@@ -30,9 +30,9 @@ struct BuildMigration: Sendable {
         return options
     }
 
-    /// Runs the build at its home.
+    /// Runs the build on its coordinator.
     ///
-    /// - Throws: `HandedOver`, or the error of `build`.
+    /// - Throws: `BuildMigrated`, or the error of `build`.
     func during(_ build: @Sendable () async throws -> ClientBuild.Outcome) async throws -> ClientBuild.Outcome {
         let next = Destination()
         return try await withThrowingTaskGroup(of: Void.self) { group in
@@ -58,12 +58,12 @@ struct BuildMigration: Sendable {
             try await Task.sleep(for: Self.pollInterval)
             let answer: Peerbuild_V1_HandOverResponse
             do { answer = try await client.handOver(request, options: options) } catch let error as RPCError {
-                // A buildkitd, or an older node.
+                // buildkitd does not have this call.
                 if error.code == .unimplemented { return }
                 continue
             }
             guard answer.wanted, let address = await nextNode(among: answer.nodes) else { continue }
-            // Bytes that have left cannot be written anew.
+            // Output that is already on standard output cannot be written again.
             guard !StandardOutput.hasBegun.load(ordering: .relaxed) else { return }
             next.address.withLock { $0 = address }
             request.leaves = true
@@ -72,7 +72,9 @@ struct BuildMigration: Sendable {
         }
     }
 
-    /// The first node that takes builds: of those that the user has named, behind the home's own address, or of `named`.
+    /// Returns the first node that accepts builds.
+    ///
+    /// It tries the user's addresses, then the coordinator's own address (it may be a load balancer), then `named`.
     private func nextNode(among named: [Peerbuild_V1_HandOverResponse.Node]) async -> NodeAddress? {
         for address in ClientBuild.failoverOrder(after: coordinator.address, in: addresses) + [coordinator.address]
         where await worker(at: address) != nil {
@@ -81,16 +83,16 @@ struct BuildMigration: Sendable {
         for node in named {
             guard let address = try? NodeAddress(parsing: node.address) else { continue }
             switch (address, coordinator.address) {
-            // The same path or port on this machine may be another cluster's.
+            // The same path or port on this machine may belong to another cluster.
             case (.unix, .unix), (.tcp, .tcp): if await worker(at: address) == node.id { return address }
-            // A user who has named a socket has not agreed to secrets on the network.
+            // A user who chose a Unix socket has not agreed to send secrets over the network.
             default: continue
             }
         }
         return nil
     }
 
-    /// The id of the node at an address; nil if none answers there, or it turns new clients away.
+    /// Returns the ID of the node at an address, or nil if no node responds or it rejects new clients.
     private func worker(at address: NodeAddress) async -> String? {
         try? await NodeConnection.with(anyOf: [address], tls: tls) { connection in
             try await connection.control.listWorkers(.init(), options: options).record.first?.id

@@ -4,33 +4,35 @@ internal import GRPCTransport
 internal import Synchronization
 
 extension ClientBuild {
-    /// Between two questions whether a node still answers.
+    /// The interval between health checks of the coordinator.
     private static let healthCheckInterval = Duration.seconds(5)
-    /// A node that does not answer for so long counts as dead, if there is another one; nodes wait as long for a client.
+    /// The time without data after which a node counts as dead, if another node responds.
+    ///
+    /// Nodes use the same for clients.
     private static let idleTimeout = Duration.seconds(30)
 
-    /// The same if no other node answers either.
+    /// The idle timeout if no other node responds either.
     private static let lastNodeIdleTimeout = Duration.seconds(300)
-    /// For the answer to a single health check.
+    /// The timeout of one health check.
     private static let healthCheckTimeout = Duration.seconds(5)
 
-    /// An attempt that another node may complete.
+    /// A failed attempt that another node may complete.
     private struct FailedAttempt: Error {
         let failure: FailoverPolicy.Failure
         let address: NodeAddress
         let error: any Error
     }
 
-    /// Runs a build at the first address that answers, and fails over (`FailoverPolicy`) when its node dies or hangs before
-    /// the result is there.
+    /// Runs a build at the first address that responds, and fails over (see `FailoverPolicy`) if its node dies or
+    /// hangs.
     ///
-    /// The request is made again as it was, under the same reference: its steps that ran elsewhere are found there, or joined,
-    /// and the node asks only for files that have no copy in the cluster.
+    /// The next node gets the same request with the same reference. It reuses or joins the steps that ran on other
+    /// nodes, and requests only the files that have no replica in the cluster.
     ///
-    /// `lost` hears of each node that died, and how that showed; or that drains, with `HandedOver`.
-    /// With `wantsReport` the node is asked for one at the end.
+    /// `onFailover` is called with each lost node and its error, which is `BuildMigrated` for a drain. With
+    /// `wantsReport`, the node's report is fetched at the end.
     ///
-    /// - Throws: what the build failed with; `UnreachableError` when no node answers.
+    /// - Throws: the build's error, or `UnreachableError` if no node responds.
     package static func run(
         _ request: SolveOptions, atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, wantsReport: Bool = false,
         onFailover: @Sendable (NodeAddress, any Error) -> Void,
@@ -67,7 +69,7 @@ extension ClientBuild {
                     }
                 } catch let move as BuildMigrated {
                     onFailover(move.from, move)
-                    // The old address comes last: its node may be back by then, or others stand behind it.
+                    // The old address comes last: its node may be back by then, or it may be a load balancer.
                     failoverOrder =
                         [move.to] + Self.failoverOrder(after: move.from, in: addresses).filter { $0 != move.to } + [move.from]
                 }
@@ -83,7 +85,7 @@ extension ClientBuild {
         }
     }
 
-    /// Runs `body` at one node after the other, as `FailoverPolicy` decides.
+    /// Runs `body` on one node after another, as `FailoverPolicy` decides.
     static func withFailover<Result: Sendable>(
         at addresses: [NodeAddress], tls: NodeConnection.TLS?, onFailover: @Sendable (NodeAddress, any Error) -> Void,
         _ body: @escaping @Sendable (NodeConnection) async throws -> Result
@@ -112,9 +114,9 @@ extension ClientBuild {
         }
     }
 
-    /// Runs `body` and watches the node.
+    /// Runs `body` and monitors the node's health.
     ///
-    /// - Throws: `FailedAttempt` if the node is to blame and there are `others`; else the error of `body`.
+    /// - Throws: `FailedAttempt` if the node caused the failure and there are `others`, or else the error of `body`.
     private static func attempt<Result: Sendable>(
         on connection: NodeConnection, others: [NodeAddress], _ tls: NodeConnection.TLS?,
         _ body: @escaping @Sendable (NodeConnection) async throws -> Result
@@ -131,31 +133,32 @@ extension ClientBuild {
         } catch {
             try Task.checkCancellation()
             let failure = error as? SolveError
-            // Whatever has become of the node since, nobody wants a build that a command has cancelled.
+            // A build that `peerbuild cancel` ended never fails over, even if the node has died since.
             guard !(error is FailedAttempt || error is BuildMigrated), failure?.isCancelledByCommand != true,
                 !StandardOutput.hasBegun.load(ordering: .relaxed)
             else { throw error }
             let isStopped = (error as? RuntimeError)?.code == .clientIsStopped
             let cause: any Error = isStopped ? UnreachableError(endedAt: connection.address) : error
-            // This very connection is asked: behind a load balancer a new one says nothing about the node.
+            // Check this connection. Behind a load balancer, a new one may reach another node.
             if await connection.checkHealth(within: healthCheckTimeout) == .closed {
                 let kind: FailoverPolicy.Failure = connection.transport.receivedBytes > 0 ? .lost : .unanswered
                 throw FailedAttempt(failure: kind, address: connection.address, error: cause)
             }
-            // A node that lives has said why the build failed.
+            // The node is alive and has reported why the build failed.
             guard failure?.isConnectionLost == true || failure?.isReferenceInUse == true || cause is UnreachableError
             else { throw error }
             throw FailedAttempt(failure: .refused, address: connection.address, error: cause)
         }
     }
 
-    /// The addresses that are tried once a node has died: those behind it, then those before, which may be back.
-    package static func failoverOrder(after onFailover: NodeAddress, in addresses: [NodeAddress]) -> [NodeAddress] {
-        guard let index = addresses.firstIndex(of: onFailover) else { return addresses }
+    /// Returns the addresses to try after a node is lost: the later ones, then the earlier ones, which may have
+    /// recovered.
+    package static func failoverOrder(after lost: NodeAddress, in addresses: [NodeAddress]) -> [NodeAddress] {
+        guard let index = addresses.firstIndex(of: lost) else { return addresses }
         return Array(addresses[(index + 1)...] + addresses[..<index])
     }
 
-    /// Returns when the node has stopped answering, as one that hangs or is cut off does, and the work can go on at another.
+    /// Returns once the node has stopped responding, because it hangs or is partitioned, and another node is available.
     private static func waitForIdleTimeout(
         on connection: NodeConnection, others: [NodeAddress], _ tls: NodeConnection.TLS?
     ) async throws -> FailedAttempt {
@@ -163,7 +166,7 @@ extension ClientBuild {
         while true {
             try await Task.sleep(for: healthCheckInterval)
             _ = await connection.checkHealth(within: healthCheckTimeout)
-            // Any byte counts: on a slow link the answer may be queued behind much data.
+            // Any byte counts, because on a slow link the response may be queued behind other data.
             let bytes = connection.transport.receivedBytes
             if bytes != lastReceived.bytes { lastReceived = (bytes, .now) }
             let idleTime = lastReceived.at.duration(to: .now)
@@ -180,7 +183,7 @@ extension ClientBuild {
     private static func anyResponds(_ addresses: [NodeAddress], _ tls: NodeConnection.TLS?) async -> Bool {
         for address in addresses {
             let result: Void? = try? await NodeConnection.with(anyOf: [address], tls: tls) { connection in
-                // Throwing also ends a TLS handshake that hangs.
+                // Throwing also aborts a hanging TLS handshake.
                 guard await connection.checkHealth(within: healthCheckTimeout) == .answered else {
                     throw CancellationError()
                 }
@@ -194,7 +197,9 @@ extension ClientBuild {
 extension NodeConnection {
     fileprivate enum Health { case answered, silent, closed }
 
-    /// Makes one health check; any answer of the node counts, also an error.
+    /// Runs one health check.
+    ///
+    /// Any response from the node counts, even an error.
     fileprivate func checkHealth(within timeout: Duration) async -> Health {
         var options = Self.options
         options.timeout = timeout

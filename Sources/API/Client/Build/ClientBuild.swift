@@ -5,22 +5,22 @@ internal import LLB
 internal import OCI
 internal import SwiftProtobuf
 
-/// Runs one build on a node in BuildKit's gateway flow, as `buildctl` and `buildx` do.
+/// Runs one build on a node through BuildKit's gateway API, as `buildctl` and `buildx` do.
 ///
-/// Session, status, build and frontend calls run side by side under one random build id. The frontend runs on the node
-/// and its result is handed back to the node to be exported.
+/// The session, status, solve and gateway calls run concurrently under one random build ID. The frontend runs on the
+/// node, and the client returns its result to the node for export.
 package struct ClientBuild: Sendable {
-    /// What came out.
+    /// The result of a build.
     package struct Outcome: Sendable {
-        /// Such as `containerimage.digest`.
+        /// The exporters' response, with keys such as `containerimage.digest`.
         package var exporterResponse: [String: String]
         /// Metadata of the frontend's result, such as `result.json` of a subrequest.
         package var metadata: [String: [UInt8]]
-        /// For a summary, if one was wanted and the node gave this.
+        /// The node's report for the summary, if it was requested and is available.
         package var report: BuildSummary.Report?
     }
 
-    /// Seconds without an event after which the end of progress is not waited for any longer.
+    /// The maximum wait in seconds for the last progress events after the build has ended.
     private static let progressTimeoutSeconds = 5.0
     private static let buildIDKey = "buildkit-controlapi-buildid"
     private static let traitsKey = "peerbuild-client"
@@ -28,9 +28,9 @@ package struct ClientBuild: Sendable {
 
     private let connection: NodeConnection
     private let request: SolveOptions
-    /// Names this build at the node.
+    /// Identifies this build on the node.
     package let reference: String
-    /// Tells the node how the build may outlive it.
+    /// Values of the `peerbuild-client` header, which tell the node whether the build can fail over.
     var traits: [String] = []
     /// Nil for a build that does not fail over.
     var failover: FailoverState?
@@ -41,11 +41,9 @@ package struct ClientBuild: Sendable {
         self.reference = reference
     }
 
-    /// Runs the build to its end.
+    /// Runs the build.
     ///
-    /// Cancelling the task cancels the build at the node.
-    ///
-    /// Throws `BuildFailure` when the node says that the build failed.
+    /// Cancelling the task cancels the build on the node. Throws `SolveError` if the node reports a failure.
     package func run(_ report: @escaping @Sendable (ProgressUpdate) async -> Void) async throws -> Outcome {
         let (sessionEnd, endSession) = AsyncStream<Never>.makeStream()
         let sessionID = Self.randomID()
@@ -98,13 +96,13 @@ package struct ClientBuild: Sendable {
         }
     }
 
-    /// Waits for the session and the last progress, but not for ever.
+    /// Waits for the session and the status stream to end, with a timeout.
     private static func drain(_ group: inout ThrowingTaskGroup<Void, any Error>) async {
         group.addTask {
             try await Task.sleep(for: .seconds(progressTimeoutSeconds))
             throw CancellationError()
         }
-        // Session and status end by themselves, the timer by throwing.
+        // The session and the status stream return normally. The timer throws.
         for _ in 0..<2 where (try? await group.next()) == nil { break }
         group.cancelAll()
     }
@@ -131,7 +129,7 @@ package struct ClientBuild: Sendable {
             var exported: [String: String]?
             var metadata: [String: [UInt8]] = [:]
             var frontendError: (any Error)?
-            // The answer to a request such as `--check` is in the frontend's part, which may be the later one.
+            // The response to a subrequest such as `--check` is in the frontend's result, which may arrive last.
             var awaitsAnswer = request.attributes["requestid"] != nil
             while exported == nil || awaitsAnswer {
                 switch try await group.next() {
@@ -151,7 +149,7 @@ package struct ClientBuild: Sendable {
         case frontend(Result<[String: [UInt8]], any Error>)
     }
 
-    /// `Control.Solve`: open until everything is exported.
+    /// Calls `Control.Solve`, which returns when everything is exported.
     private func solveCall(_ sessionID: String) async throws -> [String: String] {
         var message = Moby_Buildkit_V1_SolveRequest()
         message.ref = reference
@@ -192,9 +190,9 @@ package struct ClientBuild: Sendable {
         return entry
     }
 
-    /// The client's half of the gateway: have the frontend run, give its result (or error) back.
+    /// Runs the frontend through the gateway, and returns its result or error to the node.
     ///
-    /// An error of the frontend comes out of `Control.Solve` as well, which is the one to throw.
+    /// `Control.Solve` also fails with the frontend's error, and that is the one to throw.
     private func gateway() async throws -> Result<[String: [UInt8]], any Error> {
         let metadata: Metadata = [Self.buildIDKey: .string(reference)]
         var returned = Moby_Buildkit_V1_Frontend_ReturnRequest()
@@ -215,12 +213,14 @@ package struct ClientBuild: Sendable {
         do {
             _ = try await connection.bridge.return(returned, metadata: metadata, options: NodeConnection.options)
         } catch is RPCError {
-            // The build is over already; Control.Solve says how it ended.
+            // The build has already ended. Control.Solve reports its result.
         }
         return outcome
     }
 
-    /// Has the node read sources now; it keeps them as long as the build lasts.
+    /// Makes the node read the sources now.
+    ///
+    /// It keeps them until the build ends.
     private func read(_ sources: [Pb_Definition], _ metadata: Metadata) async throws {
         try await withThrowingTaskGroup(of: Void.self) { group in
             for source in sources {
@@ -249,7 +249,7 @@ package struct ClientBuild: Sendable {
         return message
     }
 
-    /// 25 characters, as BuildKit's own ids.
+    /// Returns 25 random characters, like BuildKit's IDs.
     package static func randomID() -> String {
         let characters = Array("0123456789abcdefghijklmnopqrstuvwxyz")
         return String((0..<idLength).map { _ in characters.randomElement() ?? "0" })

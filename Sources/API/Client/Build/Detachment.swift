@@ -6,21 +6,22 @@ internal import OCI
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// Lets the user of a build go on to other things, and change its files, while the build runs.
+/// Lets the user edit files while a detached build runs.
 ///
-/// The node reads all of the client's directories and layouts before any step. A later home has to read them again, and gets
-/// them only if they are as they were: else it would build what nobody has asked for.
+/// The node reads all of the client's directories and layouts before it runs any step. After a failover, the new
+/// coordinator has to read them again. It gets them only if they are unchanged, so that it never builds other contents
+/// than those submitted.
 package final class Detachment: Sendable {
     private let release: Mutex<(@Sendable (String) async -> Void)?>
-    /// Hashes of the lists of files that were sent, by the directory's name and patterns.
+    /// Hashes of the file lists that were sent, by the directory's name and patterns.
     private let lists = Mutex<[[[String]]: Int]>([:])
 
-    /// `release` is called once, with the build's reference, when its first home has the client's files.
+    /// `release` is called once, with the build's reference, when the first coordinator has the client's files.
     package init(release: @escaping @Sendable (_ reference: String) async -> Void) { self.release = Mutex(release) }
 
     func contextUploaded(by reference: String) async { await release.withLock { $0.take() }?(reference) }
 
-    /// A definition of its own for each source of a result that is read from the client's disk.
+    /// Returns a separate definition for each source of the result that is read from the client's disk.
     static func sources(of result: Moby_Buildkit_V1_Frontend_Result) throws -> [Pb_Definition] {
         let attested = result.attestations.values.flatMap { $0.attestation.map(\.ref) }
         var sources: [String: Pb_Definition] = [:]
@@ -44,16 +45,18 @@ package final class Detachment: Sendable {
         return Array(sources.values)
     }
 
-    /// Looks at the packets of one transfer of a directory before they are sent; `request` is its name and patterns.
+    /// Returns a check for the outgoing packets of one directory transfer.
     ///
-    /// The check throws at the end of a list of files that differs from an earlier one for the same request.
+    /// `request` has its name and patterns.
+    ///
+    /// The check throws at the end of a file list that differs from an earlier one for the same request.
     func check(of directory: String, request: [[String]]) -> @Sendable (Fsutil_Types_Packet) throws -> Void {
         let list = Mutex(Hasher())
         return { [self] packet in
             guard packet.type == .packetStat else { return }
             guard !packet.hasStat else {
                 var stat = packet.stat
-                // Files that the build leaves out change the directory that they are in.
+                // Changes to excluded files also change the time and size of their directory.
                 if stat.mode & Self.directoryMode != 0 { (stat.modTime, stat.size) = (0, 0) }
                 return list.withLock { $0.combine(stat) }
             }
@@ -70,6 +73,6 @@ package final class Detachment: Sendable {
         }
     }
 
-    /// The bit of a directory in Go's file modes.
+    /// The directory bit of Go's file modes.
     private static let directoryMode: UInt32 = 1 << 31
 }

@@ -3,26 +3,30 @@
 /// A TCP address may be a load balancer with other nodes behind it, so it is dialed again, after the other addresses. A Unix
 /// socket leads to one node, and is dropped.
 package struct FailoverPolicy: Sendable {
-    /// How an attempt ended.
+    /// The way in which an attempt failed.
     package enum Failure: Sendable {
         /// The connection was accepted, but no node answered on it: a TLS error, or a load balancer without a backend.
         case unanswered
-        /// A live node did not take the build, for example because it drains.
+        /// A live node rejected the build, for example because it is draining.
         case refused
-        /// The node answered, and then died or fell silent.
+        /// The node responded, and then died or timed out.
         case lost
     }
 
-    /// How long addresses are redialed after a loss: a load balancer needs some health checks to notice it.
+    /// The time for which addresses are redialed after a loss.
+    ///
+    /// A load balancer needs some health checks to notice it.
     package static let redialTimeout = Duration.seconds(30)
     private static let redialDelay = Duration.seconds(1)
-    /// Failovers of one build, unless it has more addresses: the build itself may be what kills its coordinators.
+    /// The maximum number of failovers of one build, unless it has more addresses.
+    ///
+    /// The build itself may be killing its coordinators.
     private static let lossesMax = 3
 
     /// The addresses to dial, in order.
     package private(set) var candidates: [NodeAddress] = []
     private var lossesLeft: Int
-    /// Nil before the first loss or refusal: a wrong address or certificate fails at once.
+    /// Nil before the first loss or refusal, so that a wrong address or certificate fails at once.
     private var deadline: Duration?
 
     package init(_ addresses: [NodeAddress]) {
@@ -36,13 +40,13 @@ package struct FailoverPolicy: Sendable {
         return if case .tcp = address { others + [address] } else { others }
     }
 
-    /// Takes a failed attempt that lasted from `start` to `now`, both measured from any fixed instant.
+    /// Records a failed attempt that lasted from `start` to `now`, both measured from any fixed instant.
     ///
-    /// - Returns: the delay before `candidates` are dialed; nil to give up.
+    /// - Returns: the delay before `candidates` are dialed, or nil to give up.
     package mutating func failed(
         _ failure: Failure, at address: NodeAddress, start: Duration, now: Duration
     ) -> Duration? {
-        // A node that stops ends a long build with a refusal.
+        // A node that shuts down ends a long build with a refusal.
         let isLoss = failure == .lost || (failure == .refused && now - start > Self.redialTimeout)
         if isLoss { lossesLeft -= 1 }
         if isLoss || (failure == .refused && deadline == nil) { deadline = now + Self.redialTimeout }

@@ -4,13 +4,13 @@ package import GRPCCore
 internal import OCI
 internal import SwiftProtobuf
 
-/// Why a build failed, as the node told it.
+/// A build failure that the node reported.
 package struct SolveError: Error, Sendable, CustomStringConvertible {
-    /// A place in a source file, with the file's text.
+    /// A location in a source file, with the file's text.
     package struct Source: Sendable, Hashable {
         package var filename: String
         package var text: String
-        /// First and last line, counted from 1, both included.
+        /// Line ranges, 1-based and inclusive.
         package var ranges: [ClosedRange<Int>]
 
         package init(filename: String, text: String, ranges: [ClosedRange<Int>]) {
@@ -23,9 +23,9 @@ package struct SolveError: Error, Sendable, CustomStringConvertible {
     package var message: String
     package var sources: [Source]
     package var isCancelled: Bool
-    /// The connection broke before the node had said how the build ended.
+    /// Whether the connection broke before the node reported the build's result.
     package private(set) var isConnectionLost = false
-    /// The node still runs a build with this reference, as it has not noticed yet that its connection broke.
+    /// Whether the node still runs a build with this reference, because it has not yet noticed the broken connection.
     private(set) var isReferenceInUse = false
 
     package init(message: String, sources: [Source] = [], isCancelled: Bool = false) {
@@ -39,7 +39,7 @@ package struct SolveError: Error, Sendable, CustomStringConvertible {
 
     package init(_ error: RPCError) { self.init(error, Google_Rpc_Status(error)) }
 
-    /// The failure that a build's record has.
+    /// Creates the error from the status in a build's record.
     init(_ status: Google_Rpc_Status) {
         let code = Status.Code(rawValue: Int(status.code)).flatMap { RPCError.Code($0) } ?? .unknown
         self.init(RPCError(code: code, message: status.message), status)
@@ -47,7 +47,7 @@ package struct SolveError: Error, Sendable, CustomStringConvertible {
 
     private init(_ error: RPCError, _ status: Google_Rpc_Status) {
         message = status.message.isEmpty ? error.message : status.message
-        // Builds fail with code Unknown; any other one says something of its own.
+        // Builds fail with the code Unknown. Any other code is worth showing.
         if error.code != .unknown { message = "\(error.code): \(message)" }
         isCancelled = error.code == .cancelled
         isCancelledByCommand = status.details.contains { $0.typeURL == Peerbuild_V1_CancelRequest.protoMessageName }
@@ -93,10 +93,10 @@ package struct SolveError: Error, Sendable, CustomStringConvertible {
 extension SolveError.Source {
     /// Lines shown before and after the marked ones.
     private static let contextLines = 4
-    /// Lines of one excerpt.
+    /// The maximum number of lines in an excerpt.
     private static let linesMax = 40
 
-    /// The file's name and lines around the ranges; marked ones carry `>>>`.
+    /// The file's name and the lines around the ranges, with the ranges marked by `>>>`.
     package var excerpt: String {
         guard let first = ranges.map(\.lowerBound).min(), let last = ranges.map(\.upperBound).max() else { return "" }
         let lines = text.lines
@@ -117,7 +117,7 @@ extension SolveError.Source {
 extension Google_Rpc_Status {
     private static let detailsKey = "grpc-status-details-bin"
 
-    /// The status that a call failed with, with its details where the node sent them.
+    /// Extracts the status of a failed call, with its details if the node sent them.
     init(_ error: RPCError) {
         self.init()
         for bytes in error.metadata[binaryValues: Self.detailsKey] {

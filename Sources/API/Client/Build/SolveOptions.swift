@@ -1,8 +1,8 @@
 internal import Foundation
 
-/// One build as a client submits it.
+/// The options of a build that a client submits, like BuildKit's `SolveOpt`.
 package struct SolveOptions: Sendable {
-    /// Such as `dockerfile.v0`.
+    /// The name of the frontend.
     package var frontend = "dockerfile.v0"
     /// Frontend options as BuildKit names them, such as `filename` and `build-arg:NAME`.
     package var attributes: [String: String] = [:]
@@ -19,25 +19,25 @@ package struct SolveOptions: Sendable {
     package var layouts: [String: String] = [:]
     /// Bodies that the node fetches as `http://buildkit-session/ID`, by path `/ID`.
     package var uploads: [String: [UInt8]] = [:]
-    /// Tells contexts of different directories apart that have the same name.
+    /// Distinguishes contexts that have the same name but come from different directories.
     package var sharedKey = ""
     package var credentials = DockerConfig()
-    /// What the node reads in place of sources.
+    /// Source policy rules that replace sources.
     package var replacements: [SourceReplacement] = []
-    /// The number of the BuildKit release whose defaults the build has; 0 is the node's own choice.
+    /// BuildKit's compatibility version for the build, or 0 for the node's default.
     package var compatibilityVersion = 0
-    /// No history is kept of it.
+    /// Whether the build is left out of the history.
     package var isInternal = false
-    /// Set when the user does not wait for the build.
+    /// Set for a detached build.
     package var detachment: Detachment?
-    /// The client's span, below which the nodes put theirs.
+    /// The client's span, which is the parent of the nodes' spans.
     package var trace: ClientTrace?
 
     package init() {}
 
     /// One `--output`.
     package struct Exporter: Sendable, Hashable {
-        /// As the node knows it: `image`, `oci`, `docker`, `tar` or `local`.
+        /// The exporter type: `image`, `oci`, `docker`, `tar` or `local`.
         package var type: String
         package var attributes: [String: String]
         package var target: Target
@@ -52,9 +52,9 @@ package struct SolveOptions: Sendable {
         }
     }
 
-    /// Where an exporter's bytes go on this side.
+    /// The destination of an exporter's output on the client.
     package enum Target: Sendable, Hashable {
-        /// Nothing comes back.
+        /// The client receives no output.
         case none
         case standardOutput
         case file(String)
@@ -76,9 +76,11 @@ package struct SolveOptions: Sendable {
         }
     }
 
-    /// A rule that has a source read as another one, or with other attributes.
+    /// A rule that replaces a source, or changes its attributes.
     package struct SourceReplacement: Sendable, Hashable {
-        /// The source's identifier, with `*` for any text when `isPattern`.
+        /// The source's identifier.
+        ///
+        /// If `isPattern` is set, `*` is a wildcard.
         package var identifier: String
         package var isPattern: Bool
         package var replacement: String
@@ -97,10 +99,12 @@ package struct SolveOptions: Sendable {
     package enum SecretSource: Sendable, Hashable {
         case file(String)
         case environment(String)
-        /// Bytes that were read already: a pipe gives them once, and every step may ask.
+        /// Contents that were already read.
+        ///
+        /// A pipe can be read only once, but every step may request the secret.
         case content([UInt8])
 
-        /// The size of a secret at most, as in BuildKit.
+        /// The maximum size of a secret, as in BuildKit.
         package static let bytesMax = 500 * 1_024
     }
 }

@@ -1,9 +1,9 @@
-/// Where a node or a buildkitd listens for clients.
+/// The client API address of a node or a buildkitd.
 package enum NodeAddress: Sendable, Hashable, CustomStringConvertible {
     case unix(path: String)
     case tcp(host: String, port: Int)
 
-    /// The socket of a node on this machine.
+    /// The default socket of a node on this machine.
     package static let standard = NodeAddress.unix(path: "/run/peerbuild/peerbuild.sock")
 
     /// Parses `unix:///PATH` or `tcp://HOST:PORT`.
@@ -24,7 +24,7 @@ package enum NodeAddress: Sendable, Hashable, CustomStringConvertible {
         self = .tcp(host: host, port: port)
     }
 
-    /// Parses a comma-separated list; the first one that answers is used.
+    /// Parses a comma-separated list.
     package static func list(_ text: String) throws(NodeAddressError) -> [NodeAddress] {
         var addresses: [NodeAddress] = []
         for part in text.split(separator: ",") { addresses.append(try NodeAddress(parsing: String(part))) }
@@ -40,7 +40,7 @@ package enum NodeAddress: Sendable, Hashable, CustomStringConvertible {
     }
 }
 
-/// Why a text is no address.
+/// An invalid node address.
 package enum NodeAddressError: Error, Hashable, CustomStringConvertible {
     case malformed(String)
 

@@ -3,27 +3,31 @@ internal import SwiftProtobuf
 internal import LLB
 package import Protos
 
-/// Why a call that is no build failed, in the node's words.
+/// The failure of a call other than a build, with the node's message.
 package struct CallError: Error, Sendable, CustomStringConvertible {
     package let description: String
 
     package init(_ description: String) { self.description = description }
 }
 
-/// The calls that administrate; each throws `CallFailure`.
+/// Administrative calls.
+///
+/// Each throws `CallError`.
 extension NodeConnection {
     package func clusterStatus() async throws -> Peerbuild_V1_StatusResponse {
         try await call("status") { try await cluster.status(Peerbuild_V1_StatusRequest(), options: Self.options) }
     }
 
-    /// Runs the checks of `peerbuild doctor` on all members; fails if the node has not answered within `timeout`.
+    /// Runs the checks of `peerbuild doctor` on all members.
     package func diagnose(timeout: Duration) async throws -> [Peerbuild_V1_Finding] {
         var options = Self.options
         options.timeout = timeout
         return try await call("doctor") { [options] in try await cluster.diagnose(.init(), options: options).findings }
     }
 
-    /// The workers, as BuildKit's API lists them; a node that drains refuses.
+    /// Lists the workers through BuildKit's API.
+    ///
+    /// A draining node rejects the call.
     package func workers() async throws -> [(id: String, platforms: [String])] {
         try await call("debug workers") { try await control.listWorkers(.init(), options: Self.options).record }
             .map { worker in
@@ -32,12 +36,12 @@ extension NodeConnection {
             }
     }
 
-    /// Explains a build, or the last one without a reference.
+    /// Explains a build, or the last build if `reference` is nil.
     package func explain(_ reference: String?) async throws -> Peerbuild_V1_ExplainResponse {
         try await call("explain") { try await cluster.explain(.with { $0.ref = reference ?? "" }, options: Self.options) }
     }
 
-    /// Keeps new steps from a node, or takes it back into service.
+    /// Cordons or uncordons a node.
     package func cordon(node: String, _ isCordoned: Bool) async throws {
         var request = Peerbuild_V1_DrainRequest()
         request.node = node
@@ -47,9 +51,9 @@ extension NodeConnection {
         }
     }
 
-    /// Drains a node, or without a name the addressed one, and returns its last word; `tell` gets each earlier one.
+    /// Drains a node, or the connected node if `node` is nil, and returns the final progress message.
     ///
-    /// Without `milliseconds`, the node's own timeout applies.
+    /// `onEvent` receives the earlier messages. Without `milliseconds`, the node's own timeout applies.
     package func drainFully(
         node: String?, milliseconds: UInt32?, onEvent: @escaping @Sendable (String) -> Void
     ) async throws -> Peerbuild_V1_DrainProgress {
@@ -71,20 +75,22 @@ extension NodeConnection {
         _ = try await call("leave") { try await cluster.leave(Peerbuild_V1_LeaveRequest(), options: Self.options) }
     }
 
-    /// Shows or changes the cluster keys; `key` is what the action is about.
+    /// Lists or changes the cluster keys.
+    ///
+    /// `key` is the argument of the action.
     package func keys(_ action: Peerbuild_V1_KeysRequest.Action, _ key: String) async throws -> [Peerbuild_V1_Key] {
         var request = Peerbuild_V1_KeysRequest()
         request.action = action
         request.key = key
         return try await call("keys") { [request] in
-            // Longer than others: the answer comes when all members have the change.
+            // A long timeout, because the response arrives only when all members have the change.
             var options = Self.options
             options.timeout = .seconds(120)
             return try await cluster.keys(request, options: options).keys
         }
     }
 
-    /// Asks nodes by name, or all of the cluster without any, what they keep; `tell` gets what each says as it comes.
+    /// Streams the cache usage of the given nodes, or of all nodes if the list is empty.
     package func diskUsage(
         at nodes: [String], filter: [String], onEvent: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void
     ) async throws {
@@ -98,7 +104,7 @@ extension NodeConnection {
         }
     }
 
-    /// Removes cache at nodes by name, or at all of the cluster without any; `tell` gets what goes, as it goes.
+    /// Prunes the given nodes, or all nodes if the list is empty, and streams the removed records.
     package func prune(
         _ prune: Moby_Buildkit_V1_PruneRequest, at nodes: [String],
         onEvent: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void
@@ -113,7 +119,7 @@ extension NodeConnection {
         }
     }
 
-    /// Makes the call that a command of that name needs, and words its failure.
+    /// Makes a call for the command `name`, and converts a failure to a `CallError`.
     func call<Result: Sendable>(_ name: String, _ body: () async throws -> Result) async throws -> Result {
         do {
             return try await body()
@@ -129,7 +135,9 @@ extension NodeConnection {
         }
     }
 
-    /// What to check after a TCP connection failed with `message`, in which OpenSSL names TLS alerts and verification errors.
+    /// Returns advice for a failed TCP connection.
+    ///
+    /// OpenSSL's TLS alerts and verification errors appear in `message`.
     private static func remedy(for message: String) -> String {
         if message.contains("mismatch") {
             return "use a name that the node's certificate has, in --addr or in --tlsservername"
@@ -144,10 +152,12 @@ extension NodeConnection {
 
     // MARK: Builds
 
-    /// The build has its result: its summary is worth no longer wait.
+    /// Short, because the build has already finished and the summary is optional.
     private static let reportTimeout = Duration.seconds(2)
 
-    /// Tells why steps were not cached; empty texts leave the choice to the node.
+    /// Explains cache misses.
+    ///
+    /// For empty arguments, the node uses its defaults.
     package func why(step: String, build: String, against: String) async throws -> Peerbuild_V1_WhyResponse {
         var request = Peerbuild_V1_WhyRequest()
         (request.step, request.ref, request.against) = (step, build, against)
@@ -156,7 +166,9 @@ extension NodeConnection {
         }
     }
 
-    /// Nil when the node gives none in time, as a buildkitd never does.
+    /// Fetches a build's report.
+    ///
+    /// Returns nil on a timeout, or from a buildkitd.
     func report(of reference: String) async -> BuildSummary.Report? {
         var (request, options) = (Peerbuild_V1_ExplainRequest(), Self.options)
         (request.ref, options.timeout) = (reference, Self.reportTimeout)
@@ -170,9 +182,9 @@ extension NodeConnection {
         return report
     }
 
-    /// Gives `take` the stream of the live page in pieces of whole lines, until it returns false.
+    /// Passes the dashboard's event stream to `receive` in chunks of complete lines, until it returns false.
     ///
-    /// - Throws: `CallFailure`, also when the node ends the stream.
+    /// - Throws: `CallError`, also if the node ends the stream.
     package func watch(_ receive: @escaping @Sendable ([UInt8]) async -> Bool) async throws {
         do {
             try await Peerbuild_V1_Builds.Client(wrapping: client).watch(.init(), options: Self.options) { response in

@@ -3,13 +3,13 @@ internal import Foundation
 package import GRPCCore
 package import GRPCTransport
 
-/// A connection to one node (or buildkitd) for the length of one command.
+/// A connection to one node or buildkitd, for the duration of one command.
 package struct NodeConnection: Sendable {
     package typealias Transport = HTTP2ClientTransport
 
     /// BuildKit allows messages of this size in both directions.
     package static let messageBytesMax = 16 * 1_024 * 1_024
-    /// Seconds that one address has to accept a connection.
+    /// The connect timeout of each address, in seconds.
     private static let connectTimeoutSeconds = 5
     /// Flow-control window of the connection and of each call.
     private static let windowBytes = 8 << 20
@@ -33,7 +33,7 @@ package struct NodeConnection: Sendable {
         package var authority: String?
         package var certificate: String?
         package var key: String?
-        /// Name that the certificate must carry; nil means the address's host.
+        /// The name that the certificate must have, or nil for the address's host.
         package var serverName: String?
 
         package init(
@@ -48,7 +48,7 @@ package struct NodeConnection: Sendable {
 
     /// Connects to the first address that accepts, runs `body` and disconnects.
     ///
-    /// Throws `UnreachableError` when nobody listens at any of them, and when `body` makes a call after the connection has ended.
+    /// Throws `UnreachableError` if no address accepts, or if `body` makes a call after the connection has closed.
     package static func with<Result: Sendable>(
         anyOf addresses: [NodeAddress], tls: TLS? = nil, _ body: @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
@@ -60,12 +60,12 @@ package struct NodeConnection: Sendable {
                 try await body(NodeConnection(address: address, client: client, transport: transport))
             }
         } catch let error as RuntimeError where error.code == .clientIsStopped {
-            // grpc-swift 2.4 fails calls under way with `unavailable`, and later ones with this error of another type.
+            // grpc-swift 2.4 fails running calls with `unavailable`, and later calls with this error of another type.
             throw UnreachableError(endedAt: address)
         }
     }
 
-    /// The first address that accepts a connection.
+    /// Returns the first address that accepts a connection.
     package static func firstListening(_ addresses: [NodeAddress]) async throws -> NodeAddress {
         let (address, socket) = try await connect(anyOf: addresses)
         socket.close()
@@ -130,12 +130,14 @@ extension NodeConnection.TLS {
     }
 }
 
-/// Nobody listens at any of the addresses.
+/// No node listens at any of the addresses.
 package struct UnreachableError: Error, Sendable, CustomStringConvertible {
     package struct Failure: Sendable {
         package let address: NodeAddress
         package let reason: String
-        /// Whether the system keeps this user from the socket; a node may well be there.
+        /// Whether the user lacks permission for the socket.
+        ///
+        /// A node may still be listening there.
         package var isDenied = false
     }
 
@@ -157,7 +159,7 @@ package struct UnreachableError: Error, Sendable, CustomStringConvertible {
 }
 
 extension UnreachableError {
-    /// A call was made after the connection had ended.
+    /// Creates the error for a call after the connection has closed.
     init(endedAt address: NodeAddress) {
         self.init(failures: [Failure(address: address, reason: "the connection has ended")])
     }

@@ -1,10 +1,10 @@
 internal import Foundation
 
-/// The last lines of a build: its time, cache hits, critical path, moved bytes, and its time on one node.
+/// The summary of a build: duration, cache hits, critical path, transferred bytes and the estimated time on one node.
 package struct BuildSummary: Sendable {
-    /// What the home node knows of a build beyond its progress.
+    /// The coordinator's information about a build, in addition to its progress.
     package struct Report: Sendable, Hashable {
-        /// One vertex, as `peerbuild explain` has it.
+        /// One vertex, as `peerbuild explain` reports it.
         struct Step: Sendable, Hashable {
             var node: String
             var outcome: String
@@ -12,7 +12,7 @@ package struct BuildSummary: Sendable {
         }
 
         var coordinator = ""
-        /// Steps that the home runs at once, and live nodes; 0 from an older node.
+        /// The coordinator's slots, and the number of live nodes.
         var slots = 0
         var nodes = 0
         var peerBytes: Int64 = 0
@@ -27,18 +27,17 @@ package struct BuildSummary: Sendable {
         var seconds: Double
     }
 
-    /// Steps of the critical path, and nodes, that are named.
+    /// The maximum number of critical steps, and of nodes, that are listed.
     private static let namedMax = 3
     private static let labelColumns = 17
 
     private var vertices: [String: ProgressUpdate.Vertex] = [:]
-    /// Bytes of the client's directories, by vertex.
+    /// The bytes sent from the client's directories, by vertex.
     private var sent: [String: Int64] = [:]
 
-    /// Of a build that has shown nothing yet.
     package init() {}
 
-    /// Takes note of the build's progress.
+    /// Records a progress update.
     package mutating func record(_ update: ProgressUpdate) {
         for vertex in update.vertices { vertices[vertex.digest] = vertex }
         for status in update.statuses where status.id.hasPrefix("transferring ") {
@@ -46,9 +45,11 @@ package struct BuildSummary: Sendable {
         }
     }
 
-    /// The summary of a build that took `seconds` in all, in lines of at most `columns`; a buildkitd gives no `report`.
+    /// Formats the summary of a build that took `seconds`, in lines of at most `columns`.
+    ///
+    /// A buildkitd provides no `report`.
     package func text(seconds: Double, report: Report?, columns: Int) -> String {
-        // Inputs end before the steps that take them.
+        // Sorting by completion puts inputs before their consumers.
         let steps = vertices.values.filter { vertex in
             guard vertex.completed != nil, vertex.error.isEmpty else { return false }
             if let known = report?.steps[vertex.digest] { return known.outcome != "loaded" }
@@ -98,7 +99,7 @@ package struct BuildSummary: Sendable {
         return text + " at " + (nodes.count > namedMax ? "\(nodes.count) nodes" : nodes.joined(separator: ", "))
     }
 
-    /// The chain of steps that took longest, each on the result of the one before.
+    /// Returns the longest chain of dependent steps.
     private static func criticalPath(_ runs: [Run]) -> [Run] {
         var places: [String: Int] = [:]
         var chains: [(seconds: Double, before: Int?)] = []
@@ -114,14 +115,14 @@ package struct BuildSummary: Sendable {
     private static func describe(_ path: [Run], columns: Int) -> [String] {
         guard !path.isEmpty else { return [] }
         let total = path.reduce(0) { $0 + $1.seconds }
-        // Steps of less than a twentieth are not what a build waits for.
+        // Omit steps that take less than 5% of the path.
         let longest = path.indices.filter { path[$0].seconds >= max(0.05, total / 20) }
             .sorted { path[$0].seconds > path[$1].seconds }.prefix(namedMax).sorted()
         return ["\(time(total)) in \(count(path.count, "step"))"]
             + longest.map { ProgressText.step("\(time(path[$0].seconds)) \(path[$0].vertex.name)", columns: columns) }
     }
 
-    /// The same steps, each as long as it was, in the slots of the home node; the rest of the build stays as it was.
+    /// Estimates the duration if the same steps, with the same run times, had run in the coordinator's slots alone.
     private static func singleNodeEstimate(_ runs: [Run], seconds: Double, _ report: Report) -> String {
         guard runs.contains(where: { report.steps[$0.vertex.digest]?.node != report.coordinator }) else {
             return "the same: all ran at \(report.coordinator)"
@@ -132,7 +133,7 @@ package struct BuildSummary: Sendable {
         let begun = runs.enumerated().sorted { ($0.1.vertex.started ?? 0, $0.0) < ($1.1.vertex.started ?? 0, $1.0) }
         for (_, run) in begun {
             let ready = run.vertex.inputs.compactMap { ends[$0] }.max() ?? 0
-            // The slot that has been free for the shortest time, so that others stay for steps that are ready sooner.
+            // Pick the slot that became free last, which leaves the others for steps that are ready sooner.
             let slot =
                 slots.indices.filter { slots[$0] <= ready }.max { slots[$0] < slots[$1] }
                 ?? slots.indices.min { slots[$0] < slots[$1] } ?? 0

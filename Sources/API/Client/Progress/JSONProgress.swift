@@ -1,7 +1,7 @@
 internal import Foundation
 internal import GoFormats
 
-/// `--progress rawjson`: one `SolveStatus` of BuildKit a line.
+/// `--progress rawjson`: one BuildKit `SolveStatus` per line.
 package struct JSONProgress: ProgressPrinter {
     package init() {}
     package func tick(at now: Int64) -> String { "" }

@@ -3,7 +3,9 @@ package struct PlainProgress: ProgressPrinter {
     /// Log lines of a failed vertex that are repeated at the end.
     private static let tailLinesMax = 20
 
-    /// Bytes without a newline that are waited for; more are a line.
+    /// The maximum length of a buffered incomplete line.
+    ///
+    /// A longer one is printed as a line.
     private static let lineBytesMax = 64 * 1_024
 
     private struct Step {
@@ -26,7 +28,7 @@ package struct PlainProgress: ProgressPrinter {
 
     package init() {}
 
-    /// Updates wait for the next tick, so that what belongs together is printed together.
+    /// Buffers updates until the next tick, so that related lines are printed together.
     package mutating func text(for update: ProgressUpdate) -> String {
         waiting.append(update)
         return ""
@@ -34,9 +36,9 @@ package struct PlainProgress: ProgressPrinter {
 
     package mutating func tick(at now: Int64) -> String { flush() }
 
-    /// All that waits, vertex by vertex: its progress, its output, its end.
+    /// Formats the buffered updates vertex by vertex: statuses, logs, then completion.
     ///
-    /// The one in focus comes first.
+    /// The focused vertex comes first.
     private mutating func flush() -> String {
         let update = waiting
         waiting = ProgressUpdate()
@@ -72,16 +74,16 @@ package struct PlainProgress: ProgressPrinter {
             steps[vertex.digest] = Step(number: numbers, vertex: vertex)
             return
         }
-        // A vertex that starts anew is shown anew under its number.
+        // A restarted vertex is shown again under the same number.
         let isRestarted =
             steps[vertex.digest]?.isEnded == true && steps[vertex.digest]?.vertex.started != vertex.started
         if isRestarted, !vertex.isCached { steps[vertex.digest]?.isEnded = false }
-        // Its header comes again when it names another node.
+        // Repeat the header if it now names another node.
         if steps[vertex.digest]?.vertex.name != vertex.name { steps[vertex.digest]?.isShown = false }
         steps[vertex.digest]?.vertex = vertex
     }
 
-    /// Makes a vertex the one whose lines are printed, with a header when it was another one before.
+    /// Switches the output to a vertex, and prints its header if another vertex had the focus.
     private mutating func focus(_ digest: String, _ out: inout String) {
         guard focused != digest, let step = steps[digest] else { return }
         if let focused, let old = steps[focused] {
@@ -147,7 +149,7 @@ package struct PlainProgress: ProgressPrinter {
         }
     }
 
-    /// The last lines of what failed.
+    /// Formats the remaining updates and the last log lines of the failed steps.
     package mutating func end(at now: Int64) -> String {
         flush() + failed.compactMap { steps[$0] }.map { FailedStep(name: $0.vertex.name, tail: $0.tail).text }.joined()
     }

@@ -1,10 +1,12 @@
-/// Turns progress into what is written to a terminal or log.
+/// Formats progress for a terminal or a log.
 package protocol ProgressPrinter: Sendable {
-    /// Text to write now for an update, empty for none.
+    /// Returns the text to print for an update, which may be empty.
     mutating func text(for update: ProgressUpdate) -> String
-    /// Text that a passing tenth of a second calls for. `now` is in nanoseconds since 1970.
+    /// Returns the text to print on a timer tick, every 100 ms.
+    ///
+    /// `now` is in nanoseconds since 1970.
     mutating func tick(at now: Int64) -> String
-    /// Text at the end of the build.
+    /// Returns the text to print when the build has ended.
     mutating func end(at now: Int64) -> String
 }
 
@@ -12,7 +14,9 @@ package protocol ProgressPrinter: Sendable {
 package enum ProgressMode: String, Sendable, CaseIterable {
     case auto, tty, plain, quiet, rawjson
 
-    /// The printer of a mode; `auto` is `tty` on a terminal and `plain` elsewhere.
+    /// Creates the printer for this mode.
+    ///
+    /// `auto` is `tty` on a terminal and `plain` elsewhere.
     package func printer(
         isTerminal: Bool, style: ProgressStyle = ProgressStyle(), columns: @escaping @Sendable () -> Int,
         lines: (@Sendable () -> Int)? = nil
@@ -26,7 +30,7 @@ package enum ProgressMode: String, Sendable, CaseIterable {
     }
 }
 
-/// Says nothing.
+/// Prints nothing.
 package struct QuietProgress: ProgressPrinter {
     package init() {}
     package func text(for update: ProgressUpdate) -> String { "" }

@@ -1,19 +1,21 @@
-/// Colours and lines of output of `--progress tty`, from the variables that buildx and buildctl read.
+/// The colours and log height of `--progress tty`, from the environment variables that buildx and buildctl read.
 package struct ProgressStyle: Sendable, Hashable {
-    /// What a finished line says of its step.
+    /// The outcome of a finished step, which selects its colour.
     enum Mark: String, CaseIterable {
         case run, cancel, error, warning
     }
 
     private static let names = ["black", "red", "green", "yellow", "blue", "magenta", "cyan", "white"]
-    /// More lines fit on no screen.
+    /// More lines do not fit on any screen.
     private static let logLinesMax = 1_000
 
-    /// Parameters of ECMA-48's "select graphic rendition"; none without colours.
+    /// ECMA-48 SGR parameters.
+    ///
+    /// Empty if colours are disabled.
     private var colours: [Mark: String] = [:]
     /// Lines of output under a running step.
     private(set) var logLines = 6
-    /// Parts of the variables that mean nothing, each with the remedy; they have no effect.
+    /// Warnings about invalid values in the variables, which are ignored.
     package private(set) var warnings: [String] = []
 
     /// No colours.
@@ -52,13 +54,13 @@ package struct ProgressStyle: Sendable, Hashable {
         let parts = text.split(separator: ",", omittingEmptySubsequences: false)
         let levels = parts.compactMap { UInt8($0) }
         guard parts.count == 3, levels.count == 3 else { return nil }
-        // Terminals of 256 colours have a cube of 6 × 6 × 6 from 16 on.
+        // 256-colour terminals have a 6 × 6 × 6 colour cube from index 16.
         return "38;5;\(16 + levels.reduce(0) { $0 * 6 + Int($1) / 43 })"
     }
 
     func finished(_ line: String, _ mark: Mark) -> String { colours[mark].map { Self.paint(line, $0) } ?? line }
 
-    /// Output of steps is faint.
+    /// Dims a line of a step's output.
     func output(_ line: String) -> String { colours.isEmpty ? line : Self.paint(line, "2") }
 
     private static func paint(_ line: String, _ code: String) -> String { "\u{1B}[\(code)m\(line)\u{1B}[0m" }

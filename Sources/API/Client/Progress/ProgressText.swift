@@ -1,7 +1,7 @@
 internal import Foundation
 internal import GoFormats
 
-/// Numbers as `docker build` writes them.
+/// Formats numbers and statuses as `docker build` does.
 enum ProgressText {
     /// Seconds with one decimal, such as `1.2`.
     static func seconds(_ nanoseconds: Int64) -> String { String(format: "%.1f", Double(max(0, nanoseconds)) / 1e9) }
@@ -27,19 +27,19 @@ enum ProgressText {
         return status.completed == nil ? text : text + " done"
     }
 
-    /// The name of a step in at most so many columns; the node at its end stays when the rest is cut.
+    /// Truncates a step's name to a width, and keeps the node name at its end.
     static func step(_ name: String, columns: Int) -> String {
         guard let mark = name.range(of: " @", options: .backwards), !name[mark.upperBound...].contains(" ") else {
             return ScreenText.cut(name, to: columns)
         }
         let line = ScreenText.oneLine(name)
         guard ScreenText.width(of: line) > columns else { return line }
-        // Names of nodes differ at their ends.
+        // Keep the end of the node's name, where names usually differ.
         let node = " @" + ScreenText.oneLine(String(name[mark.upperBound...].suffix(max(0, columns / 3))))
         return ScreenText.cut(String(name[..<mark.lowerBound]), to: columns - ScreenText.width(of: node)) + node
     }
 
-    /// Lines of output without control characters that would move the cursor.
+    /// Decodes a line of output, and keeps only the text after its last carriage return.
     static func printable(_ bytes: some Sequence<UInt8>) -> String {
         let text = String(decoding: Array(bytes), as: UTF8.self)
         guard let last = text.split(separator: "\r", omittingEmptySubsequences: true).last else { return "" }

@@ -3,7 +3,9 @@ internal import Foundation
 internal import LLB
 internal import SwiftProtobuf
 
-/// One message of the status stream in plain values; times are nanoseconds since 1970.
+/// One message of the status stream.
+///
+/// Times are in nanoseconds since 1970.
 package struct ProgressUpdate: Sendable, Hashable {
     package var vertices: [Vertex] = []
     package var statuses: [Status] = []
@@ -12,7 +14,9 @@ package struct ProgressUpdate: Sendable, Hashable {
 
     package init() {}
 
-    /// Takes a later update in: what it says of a vertex or status replaces what was said before.
+    /// Merges a later update.
+    ///
+    /// Its vertices and statuses replace earlier ones with the same ID.
     mutating func append(_ later: ProgressUpdate) {
         for vertex in later.vertices {
             if let index = vertices.firstIndex(where: { $0.digest == vertex.digest }) {
@@ -85,7 +89,7 @@ package struct ProgressUpdate: Sendable, Hashable {
         package var short: String
         package var detail: [String] = []
         package var url = ""
-        /// Such as `Dockerfile:3`; empty when the place is unknown.
+        /// A location such as `Dockerfile:3`, or empty if unknown.
         package var location = ""
 
         package init(vertex: String, short: String) {

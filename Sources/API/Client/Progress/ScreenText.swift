@@ -1,4 +1,4 @@
-/// Text by the columns that it takes on a terminal.
+/// Measures, truncates and wraps text by its width in terminal columns.
 package enum ScreenText {
     /// Blocks of East Asian characters, which take two columns.
     private static let wide: [ClosedRange<UInt32>] = [
@@ -11,10 +11,10 @@ package enum ScreenText {
         return scalar.properties.isEmojiPresentation || wide.contains { $0.contains(scalar.value) } ? 2 : 1
     }
 
-    /// The columns of a text without control characters.
+    /// Returns the width of a text that has no control characters.
     package static func width(of text: some StringProtocol) -> Int { text.reduce(0) { $0 + width(of: $1) } }
 
-    /// The text with a space for each character that would move the cursor.
+    /// Replaces control characters with spaces.
     package static func oneLine(_ text: String) -> String {
         guard text.unicodeScalars.contains(where: isControl) else { return text }
         return String(String.UnicodeScalarView(text.unicodeScalars.map { isControl($0) ? " " : $0 }))
@@ -24,7 +24,7 @@ package enum ScreenText {
         scalar.value < 0x20 || (0x7F...0x9F).contains(scalar.value)
     }
 
-    /// The longest beginning that takes at most so many columns.
+    /// Returns the longest prefix that fits in `columns`.
     static func prefix(_ text: Substring, columns: Int) -> Substring {
         var available = columns
         return text.prefix {
@@ -33,13 +33,15 @@ package enum ScreenText {
         }
     }
 
-    /// One line of at most so many columns, with dots where its end is left out.
+    /// Returns one line of at most `columns`, with `...` if it is truncated.
     package static func cut(_ text: String, to columns: Int) -> String {
         let line = oneLine(text)
         return width(of: line) <= columns ? line : prefix(line[...], columns: columns - 3) + "..."
     }
 
-    /// Lines of at most so many columns, two at least; they break after spaces and commas where there are any.
+    /// Wraps text to `columns`, but at least two.
+    ///
+    /// Lines break after spaces and commas where possible.
     package static func wrapped(_ text: String, to columns: Int) -> [String] {
         var rest = oneLine(text)[...]
         var lines: [String] = []

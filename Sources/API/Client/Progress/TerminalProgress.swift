@@ -1,6 +1,6 @@
-/// `--progress tty`: a block that is redrawn in place, with the last lines of what is running.
+/// `--progress tty`: a block that is redrawn in place, with the last log lines of the running steps.
 package struct TerminalProgress: ProgressPrinter {
-    /// Lines of a screen whose height is not known.
+    /// The assumed height if the screen's height is unknown.
     private static let defaultLines = 24
     /// Lines of output of a failed vertex that are repeated at the end.
     private static let tailLinesMax = 20
@@ -20,11 +20,11 @@ package struct TerminalProgress: ProgressPrinter {
     private var indexes: [String: Int] = [:]
     private var known: Set<String> = []
     private var began: Int64?
-    /// Lines on the screen that the next drawing replaces.
+    /// The number of lines on the screen that the next redraw replaces.
     private var drawnLines = 0
     private var needsRedraw = false
 
-    /// `columns` and `lines` give the size of the screen, which may change.
+    /// `columns` and `lines` return the size of the screen, which may change.
     package init(
         style: ProgressStyle = ProgressStyle(), columns: @escaping @Sendable () -> Int,
         lines: (@Sendable () -> Int)? = nil
@@ -67,7 +67,7 @@ package struct TerminalProgress: ProgressPrinter {
         rows[index].partial += log.bytes
         while let newline = rows[index].partial.firstIndex(of: UInt8(ascii: "\n")) {
             let age = ProgressText.precise(log.timestamp - (rows[index].vertex.started ?? log.timestamp))
-            // What a step prints must not move the cursor inside our block.
+            // A step's output must not move the cursor within the block.
             let line = ProgressText.printable(rows[index].partial[..<newline].filter { $0 >= 0x20 || $0 == 0x0D })
             rows[index].lines.append("\(age) \(line)")
             rows[index].partial.removeSubrange(...newline)
@@ -103,9 +103,10 @@ package struct TerminalProgress: ProgressPrinter {
         return up + "\u{1B}[0J" + lines.map { $0 + "\n" }.joined()
     }
 
-    /// The rows that fit on the screen, each with the number of lines below it: the cursor cannot go back above its top.
+    /// Returns the rows that fit on the screen, each with its number of detail lines.
     ///
-    /// Running steps come first, then their output in equal shares, then the newest steps that are done.
+    /// The cursor cannot move above the top of the screen. Running steps have priority, then their output in equal
+    /// shares, then the most recently finished steps.
     private func fitting() -> [(Row, Int)] {
         var available = max(1, (screenLines?() ?? Self.defaultLines) - 2)
         let running = rows.indices.filter { rows[$0].vertex.completed == nil }.prefix(available)
@@ -129,7 +130,7 @@ package struct TerminalProgress: ProgressPrinter {
             + row.lines.suffix(style.logLines).map { style.output(ScreenText.cut(" => => # \($0)", to: width)) }
     }
 
-    /// The name on the left, the time at the right edge.
+    /// Formats a row with the name on the left and the time at the right edge.
     private func draw(_ row: Row, at now: Int64, width: Int) -> String {
         let vertex = row.vertex
         let (word, mark): (String, ProgressStyle.Mark) =

@@ -5,10 +5,12 @@ internal import GRPCTransport
 
 /// Forwards connections to the user's SSH agents (`SSH.ForwardAgent`).
 struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
-    /// Sockets by id; `default` is what a step without an id gets.
+    /// Sockets by ID.
+    ///
+    /// A step that specifies no ID gets `default`.
     let agents: [String: String]
 
-    /// How long an agent may take to accept a connection.
+    /// The timeout for connecting to an agent.
     private static let connectTimeout = Duration.seconds(5)
 
     private func socket(_ id: String) throws -> String {
@@ -35,7 +37,7 @@ struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
             defer { agent.close() }
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask {
-                    // When the step has closed its end, an agent answers nothing any more.
+                    // Once the step has closed its end, no more responses are needed.
                     defer { agent.close() }
                     for try await message in request.messages { try await agent.write([UInt8](message.data)) }
                 }

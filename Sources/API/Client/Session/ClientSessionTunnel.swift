@@ -3,23 +3,23 @@ internal import Foundation
 internal import GRPCCore
 internal import GRPCTransport
 
-/// The session of a build: gRPC services of ours that the node calls through `Control.Session`.
+/// A build's session: the client's gRPC services, which the node calls through `Control.Session`.
 ///
-/// The node is the HTTP/2 client inside the tunnel, and this process the server.
+/// Inside the tunnel, the node is the HTTP/2 client and this process is the server.
 struct ClientSessionTunnel: Sendable {
-    /// What a session call is announced with.
+    /// The headers that announce a session.
     private enum Header {
         static let id = "x-docker-expose-session-uuid"
         static let sharedKey = "x-docker-expose-session-sharedkey"
         static let method = "x-docker-expose-session-grpc-method"
     }
 
-    /// Flow-control window inside the tunnel, as Go's clients have it.
+    /// The flow-control window inside the tunnel, as in Go's clients.
     private static let windowBytes = 1 << 20
 
     let id: String
     let sharedKey: String
-    /// `/package.Service/Method` of all that the node may call.
+    /// The methods that the node may call, as `/package.Service/Method`.
     let methods: [String]
     let services: [any RegistrableRPCService]
 

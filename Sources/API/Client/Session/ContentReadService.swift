@@ -4,9 +4,9 @@ internal import GRPCCore
 internal import GRPCProtobuf
 internal import OCI
 
-/// Lends the blobs of OCI layout directories to the node (`Content.Info` and `Content.Read`).
+/// Serves the blobs of OCI layout directories to the node (`Content.Info` and `Content.Read`).
 struct ContentReadService: RegistrableRPCService {
-    /// Bytes of a blob in one message.
+    /// The maximum number of blob bytes in one message.
     private static let chunkBytes = 1 << 20
 
     private typealias Method = Containerd_Services_Content_V1_Content.Method

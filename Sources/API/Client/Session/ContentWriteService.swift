@@ -32,7 +32,7 @@ struct ContentWriteService: RegistrableRPCService {
         }
     }
 
-    /// Writes one blob to a temporary file, and gives it its name once its digest is verified.
+    /// Writes one blob to a temporary file, and renames it once its digest is verified.
     private func receive(
         _ messages: RPCAsyncSequence<Request, any Error>, into directory: String, _ writer: RPCWriter<Response>
     ) async throws {

@@ -12,7 +12,7 @@ enum CredentialHelper {
         let bytes: [UInt8]
     }
 
-    /// Finds `program` in PATH, gives it `input` and collects what it prints.
+    /// Runs `program` from PATH with `input`, and collects its output.
     static func run(_ program: String, _ arguments: [String], input: [UInt8]) async throws -> Output {
         let process = Process()
         process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
@@ -27,9 +27,9 @@ enum CredentialHelper {
         return Output(status: process.terminationStatus, bytes: Array(bytes))
     }
 
-    /// A file without a name, to be read from its start.
+    /// Returns an unlinked temporary file, positioned at its start.
     ///
-    /// A pipe would raise SIGPIPE here when the program ends without reading, as one that does not exist does.
+    /// A pipe would raise SIGPIPE if the program exited without reading, as happens if it does not exist.
     private static func file(holding bytes: [UInt8]) throws -> FileHandle {
         guard let stream = tmpfile() else { throw POSIXError(POSIXErrorCode(rawValue: errno) ?? .EIO) }
         defer { fclose(stream) }

@@ -1,9 +1,9 @@
 internal import Protos
 internal import GRPCCore
 
-/// Hands registry logins to the node that pulls or pushes (`Auth.Credentials`).
+/// Provides registry credentials to the node that pulls or pushes (`Auth.Credentials`).
 ///
-/// Token exchange is left to the node: `FetchToken` only returns a configured `registrytoken`.
+/// The node performs the token exchange. `FetchToken` only returns a configured `registrytoken`.
 struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
     let config: DockerConfig
 

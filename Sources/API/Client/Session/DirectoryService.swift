@@ -41,7 +41,9 @@ struct DirectoryService: Moby_Filesync_V1_FileSync.ServiceProtocol {
 }
 
 extension Metadata {
-    /// All values of a header; those marked by `NAME-encoded: 1` are URL query escaped.
+    /// Returns all values of a header.
+    ///
+    /// They are URL-decoded if the header `NAME-encoded` is `1`.
     func values(_ name: String) -> [String] {
         let values = Array(self[stringValues: name])
         guard self[stringValues: name + "-encoded"].contains("1") else { return values }

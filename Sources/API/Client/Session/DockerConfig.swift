@@ -1,6 +1,6 @@
 internal import Foundation
 
-/// Registry logins as the Docker CLI keeps them: `config.json` with `auths`, `credHelpers` and `credsStore`.
+/// The Docker CLI's registry credentials: `config.json` with `auths`, `credHelpers` and `credsStore`.
 package struct DockerConfig: Sendable, Hashable {
     package struct Credentials: Sendable, Hashable {
         /// Empty when `secret` is an identity token.
@@ -42,10 +42,12 @@ package struct DockerConfig: Sendable, Hashable {
     private var helpers: [String: String] = [:]
     private var store: String?
 
-    /// No logins.
+    /// Creates a configuration without credentials.
     package init() {}
 
-    /// Reads `config.json` in `directory`; a missing file means no logins.
+    /// Reads `config.json` in `directory`.
+    ///
+    /// A missing file means no credentials.
     package init(directory: String) throws(DockerConfigError) {
         let path = directory + "/config.json"
         guard let data = FileManager.default.contents(atPath: path) else {
@@ -84,7 +86,7 @@ package struct DockerConfig: Sendable, Hashable {
         return Credentials(username: username, secret: password)
     }
 
-    /// Host names as keys carry a scheme and path at times.
+    /// Extracts the host from a key, which may have a scheme and a path.
     private static func host(of key: String) -> String {
         var text = key[...]
         for scheme in ["https://", "http://"] where text.hasPrefix(scheme) { text = text.dropFirst(scheme.count) }
@@ -92,7 +94,7 @@ package struct DockerConfig: Sendable, Hashable {
         return hubHosts.contains(host) ? "docker.io" : host
     }
 
-    /// The login for a registry host; nil for anonymous access.
+    /// Returns the credentials for a registry host, or nil for anonymous access.
     ///
     /// May run a credential helper.
     package func credentials(forHost host: String) async throws(DockerConfigError) -> Credentials? {
@@ -106,7 +108,9 @@ package struct DockerConfig: Sendable, Hashable {
     /// The bearer token that is configured for a registry host (`registrytoken`), if any.
     package func registryToken(forHost host: String) -> String? { registryTokens[Self.host(of: host)] }
 
-    /// Runs `docker-credential-NAME get`; nil when it knows no login for the server.
+    /// Runs `docker-credential-NAME get`.
+    ///
+    /// Returns nil if the helper has no credentials for the server.
     private static func runHelper(_ helper: String, _ server: String) async throws(DockerConfigError) -> Credentials? {
         guard helper.utf8.allSatisfy({ $0 != UInt8(ascii: "/") && $0 != 0 }) else {
             throw .helperFailed(helper, reason: "its name is not that of a program in PATH")
@@ -130,7 +134,7 @@ package struct DockerConfig: Sendable, Hashable {
     }
 }
 
-/// Why logins can't be read.
+/// A failure to read credentials.
 package enum DockerConfigError: Error, Hashable, CustomStringConvertible {
     case malformed(path: String, reason: String)
     case helperFailed(String, reason: String)

@@ -2,15 +2,15 @@ internal import Foundation
 internal import Glibc
 internal import Synchronization
 
-/// Where the bytes of one exporter go.
+/// The destination of one exporter's bytes.
 ///
-/// Dropped without `finish` when the build failed.
+/// If the build fails, it is released without a call to `finish`.
 protocol ExportOutput {
     func write(_ data: Data) throws
     func finish() throws
 }
 
-/// A file that appears under its name only when it is whole.
+/// A file that appears under its name only when it is complete.
 final class AtomicFileOutput: ExportOutput {
     private let path: String
     private let temporaryPath: String
@@ -46,9 +46,11 @@ final class AtomicFileOutput: ExportOutput {
     }
 }
 
-/// Results on standard output.
+/// Writes a result to standard output.
 struct StandardOutput: ExportOutput {
-    /// What is written there cannot be taken back: no second build may write behind it.
+    /// Whether output has started.
+    ///
+    /// It cannot be taken back, so the build must not fail over afterwards.
     static let hasBegun = Atomic(false)
 
     func write(_ data: Data) throws {
@@ -59,7 +61,7 @@ struct StandardOutput: ExportOutput {
     func finish() throws {}
 }
 
-/// The Docker engine of this machine, through its command.
+/// Loads an image into a Docker engine with `docker load`.
 final class DockerLoad: ExportOutput {
     private let process = Process()
     private let input = Pipe()
@@ -92,7 +94,7 @@ enum OutputError: Error, Hashable, CustomStringConvertible {
     case cannotWrite(String, reason: String)
     case dockerLoad
 
-    /// Makes a directory with its parents, or says why there is none.
+    /// Creates a directory and its parents.
     static func makeDirectory(_ path: String) throws(OutputError) {
         var partial = path.hasPrefix("/") ? "" : "."
         for component in path.split(separator: "/") {

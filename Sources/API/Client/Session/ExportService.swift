@@ -6,10 +6,10 @@ internal import GRPCCore
 internal import Glibc
 internal import SwiftProtobuf
 
-/// Takes what exporters write on this side (`FileSend.DiffCopy`).
+/// Receives the output of exporters (`FileSend.DiffCopy`).
 ///
-/// One method carries two message types: bytes of a file, or packets of a tree. Which one follows from the exporter, so
-/// it is registered with raw messages.
+/// The method carries either the bytes of a file or the packets of a directory, depending on the exporter. It is
+/// therefore registered with raw messages.
 struct ExportService: RegistrableRPCService {
     let exporters: [SolveOptions.Exporter]
 
@@ -47,7 +47,7 @@ struct ExportService: RegistrableRPCService {
             throw RPCError(code: .notFound, message: "exporter \(exporter.type) has no destination on the client")
         case .directory(let path):
             try OutputError.makeDirectory(path)
-            // Never by time and size: with SOURCE_DATE_EPOCH all files have one time.
+            // Do not compare by time and size, because with SOURCE_DATE_EPOCH all files have the same time.
             let receiver = DirectoryReceiver(
                 root: path, comparison: .none, merging: exporter.attributes["mode"] != "delete",
                 ownership: .fixed(uid: getuid(), gid: getgid()))

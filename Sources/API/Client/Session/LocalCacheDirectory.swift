@@ -5,7 +5,9 @@ internal import OCI
 ///
 /// The node reads and writes its blobs through the session; the client keeps `index.json`, as buildx does.
 package struct LocalCacheDirectory: Sendable {
-    /// The directory cannot be used; the description names it and the cause.
+    /// The directory cannot be used.
+    ///
+    /// The description has its path and the cause.
     package struct Failure: Error, CustomStringConvertible {
         package let description: String
     }
@@ -16,7 +18,9 @@ package struct LocalCacheDirectory: Sendable {
     private let path: String
     private let tag: String
 
-    /// The directory that `attributes` name under `key`, with their `tag`; nil if they name none.
+    /// Reads the directory from `attributes[key]` and the tag from `attributes["tag"]`.
+    ///
+    /// Returns nil without a directory.
     package init?(_ attributes: [String: String], key: String) {
         guard let path = attributes[key], !path.isEmpty else { return nil }
         self.path = path

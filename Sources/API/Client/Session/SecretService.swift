@@ -2,7 +2,7 @@ internal import Protos
 internal import Foundation
 internal import GRPCCore
 
-/// Hands the build's secrets to the node that needs them (`Secrets.GetSecret`).
+/// Provides the build's secrets to the node that needs them (`Secrets.GetSecret`).
 struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
     private static let bytesMax = SolveOptions.SecretSource.bytesMax
 

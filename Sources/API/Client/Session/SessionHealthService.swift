@@ -2,7 +2,7 @@ internal import Protos
 internal import GRPCCore
 internal import GRPCProtobuf
 
-/// Tells the node that the session is alive (`grpc.health.v1.Health/Check`).
+/// Answers the node's health checks of the session (`grpc.health.v1.Health/Check`).
 struct SessionHealthService: RegistrableRPCService {
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
         router.registerHandler(

@@ -1,6 +1,6 @@
 internal import GRPCCore
 
-/// Which services a build's session has, and how the node is told.
+/// The services of a build's session, and the method names that are announced to the node.
 struct SessionServices {
     private(set) var methods = [
         "/grpc.health.v1.Health/Check", "/moby.filesync.v1.Auth/Credentials", "/moby.filesync.v1.Auth/FetchToken",

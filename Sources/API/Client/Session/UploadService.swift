@@ -2,7 +2,7 @@ internal import Protos
 internal import Foundation
 internal import GRPCCore
 
-/// Hands a context that came on standard input to the node (`Upload.Pull`).
+/// Serves a context that was read from standard input (`Upload.Pull`).
 struct UploadService: Moby_Upload_V1_Upload.ServiceProtocol {
     private static let chunkBytes = 1 << 20
 

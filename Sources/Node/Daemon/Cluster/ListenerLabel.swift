@@ -2,25 +2,24 @@ internal import ClusterModel
 internal import Gossip
 internal import Worker
 
-/// Where a member listens beside the addresses that it advertises: it tells the others, so that their steps are kept from
-/// there.
+/// The label in which a member announces its listeners other than the advertised addresses, so that peers block them
+/// for steps.
 ///
-/// Words such as `1234,@1a2b3c4d,10.0.0.5`: ports, the mark of its machine, addresses. It is a label, so that members of
-/// all versions pass it on, and older ones close what they read of it.
+/// A value such as `1234,@1a2b3c4d,10.0.0.5` has ports, the mark of the member's machine, and addresses.
 struct ListenerLabel: Equatable {
     static let key = "peerbuild.api"
     private static let markPrefix = "@"
 
-    /// Told in any case.
+    /// Always announced.
     private let ports: [String]
-    /// Told while there is room, the first ones first.
+    /// The mark and the addresses, announced in this order as far as they fit.
     private let places: [String]
 
-    /// A node's own: where it listens for peers and clients, on a machine with this mark and these addresses.
+    /// Creates this node's label from its peer and client listeners, and its machine's mark and addresses.
     init(peers: PeerAddress, clients: [PeerAddress], advertised: [PeerAddress], mark: String, addresses: [String]) {
         let open = ([peers] + clients).filter { !$0.isLoopback && $0.port != 0 }
         ports = Set(open.map(\.port)).subtracting(advertised.map(\.port)).sorted().map(String.init)
-        // A name may stand for any of the machine's addresses.
+        // A host name may resolve to any of the machine's addresses.
         let isOnAll = open.contains { $0.host == "::" || Self.isName($0.host) }
         let isOnIPv4 = isOnAll || open.contains { $0.host == "0.0.0.0" }
         let single = Set(open.map(\.host)).filter { !["::", "0.0.0.0"].contains($0) && !Self.isName($0) }
@@ -34,14 +33,14 @@ struct ListenerLabel: Equatable {
 
     private static func isName(_ host: String) -> Bool { !host.contains(":") && host.contains(where: \.isLetter) }
 
-    /// Puts the label into what a member says of itself.
+    /// Writes the label into a member's metadata.
     ///
-    /// - Returns: addresses for which gossip has no room.
+    /// - Returns: the addresses that do not fit into gossip.
     func write(to metadata: inout MemberMetadata) -> [String] {
         var announced = ports
         var omitted: [String] = []
         for place in places {
-            // Without the mark, nobody could tell whether an address that he has himself leads here.
+            // Without the mark, a peer could not tell whether an address that it also has leads to this node.
             if omitted.first?.hasPrefix(Self.markPrefix) == true {
                 omitted.append(place)
                 continue
@@ -53,7 +52,9 @@ struct ListenerLabel: Equatable {
         return omitted.filter { !$0.hasPrefix(Self.markPrefix) }
     }
 
-    /// Where a member listens, as far as it says so; `mark` is that of this machine.
+    /// Returns the listeners that a member has announced.
+    ///
+    /// `mark` identifies this machine.
     static func listener(of metadata: MemberMetadata, mark: String) -> BlockedPorts.Listener {
         let advertised = [metadata.address] + metadata.alternatives
         var listener = BlockedPorts.Listener(hosts: Set(advertised.map(\.host)), ports: Set(advertised.map(\.port)))
@@ -74,11 +75,13 @@ struct ListenerLabel: Equatable {
     }
 }
 
-/// When the others are told that this machine has got addresses, or lost some.
+/// Decides when changes of this machine's addresses are announced to the other nodes.
 struct AddressAnnouncer {
-    /// Networks of containers may come and go all the time, and each change goes to all members.
+    /// Container networks may change constantly, and each announcement goes to all members.
     static let intervalMin = Duration.seconds(60)
-    /// How long an address is gone before that is told: steps are kept from it meanwhile, whoever has it now.
+    /// The time for which a removed address is still announced.
+    ///
+    /// Steps are blocked from it meanwhile, even if it was reassigned.
     static let removalDelay = Duration.seconds(600)
 
     private var announced: Set<String>
@@ -87,7 +90,9 @@ struct AddressAnnouncer {
 
     init(_ addresses: [String]) { announced = Set(addresses) }
 
-    /// Whether it is time to tell of these; then they count as told.
+    /// Returns whether these addresses are due to be announced.
+    ///
+    /// If so, it records them as announced.
     mutating func isDue(_ addresses: [String], at now: ContinuousClock.Instant) -> Bool {
         if announced == Set(addresses) {
             lostAt = nil

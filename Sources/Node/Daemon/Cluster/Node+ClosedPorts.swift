@@ -6,9 +6,11 @@ internal import Synchronization
 internal import Wire
 internal import Worker
 
-/// Keeps steps from the ports of all nodes: members tell each other where they listen.
+/// Blocks the ports of all nodes for steps.
+///
+/// Members announce their listeners to each other.
 extension Node {
-    /// What this node tells the others, with the addresses that its machine has now.
+    /// Returns the label that this node announces, given its machine's current addresses.
     static func listenerLabel(
         _ settings: NodeConfiguration, boundPort: UInt16, advertised: [PeerAddress], addresses: [String]
     ) -> ListenerLabel {
@@ -17,24 +19,26 @@ extension Node {
             advertised: advertised, mark: HostNetwork.mark, addresses: addresses)
     }
 
-    /// Where a node listens but for peers: for clients, for browsers, and for nodes that look for others by multicast DNS.
+    /// Returns the listeners other than the peer port: the client API, HTTP and multicast DNS.
     private static func otherListeners(_ settings: NodeConfiguration) -> [PeerAddress] {
         settings.api.tcpAddresses + [settings.process.httpAddress].compactMap(\.self)
             + (settings.cluster.usesMulticastDNS ? [PeerAddress(host: "0.0.0.0", port: MDNSResponder.port)] : [])
     }
 
-    /// Tells the step executor where nodes listen now.
+    /// Passes the current listeners of all nodes to the executor.
     func closePorts() async {
         var listeners = Set(
             peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: HostNetwork.mark) })
-        // This node may listen at another port than it advertises.
+        // This node may listen on another port than it advertises.
         listeners.insert(
             BlockedPorts.Listener(
                 hosts: [], ports: Set([peers.boundPort] + Self.otherListeners(settings).map(\.port)), isHere: true))
         do { try await steps.block(BlockedPorts(listeners)) } catch { logOpenPorts(error) }
     }
 
-    /// An interface more is a way more to the ports of this machine's nodes, for steps here and elsewhere.
+    /// Reacts to changed interfaces.
+    ///
+    /// Each new one is another route to this machine's nodes, for local and remote steps.
     func refreshBlockedPorts() async {
         do { try await steps.refreshBlockedPorts() } catch { logOpenPorts(error) }
         let addresses = HostNetwork.routableAddresses()
@@ -48,7 +52,7 @@ extension Node {
         Self.warn(omittedAddresses: omitted, logger)
     }
 
-    /// Says at which addresses steps of other nodes reach this one.
+    /// Warns about the addresses at which steps of other nodes can reach this node.
     static func warn(omittedAddresses addresses: [String], _ logger: Logger) {
         guard !addresses.isEmpty else { return }
         let named = addresses.prefix(5).joined(separator: ", ") + (addresses.count > 5 ? " and others" : "")

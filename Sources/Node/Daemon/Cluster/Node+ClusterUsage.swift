@@ -4,7 +4,7 @@ internal import Execution
 internal import Gossip
 package import Interfaces
 
-/// What all nodes of the cluster keep between builds, for clients of this one.
+/// Disk usage and pruning across the cluster, for this node's clients.
 extension Node {
     private static let concurrentQueriesMax = 64
 
@@ -26,9 +26,9 @@ extension Node {
         }
     }
 
-    /// The members that are meant, each with a name of its own.
+    /// Returns the selected members, each with a unique display name.
     ///
-    /// Those that have said good-bye are none, and neither are the dead whose name another one has taken over.
+    /// It excludes members that have left, and dead members whose name a live one has taken over.
     static func selectedMembers(_ names: [String], of members: [Member]) throws(NodeError) -> [(name: String, member: Member)] {
         let up = members.filter(\.isUp)
         let dead = members.filter { member in

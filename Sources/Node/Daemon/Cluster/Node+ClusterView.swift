@@ -10,7 +10,7 @@ internal import OCI
 internal import Wire
 internal import Worker
 
-/// What the client API shows of the cluster, as this node sees it.
+/// This node's view of the cluster, for the client API.
 extension Node: ClusterView {
     package func members() async -> [MemberView] {
         let current = executing.slots.current
@@ -49,7 +49,7 @@ extension Node: ClusterView {
         }.sorted { ($0.name, $0.id) < ($1.name, $1.id) }
     }
 
-    /// Load records count processors' time in shares of this.
+    /// The value of `cpuBusy` in a load record that means 100%.
     private static let cpuBusyMax = 255.0
 
     private static func conditions(of member: Member, keySet: UInt16) -> [String] {

@@ -10,11 +10,11 @@ internal import Snapshots
 internal import Solver
 internal import Worker
 
-/// What a node says of its load and of what it holds.
+/// Publishes the node's load and cache summary.
 extension Node {
     private static let loadReportInterval = Duration.seconds(1)
 
-    /// Reports the load again and again until the task is cancelled.
+    /// Reports the load periodically until the task is cancelled.
     func watchLoad() async {
         while !Task.isCancelled {
             await reportLoad()
@@ -57,14 +57,14 @@ extension Node {
     }
 }
 
-/// The steps and slots of the whole cluster, from the load records that gossip has delivered; nobody is asked.
+/// The steps and slots of the whole cluster, computed from gossiped load records without querying any node.
 package struct ClusterLoad: Hashable, Sendable {
     /// The load of one platform, or of all.
     package struct Counts: Hashable, Sendable {
         /// Steps that wait for a slot or for a node.
         package var queued = 0
         package var running = 0
-        /// Slots of the nodes that take new steps.
+        /// The slots of the nodes that accept new steps.
         package var slots = 0
 
         package init() {}
@@ -101,6 +101,6 @@ package struct ClusterLoad: Hashable, Sendable {
 }
 
 extension Node {
-    /// The load of the cluster as this node sees it.
+    /// Returns the load of the cluster as this node sees it.
     package func clusterLoad() async -> ClusterLoad { ClusterLoad(members: await peers.cluster.allMembers) }
 }

@@ -6,12 +6,14 @@ internal import Sodium
 internal import Synchronization
 internal import Wire
 
-/// The checks of `peerbuild doctor` that concern the way to other nodes.
+/// The checks of `peerbuild doctor` that test connectivity to other nodes.
 extension Doctor {
     /// Each node checks this many members and seeds, so that the work grows only linearly with the cluster.
     private static let neighboursMax = 8
     private static let connectTimeout = Duration.seconds(4)
-    /// The first byte of a UDP probe; the messages of the cache map, which arrive the same way, have small tags.
+    /// The first byte of a UDP probe.
+    ///
+    /// Cache map messages, which arrive the same way, have small tags.
     private static let probeTag: UInt8 = 0xD0
     private static let probeRounds = 5
     private static let probeInterval = Duration.milliseconds(200)
@@ -19,7 +21,7 @@ extension Doctor {
     private static let clockOffsetSecondsMax = 5.0
 
     func diagnoseConnections() async -> [Finding] {
-        // The members that follow this node by id: every member is then checked by several others.
+        // Check the members that follow this node by ID, so that every member is checked by several others.
         let members = peers.cluster.upPeers
         let ring = members.filter { $0.id > peers.cluster.selfID } + members.filter { $0.id < peers.cluster.selfID }
         async let paths = Self.collect(Array(ring.prefix(Self.neighboursMax))) { await self.diagnosePath(to: $0) }
@@ -55,7 +57,9 @@ extension Doctor {
         }
     }
 
-    /// A seed that is no member; a node that has found other members does not need it.
+    /// Checks a seed that is not a member.
+    ///
+    /// A failure is only a warning if the node has found other members.
     private func diagnoseSeed(_ address: PeerAddress, isAlone: Bool) async -> Finding? {
         guard address != peers.address else { return nil }
         let evidence = await peers.links.probeTCP(at: address, within: Self.connectTimeout)
@@ -123,7 +127,7 @@ extension Doctor {
         ]
     }
 
-    /// The bytes of the largest probe that arrived; nil if the member cannot be asked.
+    /// Returns the size of the largest probe that arrived, or nil if the member cannot be queried.
     private func sendProbes(to member: Member) async -> Int? {
         let (id, large) = (nextProbe.wrappingAdd(1, ordering: .relaxed).newValue, await peers.cluster.directBytesMax)
         var arrived: Int?
@@ -139,7 +143,9 @@ extension Doctor {
         return arrived
     }
 
-    /// Records a member's UDP probe; false if the datagram is none.
+    /// Records a member's UDP probe.
+    ///
+    /// Returns false if the datagram is not a probe.
     func receiveProbe(_ datagram: [UInt8], from peer: PeerID) -> Bool {
         guard datagram.count > 1, datagram[0] == Self.probeTag else { return false }
         probes.withLock { probes in
@@ -151,11 +157,11 @@ extension Doctor {
 
     /// Exchanges full-size TCP segments, in both directions.
     func diagnoseLargePackets(to member: Member) async -> [Finding] {
-        // Twice: one timeout may be a busy peer.
+        // Try twice, because a busy peer can cause one timeout.
         for _ in 0..<2 where await peers.stalls.echo(member.id) {
             return [Finding(.ok, .mtu, "full-size packets to and from \(member.name)").at(settings.name)]
         }
-        // If small packets are lost too, the check of the ports has said so.
+        // If small packets are lost too, the port check has already reported it.
         guard case .answered = await peers.links.probeTCP(at: member.address, within: Self.connectTimeout)
         else { return [] }
         let remedy =

@@ -14,9 +14,11 @@ internal import Worker
 ///
 /// Peers exchange JSON on the `doctor` service. The checks of connections are in `Doctor+Connections.swift`.
 final class Doctor: Sendable {
-    /// What a peer asks for.
+    /// A peer's request.
     struct Request: Codable {
-        /// Whether to run all checks of the node; otherwise it answers at once.
+        /// Whether to run all checks of the node.
+        ///
+        /// Otherwise it responds at once.
         var runsChecks = false
         /// Identifies the UDP probes that the requester has sent.
         var probe: UInt8?
@@ -24,13 +26,15 @@ final class Doctor: Sendable {
 
     struct Response: Codable {
         var findings: [Finding] = []
-        /// Bytes of the largest of those probes that has arrived; 0 if none has.
+        /// The size of the largest of those probes that has arrived, or 0 if none has.
         var probeBytes = 0
         /// The node's wall clock, in seconds since 1970.
         var time: Double
     }
 
-    /// For all checks of one node; each of them has a shorter timeout.
+    /// The timeout for all checks of one node.
+    ///
+    /// Each check has a shorter one.
     private static let checksTimeout = Duration.seconds(40)
     static let requestTimeout = Duration.seconds(5)
     private static let concurrentChecksMax = 64
@@ -53,7 +57,7 @@ final class Doctor: Sendable {
         async let own = diagnoseNode()
         var findings = await Self.collect(members) { await self.diagnose($0) }
         findings += await own
-        // Last, because lost packets stall the link that the answers above need.
+        // Run this last, because lost packets stall the link that the checks above need.
         findings += await Self.collect(members) { await self.diagnoseLargePackets(to: $0) }
         let all = await peers.cluster.allMembers
         for member in all where member.state == .dead && !all.contains(where: { $0.isUp && $0.name == member.name }) {
@@ -106,7 +110,7 @@ final class Doctor: Sendable {
         }
     }
 
-    /// The findings of all members, in the members' order.
+    /// Runs a check for each member concurrently, and returns the findings in the members' order.
     static func collect(
         _ members: [Member], _ check: @escaping @Sendable (Member) async -> [Finding]
     ) async -> [Finding] {

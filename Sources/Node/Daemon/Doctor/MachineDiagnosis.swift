@@ -16,7 +16,7 @@ package enum MachineDiagnosis {
         var trial = settings
         trial.root = parent.appendingPathComponent("peerbuild-doctor-\(getpid())").path
         defer { try? files.removeItem(atPath: trial.root) }
-        // After a rotation, the current keys are there and not in the key file.
+        // After a key rotation, the current keys are in the keyring and not in the key file.
         try? files.createDirectory(atPath: trial.root, withIntermediateDirectories: false)
         try? files.copyItem(atPath: settings.root + "/keyring", toPath: trial.root + "/keyring")
         return await run(trial, root: settings.root, logger).map { $0.at(settings.name) }

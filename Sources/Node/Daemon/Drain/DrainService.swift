@@ -5,24 +5,24 @@ internal import Interfaces
 internal import SwiftProtobuf
 internal import Tasks
 
-/// Both sides of "drain": a client of one node takes any member out of service, and back.
+/// The client and server sides of the drain service, which lets a client of one node cordon or drain any member.
 struct DrainService: Sendable {
-    /// What is asked of a member.
+    /// An operation on a member.
     enum Action: Sendable {
         case cordon(Bool)
-        /// Without a limit the member's own counts.
+        /// Without a timeout, the member's own applies.
         case drain(within: Duration?)
     }
 
-    /// A draining node says something each second.
+    /// A draining node sends progress every second.
     static let idleTimeout = Duration.seconds(30)
 
     let cluster: ClusterShell
     let own: NodeDrain
 
-    /// Has the member of that name or id do it, or without a name this node, and tells the news of a drain.
+    /// Performs the action on the member with that name or ID, or on this node if `name` is nil.
     ///
-    /// - Throws: `NodeError.unknownMember`, `DrainError`, `CancellationError`, and the errors of `tell`.
+    /// - Throws: `NodeError.unknownMember`, `DrainError`, `CancellationError`, or the error of `onProgress`.
     func request(_ name: String?, _ action: Action, onProgress: @escaping NodeDrain.Listener) async throws {
         guard let name, name != "\(cluster.selfID)", name != cluster.name(of: cluster.selfID) else {
             return try await perform(action, onProgress)
@@ -77,7 +77,9 @@ struct DrainService: Sendable {
         }
     }
 
-    /// Does what the peer asks; a drain ends with the first news that cannot be sent.
+    /// Serves a peer's request.
+    ///
+    /// A drain ends as soon as its progress cannot be sent.
     func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_DrainRequest.self, timeout: Self.idleTimeout)
         let timeout = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil

@@ -9,19 +9,23 @@ internal import Scheduler
 internal import Solver
 internal import Synchronization
 
-/// Takes a node out of service and back: carries out what `DrainState` decides.
+/// Cordons, drains and uncordons this node.
+///
+/// `DrainState` decides the steps of a drain.
 final class NodeDrain: Sendable {
     typealias Listener = @Sendable (DrainProgress) async throws -> Void
 
-    /// Between two looks at the node's work; the end of a pass is seen at once.
+    /// The interval at which the node's work is checked.
+    ///
+    /// The end of a replication pass is noticed at once.
     private static let pollInterval = Duration.milliseconds(100)
-    /// Between two pieces of news, so that a listener can tell a slow drain from a lost one.
+    /// The interval between progress messages, which lets a listener tell a slow drain from a lost node.
     private static let progressInterval = Duration.seconds(1)
 
     let admissionGate = AdmissionGate()
     let work = PeerCallCounter()
     private let name: String
-    /// For drains that name no limit.
+    /// The default timeout of a drain.
     private let timeout: Duration
     private let stores: NodeStores
     private let peers: ClusterComponents
@@ -30,7 +34,7 @@ final class NodeDrain: Sendable {
     private let isStopping = Atomic(false)
     private let lastMessage = Mutex<String?>(nil)
 
-    /// How far the last drain has come, for the live page.
+    /// The last progress message, for the dashboard.
     var lastProgress: String? { lastMessage.withLock(\.self) }
 
     init(_ settings: NodeConfiguration, stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, builds: BuildController)
@@ -42,18 +46,20 @@ final class NodeDrain: Sendable {
         self.builds = builds
     }
 
-    /// Keeps new steps from the node, or takes it back into service as a whole, which ends a drain.
+    /// Cordons the node, or returns it to service, which also ends a drain.
     func setCordoned(_ isCordoned: Bool) async throws(DrainError) {
         guard isCordoned || !isStopping.load(ordering: .acquiring) else { throw .stopping(name) }
         if !isCordoned { admissionGate.refusal = nil }
         await peers.cluster.setDraining(isCordoned)
     }
 
-    /// Drains the node and tells how far that is; the node stays out of service, however the drain ends.
+    /// Drains the node and reports the progress.
     ///
-    /// Nothing takes back a drain that is `beforeStop`.
+    /// The node stays out of service however the drain ends.
     ///
-    /// - Throws: `DrainError.uncordoned`, `CancellationError`, and the errors of `tell`.
+    /// A drain with `beforeStop` cannot be undone.
+    ///
+    /// - Throws: `DrainError.uncordoned`, `CancellationError`, or the error of `onProgress`.
     func run(within timeout: Duration?, beforeStop: Bool = false, onProgress: Listener) async throws {
         if beforeStop { isStopping.store(true, ordering: .releasing) }
         admissionGate.refusal =
@@ -78,7 +84,9 @@ final class NodeDrain: Sendable {
 
     private enum Wakeup { case poll, passEnded }
 
-    /// Returns the last sight, and whether the limit has ended the drain.
+    /// Runs the drain.
+    ///
+    /// Returns the last observation, and whether the drain timed out.
     private func drive(
         _ timeout: Duration, _ replicator: Replicator, _ mounts: MountReplicator, _ onProgress: Listener
     ) async throws -> (DrainState.Status, timedOut: Bool) {
@@ -124,7 +132,7 @@ final class NodeDrain: Sendable {
     private func status(isReplicating: Bool) -> DrainState.Status {
         var status = DrainState.Status()
         status.builds = max(builds.views.count, admissionGate.activeClients(at: .now))
-        // Steps whose home was lost have a slot and no stream.
+        // Steps whose coordinator was lost have a slot but no stream.
         let slots = executing.slots.current
         status.steps = max(work.count, slots.running + slots.queued)
         status.resultCount = executing.counters.current.verticesExecuted
@@ -134,7 +142,7 @@ final class NodeDrain: Sendable {
     }
 }
 
-/// Why a node was not drained, or not taken back into service.
+/// The reason why a node was not drained or uncordoned.
 enum DrainError: Error, CustomStringConvertible {
     case stopping(String)
     case uncordoned(String)
@@ -156,13 +164,13 @@ enum DrainError: Error, CustomStringConvertible {
     }
 }
 
-/// Says for people how far a drain has come.
+/// Formats the progress of a drain.
 struct DrainFormatter {
     private let node: String
-    /// The things that a stop would cost now.
+    /// The work and data that would be lost if the node stopped now.
     private let remaining: [String]
     private let status: Replicator.Status
-    /// Why something has no copy.
+    /// The reason why something is not replicated.
     private let lastError: String?
 
     init(node: String, _ nodeStatus: DrainState.Status, _ results: Replicator, _ mounts: MountReplicator) async {
@@ -184,7 +192,9 @@ struct DrainFormatter {
         return DrainProgress(.underWay, "node \(node) is draining: it \(state)")
     }
 
-    /// `limit` is the time after which the drain was cut off, if it was.
+    /// Returns the final message.
+    ///
+    /// `timeout` is set if the drain timed out.
     func last(after timeout: Duration?) -> DrainProgress {
         guard timeout != nil || !remaining.isEmpty else {
             let moved = status.bytes < 10_000_000 ? "\(status.bytes / 1_000) kB" : "\(status.bytes / 1_000_000) MB"
@@ -200,7 +210,7 @@ struct DrainFormatter {
 
 /// The drain operations of the client API and of a shutdown.
 extension Node {
-    /// Says which clients the node's client API lets begin builds.
+    /// Decides which clients may start builds on this node.
     package var admissionGate: AdmissionGate { server.drains.own.admissionGate }
 
     package func setDraining(node name: String, _ draining: Bool) async throws {
@@ -213,7 +223,9 @@ extension Node {
         try await server.drains.request(name, .drain(within: timeout), onProgress: onProgress)
     }
 
-    /// Drains the node for good, within its own limit, and logs how that goes; ends at once when the task is cancelled.
+    /// Drains the node before shutdown and logs the progress.
+    ///
+    /// Returns at once if the task is cancelled.
     package func drainBeforeStop() async {
         guard settings.cluster.drainTimeout > .zero else { return }
         let last = Mutex("")
@@ -225,13 +237,15 @@ extension Node {
     }
 }
 
-/// The steps and pushes that other nodes have this node do: a drain waits for them.
+/// Counts the steps and exports that this node runs for other nodes.
+///
+/// A drain waits for them.
 final class PeerCallCounter: Sendable {
     private let calls = Mutex(0)
 
     var count: Int { calls.withLock { $0 } }
 
-    /// Counts the call, if it is such work, while `body` serves it.
+    /// Counts the call while `body` serves it, if its service delays a drain.
     func during(_ service: PeerService, _ body: () async throws -> Void) async throws {
         guard service.delaysDrain else { return try await body() }
         calls.withLock { $0 += 1 }

@@ -2,13 +2,13 @@ internal import HTTPServing
 internal import DashboardAssets
 internal import Interfaces
 
-/// Answers the paths of the live page: its files, its stream, and builds of the history.
+/// Serves the dashboard's files, its event stream and builds from the history.
 struct DashboardRoutes: Sendable {
-    /// Names of steps and their output come from anybody who may build: nothing but the page's own files may run or load.
+    /// Step names and logs are untrusted, so only the dashboard's own files may load or run.
     private static let policy =
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
         + "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
-    /// Proxies are told to pass each piece on at once.
+    /// `X-Accel-Buffering` tells proxies to forward each chunk at once.
     private static let headers = [
         "Content-Security-Policy": policy, "Referrer-Policy": "no-referrer", "X-Accel-Buffering": "no",
         "Cross-Origin-Resource-Policy": "same-origin",
@@ -16,16 +16,16 @@ struct DashboardRoutes: Sendable {
     private static let types = [
         "html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml",
     ]
-    /// A step that says nothing sends a zero byte this often, or the server would close its connection as idle.
+    /// The interval at which a log stream sends a zero byte, so that the server does not close it as idle.
     private static let keepaliveInterval = Duration.seconds(10)
 
     let cluster: any DashboardStream
     let records: any RecordedBuilds
 
-    /// Nil for a path that is not the page's.
+    /// Returns nil for a path that does not belong to the dashboard.
     func respond(_ request: HTTPServerRequest) async -> HTTPServerResponse? {
         guard request.path.hasPrefix("/live/") else { return Self.file(at: request.path) }
-        // Other sites could not read the answers, but could take up all streams.
+        // Other sites could not read the responses, but could use up all streams.
         guard request.headers["sec-fetch-site"] != "cross-site" else {
             return .text("cross-site requests are not allowed", status: 403)
         }

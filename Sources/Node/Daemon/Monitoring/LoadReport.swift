@@ -13,7 +13,9 @@ struct LoadReport: Encodable {
         demand = counts.queued + counts.running
     }
 
-    /// The totals with all platforms, or the numbers of one `platform`: zeros if it has neither nodes nor steps.
+    /// Responds with the totals and all platforms, or with one `platform`.
+    ///
+    /// An unknown platform has zeros.
     static func response(_ load: ClusterLoad, platform: String?) -> HTTPServerResponse {
         if let platform, platform.split(separator: "/").count != 2 {
             return .text("the platform must be OS/ARCHITECTURE, such as linux/arm64", status: 400)

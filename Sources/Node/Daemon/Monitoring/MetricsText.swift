@@ -6,7 +6,9 @@ struct MetricsText {
 
     private(set) var text = ""
 
-    /// Begins a family; its samples have to follow.
+    /// Starts a metric family.
+    ///
+    /// Its samples must follow.
     mutating func family(_ name: String, _ type: String, _ help: String) {
         text += "# HELP \(name) \(help)\n# TYPE \(name) \(type)\n"
     }
@@ -20,19 +22,21 @@ struct MetricsText {
         text += name + (pairs.isEmpty ? "" : "{\(pairs.joined(separator: ","))}") + " \(value)\n"
     }
 
-    /// A family of one sample; the name says its type.
+    /// Adds a family with one sample.
+    ///
+    /// The name's suffix determines the type.
     mutating func add(_ name: String, _ help: String, _ value: some BinaryInteger) {
         family(name, Self.type(of: name), help)
         sample(name, [:], "\(value)")
     }
 
-    /// A family with one label.
+    /// Adds a family with one label.
     mutating func add(_ name: String, _ help: String, by label: String, _ values: [String: UInt64]) {
         family(name, Self.type(of: name), help)
         for (key, value) in values.sorted(by: { $0.key < $1.key }) { sample(name, [label: key], "\(value)") }
     }
 
-    /// A family of histograms.
+    /// Adds a family of histograms.
     mutating func add(_ name: String, _ help: String, _ histograms: [(labels: [String: String], Histogram)]) {
         family(name, "histogram", help)
         for (labels, histogram) in histograms {

@@ -16,25 +16,25 @@ internal import Synchronization
 package import Telemetry
 internal import Worker
 
-/// The numbers of a node that its metrics show and its client API does not.
+/// Values for the node's metrics and health probes.
 extension Node {
-    /// Whether the node has seeds, has met no other node yet, and is within its seed timeout.
+    /// Whether the node has seeds, has not reached another node yet, and is within its seed timeout.
     package var isJoining: Bool { joinDeadline.withLock { $0.map { .now < $0 } ?? false } }
 
-    /// Counts since the start.
+    /// The counters since startup.
     package var meters: MetricCounters { executing.counters.meters }
 
-    /// Counts since the start: corrupt items by kind, results revoked because of them, and bytes read by the scrub.
+    /// The counts since startup of corrupt items by kind, results revoked because of them, and bytes read by the scrub.
     package var integrityCounts: (found: [String: UInt64], revoked: UInt64, scrubbedBytes: UInt64) {
         let counts = executing.integrity.counts
         let found = StoreIntegrity.Kind.allCases.map { ($0.rawValue, counts.found[$0, default: 0]) }
         return (Dictionary(uniqueKeysWithValues: found), counts.revoked, counts.scrubbedBytes)
     }
 
-    /// Spans that wait for the collector; nil without one.
+    /// The queue of spans for the collector, or nil without a collector.
     package var spans: SpanQueue? { settings.process.spans }
 
-    /// Bytes of the file system of the root directory, and the size of the cache above which something is removed.
+    /// The free and total bytes of the root directory's file system, and the cache size above which GC evicts.
     package var diskSizes: (free: Int64, total: Int64, limit: Int64)? {
         guard let (free, total) = FileSystem.space(at: settings.root) else { return nil }
         let hardLimit = settings.disk.hardLimit(on: total, share: total).bytesMax ?? total
@@ -44,9 +44,9 @@ extension Node {
         return (free, total, min(hardLimit, policies.min() ?? total))
     }
 
-    /// Where a browser finds this node's HTTP port, such as `http://127.0.0.1:7980`; nil when the node serves none.
+    /// The URL of this node's HTTP port, such as `http://127.0.0.1:7980`, or nil if it is off.
     ///
-    /// A port on all interfaces is named with the host that peers use.
+    /// For a wildcard address, the URL has the host that peers use.
     package var dashboardURL: String? {
         guard var address = settings.process.httpAddress else { return nil }
         if address.host == "0.0.0.0" || address.host == "::" { address.host = peers.address.host }
@@ -54,9 +54,8 @@ extension Node {
     }
 }
 
-/// The node as the live page shows it.
 extension Node: DashboardSource {
-    /// Its share of the live page.
+    /// The node's dashboard service.
     package var dashboard: DashboardService { server.dashboard }
 
     package var timelines: [BuildTimeline] { builds.timelines }
@@ -75,7 +74,7 @@ extension Node: DashboardSource {
 }
 
 extension ClusterComponents {
-    /// Creates the node's share of the live page.
+    /// Creates the node's dashboard service.
     func dashboardService(_ stores: NodeStores, _ jobs: TaskRegistry) -> DashboardService {
         let costs = StepCosts {
             (try? stores.records.cost(of: CacheKey($0))) ?? 0

@@ -2,9 +2,9 @@ internal import HTTPServing
 internal import Interfaces
 internal import Telemetry
 
-/// Answers `/metrics`.
+/// Serves `/metrics`.
 ///
-/// No label has values that grow with builds, clients or nodes; docs/how-to/monitor.md lists all names.
+/// No label's cardinality grows with the number of builds, clients or nodes.
 struct NodeMetrics: Sendable {
     private let node: Node
     private let store: StoreSizes
@@ -36,7 +36,7 @@ struct NodeMetrics: Sendable {
         return HTTPServerResponse(type: MetricsText.contentType, body: .bytes(Array(text.text.utf8)))
     }
 
-    /// With buildkitd's names and labels, so that its dashboards and alerts go on working.
+    /// Adds metrics with buildkitd's names and labels, so that existing dashboards and alerts keep working.
     private static func addBuildKitMetrics(_ meters: MetricCounters.Readings, to text: inout MetricsText) {
         let builds = "buildkit_builds_total"
         text.family(builds, "counter", "Finished builds that this node coordinated.")

@@ -2,18 +2,18 @@ package import HTTPServing
 internal import Dashboard
 package import Interfaces
 
-/// Says which part of a node answers a path of its HTTP port.
+/// Routes the requests on a node's HTTP port.
 package struct Routes: Sendable {
-    /// The probes of Kubernetes have no client certificate.
+    /// The paths that need no client certificate, because Kubernetes probes have none.
     ///
-    /// Their answers tell nothing of builds.
+    /// Their responses reveal nothing about builds.
     package static let openPaths: Set<String> = ["/livez", "/readyz"]
 
     private let node: Node
     private let metrics: NodeMetrics
     private let dashboard: DashboardRoutes
 
-    /// `records` are the builds that the live page shows after their end.
+    /// `records` provides the finished builds for the dashboard.
     ///
     /// `certificateExpiry` returns the Unix time at which the node's current TLS certificate expires, if it has one.
     package init(node: Node, records: any RecordedBuilds, certificateExpiry: @escaping @Sendable () -> Int?) {
@@ -22,7 +22,7 @@ package struct Routes: Sendable {
         dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records)
     }
 
-    /// The response to a request that the server has let in.
+    /// Responds to a request that the server has authorized.
     package func respond(_ request: HTTPServerRequest) async -> HTTPServerResponse {
         switch request.path {
         case "/livez": return .text("ok")

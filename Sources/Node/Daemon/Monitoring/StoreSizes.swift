@@ -1,15 +1,19 @@
 internal import Interfaces
 internal import Tasks
 
-/// The bytes of a node's cache by kind, counted seldom: a count reads the list of all layers, however often somebody scrapes.
+/// Caches the size of a node's cache by kind.
+///
+/// Counting lists all layers, which is too expensive for every scrape.
 actor StoreSizes {
-    /// A count is good for so long at least.
+    /// The minimum interval between two counts.
     private static let intervalMin = Duration.seconds(10)
-    /// The pause after a count is so many times its duration, which bounds the share of a processor that scrapes take.
+    /// The delay after a count, as a multiple of its duration.
+    ///
+    /// It bounds the CPU share of scrapes.
     private static let delayFactor = 50
-    /// A scrape waits so long for a count, and then shows the one before.
+    /// The time that a scrape waits for a count before it uses the previous one.
     private static let timeout = Duration.seconds(2)
-    /// BuildKit's kinds, which are shown even when they are empty.
+    /// BuildKit's record types, which are reported even if they are empty.
     private static let kinds = ["regular", "source.local", "source.git.checkout", "exec.cachemount", "internal"]
 
     private let cache: any LocalCache
@@ -19,11 +23,11 @@ actor StoreSizes {
 
     init(_ cache: any LocalCache) { self.cache = cache }
 
-    /// Empty until the first count has ended.
+    /// Returns the sizes, which are empty until the first count has finished.
     func current() async -> [String: UInt64] {
         if counting == nil, due <= .now {
             counting = Promise()
-            // It outlives a scrape that gives up, so that the next one has its result.
+            // The count outlives a scrape that times out, so that the next scrape has its result.
             Task { await count() }
         }
         if let counting { try? await withTimeout(Self.timeout) { try await counting.value } }

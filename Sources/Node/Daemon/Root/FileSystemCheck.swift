@@ -5,28 +5,28 @@ internal import Glibc
 internal import Logging
 internal import Snapshots
 
-/// Whether layers can live in a root directory: overlayfs asks more of a file system than most programs do.
+/// Checks that the root directory's file system supports overlayfs layers.
 ///
-/// What it asks is tried, not guessed from the file system's name, which only makes the message clearer.
+/// It tries the operations that overlayfs needs. The file system's type is used only in messages.
 struct FileSystemCheck {
     let root: String
     let snapshots: SnapshotStore
     let logger: Logger
 
-    /// - Throws: `NodeError.root` with the remedy, when steps could never run here.
+    /// - Throws: `NodeError.root` with a remedy, if steps could never run here.
     func run() throws {
         do {
             snapshots.discard(try snapshots.prepare(over: .scratch))
             try checkWhiteouts()
         } catch SnapshotError.diskFull {
-            // The node still leads builds and serves what it holds, and it can be pruned.
+            // The node can still coordinate builds, serve its cache and be pruned.
         } catch SnapshotError.system(let call, _, let code) {
             throw refusal("\(fileSystem) cannot hold layers (\(call): \(Self.text(code)))", code)
         }
         warnAboutMount()
     }
 
-    /// Deletions in layers are device nodes, and replaced directories have an attribute of the kernel's own.
+    /// Checks whiteouts, which are device nodes, and opaque directories, which have a special extended attribute.
     private func checkWhiteouts() throws {
         let directory = root + "/check"
         let node = directory + "/whiteout"

@@ -10,21 +10,23 @@ internal import Snapshots
 internal import Sodium
 internal import Worker
 
-/// What a node finds in its root directory, or puts there when it starts for the first time.
+/// The identity, keys and stores in a node's root directory.
+///
+/// They are created on the first start.
 struct NodeRoot: Sendable {
-    /// Held for as long as the node lives.
+    /// Held for the lifetime of the node.
     private let lock: RootLock
     let identity: NodeIdentity
     let selfID: PeerID
     let bootID: UInt64
     let stores: NodeStores
     let ring: ClusterKeyRing
-    /// What was wrong with the record store, if it had to be replaced.
+    /// The corruption of the record store, if it had to be replaced.
     let recordsDamage: String?
 
     var path: String { stores.root }
 
-    /// Opens the directory for this process alone, and cleans what a crash left.
+    /// Locks and opens the directory, and cleans up after a crash.
     init(_ settings: NodeConfiguration, _ logger: Logger) throws {
         let root = settings.root
         lock = try RootLock(root: root)
@@ -53,11 +55,13 @@ struct NodeRoot: Sendable {
         RootMetadata(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
     }
 
-    /// Opens the record store; a corrupt one is renamed and replaced, as it only holds what steps can produce again.
+    /// Opens the record store.
+    ///
+    /// A corrupt one is renamed and replaced, because steps can reproduce its contents.
     private static func openRecords(at path: String) throws -> (RecordStore, damage: String?) {
         do throws(RecordStoreError) { return (try RecordStore(path: path), nil) } catch {
             guard case .corrupt(_, let text) = error else { throw error }
-            // The journal first: it must never be applied to the new database.
+            // Delete the journal first, so that it is never applied to the new database.
             for suffix in ["-wal", "-shm"] { unlink(path + suffix) }
             guard rename(path, path + ".corrupt") == 0 else { throw error }
             return (try RecordStore(path: path), "record store \(path): \(text); it was moved to \(path).corrupt")

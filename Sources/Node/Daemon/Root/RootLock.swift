@@ -1,18 +1,20 @@
 internal import Files
 internal import Foundation
 
-/// One process a root directory: an advisory lock that ends with the process, however it ends.
+/// An advisory lock that limits a root directory to one process.
+///
+/// It is released when the process exits, even on a crash.
 final class RootLock: Sendable {
     private let file: FileDescriptor
 
-    /// - Throws: `NodeError.rootInUse`, or `.root` when the directory cannot be made or locked.
+    /// - Throws: `NodeError.rootInUse`, or `.root` if the directory cannot be created or locked.
     init(root: String) throws {
         do {
             try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
         } catch {
             throw NodeError.root(root, "it cannot be created: \(error.localizedDescription)")
         }
-        // New directories, those of layers too, would inherit a set-group-ID bit, as Kubernetes' fsGroup sets it.
+        // New directories, also in layers, would inherit a set-group-ID bit, which Kubernetes' fsGroup sets.
         var status = stat()
         if stat(root, &status) == 0, status.st_mode & S_ISGID != 0, chmod(root, status.st_mode & 0o1777) != 0 {
             throw NodeError.root(root, "its set-group-ID bit cannot be removed; use a subdirectory of it")

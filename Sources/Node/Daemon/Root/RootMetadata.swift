@@ -3,21 +3,21 @@ internal import Foundation
 internal import Logging
 internal import Transfer
 
-/// Looks at what earlier nodes have left in a root directory, before this node changes any of it.
+/// The layer format and the node name that earlier nodes have recorded in a root directory.
 struct RootMetadata {
     let root: String
 
-    /// The name of the node that used the directory last, or uses it now; nil if none has written it down.
+    /// The name of the node that uses or last used the directory, or nil if none is recorded.
     var lastName: String? {
         KernelFile.content(of: root + "/name")?.split(separator: "\n").first.map { String($0.prefix(64)) }
     }
 
-    /// Refuses layers that this version would drop though they may be good: those of a newer or an unknown format.
+    /// Rejects a newer or unknown layer format, because this version would drop layers that may be valid.
     ///
-    /// - Throws: `NodeError.root` with the remedy.
+    /// - Throws: `NodeError.root` with a remedy.
     func checkLayerFormat() throws(NodeError) {
         let (path, known) = (root + "/snapshots/format", Int(LayerManifest.formatVersion))
-        // The first format had no such file.
+        // A new root directory has no such file.
         guard FileManager.default.fileExists(atPath: path) else { return }
         let text = KernelFile.content(of: path) ?? ""
         guard let found = Int(text.dropLast()), text == "\(found)\n", found > 0 else {
@@ -35,7 +35,7 @@ struct RootMetadata {
                 + "or delete \(path) to drop them")
     }
 
-    /// Writes this node's name down, and logs it when the directory was another node's.
+    /// Records this node's name, and logs a notice if the directory belonged to another node.
     func adopt(as name: String, layers: Int, _ logger: Logger) {
         let last = lastName
         guard last != name else { return }
@@ -44,7 +44,7 @@ struct RootMetadata {
                 "node \(name) adopts \(root) with \(layers) layers from node \(last), and takes its place in the cluster"
             )
         }
-        // Only messages need it, and a node starts on a full disk too.
+        // The name is needed only for messages, and a node must also start on a full disk.
         try? Data("\(name)\n".utf8).write(to: URL(fileURLWithPath: root + "/name"), options: .atomic)
     }
 }

@@ -1,19 +1,19 @@
 internal import Files
 internal import Glibc
 
-/// Keeps a root directory with the ids that its layers were written with.
+/// Ensures that a root directory is used only with the ID mapping that its layers were written with.
 ///
-/// Under other ids the same files have other owners, and a build would put those into its image. So a rootless node leaves
-/// empty files that belong to the first and last id of each of its ranges, and are named after them: `u1`, `g65536`. That
-/// holds through any namespaces around the node, of which its own map says nothing.
+/// With another mapping, the same files have other owners, which a build would put into its image. A rootless node
+/// therefore creates empty files that are owned by the first and last ID of each of its ranges, and named after them:
+/// `u1`, `g65536`. This also detects changes in outer namespaces, which its own map does not show.
 struct RootOwnership {
     let root: String
 
     private var path: String { root + "/owners" }
 
-    /// Refuses a directory that was written with other ids.
+    /// Rejects a directory that was written with another ID mapping.
     ///
-    /// - Throws: `NodeError.root` with the remedy.
+    /// - Throws: `NodeError.root` with a remedy.
     func check() throws(NodeError) {
         let isRootless = UserNamespace.current != nil
         guard let names = DirectoryListing.names(path) else {
@@ -36,7 +36,7 @@ struct RootOwnership {
         }
     }
 
-    /// Checks the directory, and marks it with the ids of a rootless node.
+    /// Checks the directory, and marks it with the IDs of a rootless node.
     func adopt() throws {
         try check()
         guard let namespace = UserNamespace.current else { return }

@@ -4,16 +4,18 @@ package import OCI
 internal import CacheRecords
 internal import Snapshots
 
-/// Checks the layers and blobs of a node, also while it runs.
+/// Verifies the layers and blobs of a node, even while it is running.
 package final class StoreVerification: Sendable {
-    /// Nil beside a running node: then nothing is changed.
+    /// Nil if a node is running.
+    ///
+    /// The stores are then opened read-only.
     private let lock: RootLock?
     private let snapshots: SnapshotStore
     private let content: ContentStore
     private let root: String
 
-    /// - Throws: `StoreVerificationError` when what is damaged is to be set aside while a node runs on `root`,
-    ///   `NodeError`, `SnapshotError` or `ContentStoreError` when it cannot be read.
+    /// - Throws: `StoreVerificationError` if `quarantining` is set while a node is running on `root`, or `NodeError`,
+    ///   `SnapshotError` or `ContentStoreError` if the store cannot be read.
     package init(root: String, quarantining: Bool) throws {
         self.root = root
         guard FileManager.default.fileExists(atPath: root + "/snapshots") else {
@@ -35,17 +37,17 @@ package final class StoreVerification: Sendable {
 
     private var inspector: LayerInspector { LayerInspector(of: snapshots) }
 
-    /// All layers, in digest order.
+    /// Returns all layers, in digest order.
     package func layers() throws -> [Digest] { try snapshots.list() }
 
-    /// Hashes a layer again; one line for each path that is damaged.
+    /// Rehashes a layer, and returns one line for each corrupt path.
     ///
-    /// With `settingAside` the layer is taken out of use when it is damaged: the node fetches what is bad from a peer
-    /// when it needs the layer, and keeps what is good.
+    /// With `quarantining`, a corrupt layer is taken out of use. When the node needs it, it fetches only the corrupt
+    /// parts from a peer.
     package func verify(_ layer: Digest, quarantining: Bool) throws -> [String] {
         let damages: [LayerDamage]
         do { damages = try inspector.verify(layer) } catch {
-            // Collected by the node meanwhile.
+            // The node has evicted the layer meanwhile.
             guard snapshots.contains(layer) else { return [] }
             throw error
         }
@@ -58,12 +60,15 @@ package final class StoreVerification: Sendable {
         return damages.map(\.description)
     }
 
-    /// All blobs, in digest order: layers as registries have them, manifests, configurations, downloads.
+    /// Returns all blobs in digest order: compressed layers, manifests, image configs and downloads.
     package func blobs() throws -> [Digest] { try content.list() }
 
-    /// Hashes a blob again; nil when the node has collected it meanwhile.
+    /// Rehashes a blob.
     ///
-    /// With `settingAside` a damaged blob is deleted: the node fetches it from a peer or its registry when it needs it.
+    /// Returns nil if the node has evicted it meanwhile.
+    ///
+    /// With `quarantining`, a corrupt blob is deleted. When the node needs it, it fetches it from a peer or its
+    /// registry.
     package func verify(blob: Digest, quarantining: Bool) throws -> VerifiedBlob? {
         let reader: BlobReader
         do throws(ContentStoreError) { reader = try content.reader(of: blob) } catch {
@@ -76,15 +81,15 @@ package final class StoreVerification: Sendable {
     }
 }
 
-/// What hashing a blob again has found.
+/// The result of rehashing a blob.
 package struct VerifiedBlob: Sendable, Hashable {
-    /// Bytes of its file.
+    /// The size of its file.
     package let bytes: Int64
-    /// The blob, its file and what is wrong, for people; nil when nothing is.
+    /// A description of the blob, its file and the corruption, or nil if the blob is intact.
     package let damage: String?
 }
 
-/// Why a store cannot be repaired.
+/// The reason why a store cannot be verified or repaired.
 package enum StoreVerificationError: Error, CustomStringConvertible {
     case nodeRuns(root: String)
     case noStore(root: String)

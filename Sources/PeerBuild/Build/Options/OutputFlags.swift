@@ -4,7 +4,7 @@ internal import Interfaces
 
 /// Translates `--output`, `--push`, `--load`, `--tag` and `--annotation` to exporters.
 struct OutputFlags {
-    private(set) var exporters: [Client.SolveOptions.Exporter] = []
+    private(set) var exporters: [SolveOptions.Exporter] = []
 
     init(_ options: BuildFlags) throws(BuildPlanError) {
         for text in options.outputs where !text.isEmpty {
@@ -39,7 +39,7 @@ struct OutputFlags {
     /// Parses one `--output`.
     ///
     /// Returns nil for `type=cacheonly`.
-    private static func exporter(_ text: String) throws(BuildPlanError) -> Client.SolveOptions.Exporter? {
+    private static func exporter(_ text: String) throws(BuildPlanError) -> SolveOptions.Exporter? {
         if text == "-" { return .init(type: "tar", target: .standardOutput) }
         if !text.contains("=") { return .init(type: "local", target: .directory(text)) }
         let fields = try CSVFields(text, flag: "--output")
@@ -58,7 +58,7 @@ struct OutputFlags {
             }
             return destination
         }
-        var output = Client.SolveOptions.Exporter(type: exporter.type.description, attributes: attributes)
+        var output = SolveOptions.Exporter(type: exporter.type.description, attributes: attributes)
         switch exporter.destination(attributes) {
         case .registry:
             guard destination == nil else { throw BuildPlanError(usage: "--output \(text): \(type) takes no dest") }
@@ -69,7 +69,7 @@ struct OutputFlags {
         return output
     }
 
-    private static func file(_ destination: String?, type: ExporterType) -> Client.SolveOptions.Target {
+    private static func file(_ destination: String?, type: ExporterType) -> SolveOptions.Target {
         switch destination {
         case "-"?: .standardOutput
         case let file?: .file(file)
@@ -79,7 +79,7 @@ struct OutputFlags {
     }
 
     /// Adds `[TYPE:]KEY=VALUE`, where the types select image indexes or manifests.
-    private static func annotate(_ exporter: inout Client.SolveOptions.Exporter, _ text: String) throws(BuildPlanError) {
+    private static func annotate(_ exporter: inout SolveOptions.Exporter, _ text: String) throws(BuildPlanError) {
         let (name, value) = try BuildPlan.pair(text, flag: "--annotation")
         let types = ["index", "manifest", "index-descriptor", "manifest-descriptor"]
         guard let colon = name.firstIndex(of: ":") else {
