@@ -1,26 +1,28 @@
 package import ClusterModel
 
-/// With which key of the ring a link to an address is begun.
+/// Chooses the key for the handshake with an address.
 ///
-/// Most peers have the key that seals. One that was away has an older one: it is told apart by what it seals with itself,
-/// or by refusing a handshake, after which each key has its turn while older ones exist. So two halves of a cluster that
-/// both rotated find each other by the key that both had.
+/// Most peers have the primary key. A peer that was offline has an older one, which shows in its own traffic or in a
+/// refused handshake; after a refusal, the keys are tried in turn. So two sides of a partition that both rotated
+/// reconnect with the key that both still have.
 package struct DialKeys: Sendable {
     private var heard: [PeerAddress: KeyFingerprint] = [:]
-    /// Handshakes that failed since the last that did not.
+    /// The number of consecutive failed handshakes per address.
     private var failures: [PeerAddress: Int] = [:]
-    /// Beyond these, others are dialled with the key that seals.
+    /// The maximum number of tracked addresses; others are dialed with the primary key.
     private let addressesMax: Int
 
     package init(addressesMax: Int) { self.addressesMax = addressesMax }
 
-    /// The key for the next handshake with `address`; `keys` open now, the sealing one first.
+    /// Returns the key for the next handshake with `address`.
+    ///
+    /// `keys` are the valid keys, the primary first.
     package func key(for address: PeerAddress, of keys: [KeyFingerprint]) -> KeyFingerprint? {
         if let known = heard[address], keys.contains(known) { return known }
         return keys.isEmpty ? nil : keys[(failures[address] ?? 0) % keys.count]
     }
 
-    /// A peer seals with `key` there, or took a link with it.
+    /// Records that the peer at `address` encrypts with `key` or accepted a link with it.
     package mutating func heard(_ key: KeyFingerprint, at address: PeerAddress, sealing: KeyFingerprint) {
         failures[address] = nil
         if key == sealing {
@@ -30,13 +32,13 @@ package struct DialKeys: Sendable {
         }
     }
 
-    /// A peer there took the connection and not the handshake.
+    /// Records that the peer accepted the connection but refused the handshake.
     package mutating func failed(at address: PeerAddress) {
         heard[address] = nil
         if failures.count < addressesMax || failures[address] != nil { failures[address, default: 0] += 1 }
     }
 
-    /// The peer there has the same ring as this node.
+    /// Records that the peer has the same ring as this node.
     package mutating func agreed(at address: PeerAddress) {
         heard[address] = nil
         failures[address] = nil

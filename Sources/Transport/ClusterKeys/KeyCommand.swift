@@ -1,35 +1,36 @@
-/// What an operator wants done with the cluster keys.
+/// An operator's command to change the cluster keys.
 ///
-/// What an order does to the ring is shared and merges (`KeyRing`). Two orders that contradict each other, given on two
-/// sides of a partition, end the same everywhere: of two keys that were both told to seal, the one of the newer order does;
-/// a removal outweighs any use, unless it would leave no key at all.
+/// Its effect on the ring is replicated and merges (see `KeyRing`). Conflicting commands on two sides of a partition
+/// converge: the newer `use` wins, and a removal overrides any use unless it would leave no key.
 package enum KeyCommand<Key: RingKey>: Sendable {
-    /// Opens from now on.
+    /// Adds a key for decryption.
     case install(Key)
-    /// Seals from now on.
+    /// Makes a key the primary key, which encrypts.
     case use(KeyFingerprint)
-    /// Opens for a grace, then no more.
+    /// Removes a key; it still decrypts for a grace period.
     case remove(KeyFingerprint)
-    /// All three: `fresh` is installed everywhere, then seals everywhere, then the others are removed.
+    /// Installs `fresh` everywhere, then makes it the primary key everywhere, then removes the other keys.
     ///
-    /// A rotation that was interrupted goes on with the key that it had installed.
+    /// An interrupted rotation resumes with the key that it had installed.
     case rotate(fresh: Key)
 }
 
-/// A part of an order: the next begins when all members that are up have this one.
+/// A step of a command.
+///
+/// The next step begins when all live members have applied this one.
 package enum KeyStep: String, Sendable {
     case install, use, remove
 }
 
-/// Why an order was not carried out, or not everywhere.
+/// The reason why a command failed or did not reach all members.
 package enum KeyCommandError: Error, Hashable, Sendable, CustomStringConvertible {
     case ring(KeyRingError)
-    /// Another order is under way at this node.
+    /// Another command is in progress at this node.
     case busy
     case notPropagated(KeyStep, members: [String])
-    /// An order given elsewhere lets a key seal that this rotation was to replace.
+    /// A command at another node made a key primary that this rotation was to replace.
     case overruled(by: KeyFingerprint)
-    /// The ring could not be written down.
+    /// The ring could not be persisted.
     case notPersisted
 
     package var description: String {

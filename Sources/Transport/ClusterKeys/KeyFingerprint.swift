@@ -1,4 +1,4 @@
-/// Names a key without saying anything about it: the first 8 bytes of a keyed hash, 16 hex digits for people.
+/// Identifies a key without revealing it: the first 8 bytes of a keyed hash, shown as 16 hex digits.
 package struct KeyFingerprint: Hashable, Sendable, Comparable, CustomStringConvertible {
     package let rawValue: UInt64
 
@@ -12,8 +12,9 @@ package struct KeyFingerprint: Hashable, Sendable, Comparable, CustomStringConve
     }
 }
 
-/// A key that a ring holds: the ring knows no more of it than its name, whether it is 32 secret bytes or a simulation's
-/// number.
+/// A key in a ring.
+///
+/// The ring needs only its fingerprint, so the simulation can use numbers as keys.
 package protocol RingKey: Sendable {
     var fingerprint: KeyFingerprint { get }
 }

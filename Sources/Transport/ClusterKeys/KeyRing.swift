@@ -1,35 +1,36 @@
 internal import ClusterModel
 
-/// The cluster keys of a node: one seals, all open, so that keys can be replaced while the cluster runs.
+/// The cluster keys of a node: the primary key encrypts and all keys decrypt, so keys can be rotated online.
 ///
-/// A ring is a value that merges: whatever order members learn of changes in, equal knowledge gives equal rings. What is
-/// shared only grows: a key's generation, the names of keys that were removed. From that follows which keys are in service
-/// and which one seals: of those that nobody removed the one of the highest generation, among equals that of the highest
-/// fingerprint, so that two halves of a cluster which both took a new key agree once they meet. A removed key opens until
-/// its grace is over, for members that were away, and seals again only if nothing else is left, because halves removed each
-/// other's keys.
+/// A ring is a CRDT: members that learn the same changes in any order have equal rings. The shared state only grows:
+/// each key's generation, and the set of removed keys. The primary key is the one that is not removed and has the
+/// highest generation, with ties broken by fingerprint. So two sides of a partition that both rotated agree once they
+/// meet. A removed key decrypts until its grace period ends, for members that were offline. It becomes primary again
+/// only if the two sides removed each other's keys and nothing else is left.
 ///
-/// The grace is a matter of each node: it counts from when this node hears of the removal, by its own clock, so that a
-/// clock that is wrong elsewhere takes nobody's key away.
+/// Each node starts the grace period when it learns of the removal, by its own clock, so a wrong clock elsewhere cannot
+/// shorten it.
 package struct KeyRing<Key: RingKey>: Sendable {
-    /// Keys in service that an operator can have: two are needed to replace a key, more while that is interrupted.
+    /// The maximum number of installed keys.
+    ///
+    /// A rotation needs two, and more if it is interrupted.
     package static var keysMax: Int { 4 }
-    /// Keys held at all: what halves of a cluster bring together, and those in their grace.
+    /// The maximum number of keys in total, including those merged after a partition and retired ones.
     package static var heldMax: Int { 16 }
-    /// Names of removed keys, so that nobody brings them back.
+    /// The maximum number of remembered removals, which prevent a key from returning.
     package static var removedMax: Int { 64 }
-    /// Longest grace of a removed key, in seconds: a peer's word cannot keep one for ever.
+    /// The maximum grace period in seconds, so that a peer cannot keep a removed key valid forever.
     package static var graceSecondsMax: UInt64 { 7 * 86_400 }
-    /// No generation reaches this, so that there is always a next one.
+    /// An upper bound that no generation reaches, so that incrementing never overflows.
     package static var generationsEnd: UInt64 { .max >> 1 }
 
-    /// A key and what it is for.
+    /// A key with its state.
     package struct Entry: Sendable {
         package let key: Key
         package let fingerprint: KeyFingerprint
-        /// Counts the changes of the sealing key up to the one that made this it; 0: has never sealed.
+        /// The number of primary-key changes up to the one that made this key primary; 0 if it never was.
         package fileprivate(set) var generation: UInt64
-        /// Unix seconds, by this node's clock, at which it stops to open; nil while it is in service.
+        /// The end of its grace period in Unix seconds, by this node's clock; nil while it is installed.
         package fileprivate(set) var retiredUntil: UInt64?
 
         package var isRetired: Bool { retiredUntil != nil }
@@ -41,23 +42,26 @@ package struct KeyRing<Key: RingKey>: Sendable {
             self.retiredUntil = retiredUntil
         }
 
-        /// Whether what is sealed with it is still taken at `now`, in Unix seconds.
+        /// Whether the key still decrypts at `now`, in Unix seconds.
         package func opens(at now: UInt64) -> Bool { retiredUntil.map { now < $0 } ?? true }
 
         fileprivate var rank: KeyRank { KeyRank(fingerprint: fingerprint, generation: generation) }
     }
 
-    /// The key that seals comes first, then those in service, then those in their grace.
+    /// The primary key, then the other installed keys, then the retired ones.
     package private(set) var entries: [Entry]
-    /// Keys that were removed, in their grace or gone, the newest first.
+    /// The removed keys, both retired and expired, newest first.
     package private(set) var removed: [KeyRank]
-    /// Secret of the cache-map hashes: made from the cluster's first key, and kept when keys change, so that digests
-    /// stay comparable.
+    /// The secret of the cache-map hashes.
+    ///
+    /// It derives from the cluster's first key and survives rotations, so that digests stay comparable.
     package private(set) var mapKey: [UInt8]
-    /// Whether the keys are secret; false for a node without a key, which must stay on loopback.
+    /// Whether the cluster has a secret key.
+    ///
+    /// A node without one must listen only on loopback.
     package let hasClusterKey: Bool
 
-    /// A ring of at least one entry, each in service or retired and named in `removed`.
+    /// Creates a ring of at least one entry; each retired entry must be listed in `removed`.
     package init(entries: [Entry], removed: [KeyRank] = [], mapKey: [UInt8], hasClusterKey: Bool = true) {
         precondition(!entries.isEmpty, "a ring without a key")
         self.entries = entries
@@ -69,10 +73,12 @@ package struct KeyRing<Key: RingKey>: Sendable {
 
     // MARK: View
 
-    /// Keys in service.
+    /// The keys that are not retired.
     package var installed: [Entry] { entries.filter { !$0.isRetired } }
 
-    /// Equal at two members that agree on the keys: generations and removed keys count, each node's own graces do not.
+    /// A hash that is equal at two members that agree on the keys.
+    ///
+    /// It covers generations and removals, but not the local grace periods.
     package var setHash: UInt32 {
         var hash: UInt64 = 0x6B65_7973
         func add(_ word: UInt64) { hash = SplitMix64.mix(hash ^ word) &+ word }
@@ -85,7 +91,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
             add(rank.fingerprint.rawValue)
             add(rank.generation)
         }
-        // Secret, and long enough not to be guessed from 32 bits of a hash.
+        // The map key is too long to be guessed from a 32-bit hash.
         for byte in mapKey { add(UInt64(byte)) }
         return UInt32(truncatingIfNeeded: hash >> 32)
     }
@@ -102,7 +108,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
 
     // MARK: Changes
 
-    /// Adds a key that opens; it seals once it is used.
+    /// Adds a key for decryption; `use` makes it the primary key.
     package mutating func install(_ key: Key) throws(KeyRingError) {
         guard hasClusterKey else { throw .noKey }
         let fingerprint = key.fingerprint
@@ -113,7 +119,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
         sort()
     }
 
-    /// Lets a key of the ring seal.
+    /// Makes an installed key the primary key.
     package mutating func use(_ fingerprint: KeyFingerprint) throws(KeyRingError) {
         guard hasClusterKey else { throw .noKey }
         guard let index = entries.firstIndex(where: { $0.fingerprint == fingerprint }) else {
@@ -125,7 +131,9 @@ package struct KeyRing<Key: RingKey>: Sendable {
         sort()
     }
 
-    /// Takes a key out of service: it opens for `graceSeconds` more, for members that were away.
+    /// Retires a key.
+    ///
+    /// It decrypts for another `graceSeconds`, for members that were offline.
     package mutating func remove(
         _ fingerprint: KeyFingerprint, graceSeconds: UInt64, now: UInt64
     ) throws(KeyRingError) {
@@ -141,7 +149,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
         expire(at: now)
     }
 
-    /// Drops keys whose grace is over; says whether there were any.
+    /// Drops the keys whose grace period has ended, and returns whether there were any.
     @discardableResult
     package mutating func expire(at now: UInt64) -> Bool {
         let before = entries.count
@@ -149,27 +157,27 @@ package struct KeyRing<Key: RingKey>: Sendable {
         return entries.count < before
     }
 
-    /// Takes over what another member's ring knows; says whether that changed anything.
+    /// Merges another member's ring and returns whether this ring changed.
     ///
-    /// A key that turns out to be removed opens for `graceSeconds` more. A ring that would leave no key at all changes
-    /// nothing.
+    /// A key that turns out to be removed decrypts for another `graceSeconds`. A ring that would leave no key is
+    /// ignored.
     @discardableResult
     package mutating func merge(_ other: KeyRing, at now: UInt64, graceSeconds: UInt64) -> Bool {
         learn(other, at: now, graceSeconds: graceSeconds) == .changed
     }
 
-    /// What another member's ring did to this one.
+    /// The result of merging another member's ring.
     enum MergeResult {
         case changed, known
-        /// It names so many removed keys that none would be left here: nothing of it was taken.
+        /// The other ring was ignored because it would remove all keys of this one.
         case refused
     }
 
-    /// `merge`, and why nothing changed.
+    /// Merges like `merge`, and distinguishes why nothing changed.
     mutating func learn(_ other: KeyRing, at now: UInt64, graceSeconds: UInt64) -> MergeResult {
         guard hasClusterKey, other.hasClusterKey else { return .known }
         let before = self
-        // Who has changed keys more often belongs to the older cluster: its map key stays.
+        // The ring with more rotations belongs to the older cluster, so its map key wins.
         let theirs = other.highestGeneration
         if theirs > highestGeneration || theirs == highestGeneration && other.mapKey.lexicographicallyPrecedes(mapKey) {
             mapKey = other.mapKey
@@ -178,7 +186,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
         for entry in other.entries { take(entry, until: until, now: now) }
         for rank in other.removed { recordRemoval(rank) }
         if entries.allSatisfy({ isRemoved($0.fingerprint) }) {
-            // What the other one falls back on is gone here: it is needed again.
+            // The other ring's fallback key has expired here and is needed again.
             for entry in other.installed where !entries.contains(where: { $0.fingerprint == entry.fingerprint }) {
                 entries.append(entry)
             }
@@ -200,7 +208,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
             entries.append(
                 Entry(
                     key: entry.key, generation: entry.generation,
-                    // Bounded by the other's word, so that a key is not handed on for ever.
+                    // Capped by the peer's deadline, so that a retired key is not passed on forever.
                     retiredUntil: entry.retiredUntil.map { min($0, until) }))
         }
     }
@@ -213,7 +221,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
         }
     }
 
-    /// Derives from what is shared which keys are in service; a key that is no longer opens until `until`.
+    /// Derives the installed keys from the shared state; a newly retired key decrypts until `until`.
     private mutating func settle(_ until: UInt64) {
         removed.sort(by: >)
         for rank in removed.dropFirst(Self.removedMax) { entries.removeAll { $0.fingerprint == rank.fingerprint } }
@@ -242,7 +250,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
 }
 
 extension KeyRing: Equatable {
-    /// Graces count: two members that agree may differ in them.
+    /// Compares the grace periods too, in which two members that agree may differ.
     package static func == (left: KeyRing, right: KeyRing) -> Bool {
         left.agrees(with: right) && left.hasClusterKey == right.hasClusterKey
             && left.entries.elementsEqual(right.entries) {
@@ -250,7 +258,7 @@ extension KeyRing: Equatable {
             }
     }
 
-    /// Whether the same keys are in service, the same one seals, and the same ones were removed.
+    /// Whether both rings have the same installed, primary and removed keys.
     package func agrees(with other: KeyRing) -> Bool {
         mapKey == other.mapKey && removed == other.removed
             && installed.elementsEqual(other.installed) {
@@ -259,7 +267,7 @@ extension KeyRing: Equatable {
     }
 }
 
-/// A key's place among those of its cluster: by generation, then by fingerprint.
+/// The precedence of a key: by generation, then by fingerprint.
 package struct KeyRank: Hashable, Sendable, Comparable {
     package let fingerprint: KeyFingerprint
     package internal(set) var generation: UInt64

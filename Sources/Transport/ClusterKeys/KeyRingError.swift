@@ -1,17 +1,17 @@
-/// Why a change of a key ring is refused, and what to do instead.
+/// The reason why a change of a key ring was refused.
 package enum KeyRingError: Error, Hashable, Sendable, CustomStringConvertible {
-    /// The ring holds as many keys as it may.
+    /// The ring has the maximum number of keys.
     case full(keysMax: Int)
-    /// No key of the ring has that name, or several begin with it.
+    /// No key has this fingerprint prefix.
     case unknown(String)
     case ambiguous(String)
-    /// The key seals: without it nothing could be sent.
+    /// The primary key cannot be removed.
     case seals(KeyFingerprint)
-    /// The key was retired here or elsewhere; a key never comes back.
+    /// The key was retired here or elsewhere, which is permanent.
     case retired(KeyFingerprint)
     /// The node runs without a cluster key.
     case noKey
-    /// A ring from disk or from a peer is not one.
+    /// A ring from disk or from a peer is malformed.
     case malformed(String)
 
     package var description: String {

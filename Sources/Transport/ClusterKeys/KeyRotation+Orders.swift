@@ -1,6 +1,6 @@
 internal import ClusterModel
 
-// How an operator's order goes through the cluster, and what is looked at while none does.
+// Propagates an operator's command through the cluster, and compares rings periodically.
 extension KeyRotation {
     mutating func timer(_ peers: [Peer], _ moment: Moment) {
         guard ring.hasClusterKey else { return }
@@ -20,8 +20,9 @@ extension KeyRotation {
         }
     }
 
-    /// Dials members that are down while there is more than one key: with the one that seals alone they hear this node
-    /// anyway, if they live.
+    /// Dials dead members while the ring has more than one key.
+    ///
+    /// With a single key, a live member would receive this node's gossip anyway.
     private mutating func dialDeadPeers(_ away: [Peer]) {
         guard ring.entries.count > 1, !away.isEmpty else { return }
         let start = lastDeadPeerDialed.flatMap { last in away.firstIndex { $0.id > last } } ?? 0
@@ -32,7 +33,7 @@ extension KeyRotation {
         }
     }
 
-    // MARK: Orders
+    // MARK: Commands
 
     mutating func begin(_ order: KeyCommand<Key>, _ token: UInt64, _ moment: Moment) {
         guard ring.hasClusterKey else { return effects.append(.finish(token: token, .ring(.noKey))) }
@@ -58,7 +59,7 @@ extension KeyRotation {
         if self.command != nil { sweepAt = min(sweepAt, moment.now) }
     }
 
-    /// Changes the ring and waits for the members, or says why not.
+    /// Applies a step to the ring and waits for the members, or fails the command.
     private mutating func start(_ command: Command, _ change: (inout KeyRing<Key>) throws(KeyRingError) -> Void) {
         var fresh = ring
         do throws(KeyRingError) {
@@ -72,7 +73,8 @@ extension KeyRotation {
         if fresh != ring { adopt(fresh, .ordered(command.step)) }
     }
 
-    /// Goes to the next step when every member that is up has shown the own key set, in its load record or by its word.
+    /// Advances to the next step once every live member has shown this node's key set, in its load record or in an
+    /// exchange.
     private mutating func proceed(_ peers: [Peer], _ moment: Moment) {
         guard let command else { return }
         let own = keySet

@@ -1,27 +1,25 @@
 package import ClusterModel
 
-/// Keeps a node's key ring equal to that of the other members while keys change: what it tells whom, when a step of an
-/// order is done, and when a key is dropped.
+/// The state machine that keeps a node's key ring equal to those of its peers, and runs key commands.
 ///
-/// Members exchange whole rings, which merge in any order (`KeyRing`). It happens when a ring changes here, when a member's
-/// load record shows another key set, and when somebody seals with another key: a node that was away then gets what it
-/// missed under the key that it has. While older keys exist, members that are down are asked too: behind a partition that
-/// has healed they may have rotated, and their datagrams open nowhere.
+/// Members exchange whole rings, which merge in any order (see `KeyRing`). An exchange starts when the local ring
+/// changes, when a member's load record shows another key set, and when a peer encrypts with another key. A node that
+/// was offline thus receives the changes under the key that it has. While older keys exist, dead members are dialed
+/// too: they may have rotated during a partition, so that nobody can decrypt their datagrams.
 ///
-/// No I/O: events and the time go in, effects come out. `.timer` has to come when `.wake` said, or sooner.
+/// It performs no I/O. The shell must deliver `.timer` no later than `.wake` requested.
 package struct KeyRotation<Key: RingKey>: Sendable {
     package struct Settings: Sendable {
-        /// How long a removed key opens.
+        /// The time for which a removed key still decrypts.
         package var graceSeconds: UInt64
-        /// How long members may take to show a step before the operator is told who does not.
+        /// The time for members to apply a step, after which the command fails and names the remaining ones.
         package var propagationTimeout = Duration.seconds(30)
-        /// Between two looks while an order waits for members.
+        /// The interval between checks while a command waits for members.
         package var pollInterval = Duration.milliseconds(100)
-        /// Between two looks otherwise.
+        /// The interval between checks otherwise.
         package var sweepInterval = Duration.seconds(2)
-        /// Members that are spoken to at once.
         package var concurrentExchangesMax = 8
-        /// Of those that are down, in one sweep.
+        /// The number of dead members that one sweep dials.
         package var deadPeersPerSweep = 4
 
         package init(graceSeconds: UInt64) { self.graceSeconds = graceSeconds }
@@ -32,9 +30,9 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         package var id: PeerID
         package var address: PeerAddress
         package var name: String
-        /// Alive or suspect; who is not is dead, and has not said good-bye.
+        /// Whether it is alive or suspect, as opposed to dead.
         package var isUp: Bool
-        /// What its load record shows.
+        /// The key set in its load record.
         package var keySet: UInt16
 
         package init(id: PeerID, address: PeerAddress, name: String, isUp: Bool, keySet: UInt16) {
@@ -46,10 +44,10 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         }
     }
 
-    /// The time by both clocks.
+    /// The current monotonic and wall-clock time.
     package struct Moment: Sendable {
         package var now: MonotonicInstant
-        /// Graces go on while the node is down.
+        /// Grace periods use the wall clock, so that they continue while the node is down.
         package var unixSeconds: UInt64
 
         package init(now: MonotonicInstant, unixSeconds: UInt64) {
@@ -59,29 +57,31 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     }
 
     package enum Event: Sendable {
-        /// With all members but this node and those that left.
+        /// Carries all members except this node and those that left.
         case timer([Peer])
-        /// A peer seals with another key than this node.
+        /// A peer encrypts with another key than this node.
         case keyMismatch(PeerID, PeerAddress)
-        /// A peer tells its ring and waits for this node's.
+        /// A peer sent its ring and waits for this node's.
         case exchangeRequested(token: UInt64, KeyRing<Key>)
         case exchangeAnswered(number: UInt64, KeyRing<Key>)
-        /// `wasReached`: something took the connection, but not the key.
+        /// `wasReached` means that the peer accepted the connection but refused the key.
         case exchangeFailed(number: UInt64, wasReached: Bool)
         case ordered(token: UInt64, KeyCommand<Key>)
-        /// The ring that was to be adopted could not be written down.
+        /// The ring of the last `.adopt` could not be persisted.
         case notPersisted
     }
 
     package enum Effect: Sendable {
-        /// Tell the peer this ring, and bring what it answers.
+        /// Send this ring to the peer and deliver its answer.
         case exchange(number: UInt64, with: PeerID, at: PeerAddress, KeyRing<Key>)
         case answer(token: UInt64, KeyRing<Key>)
-        /// Write the ring down, then seal and open with it: in this order, so that a restart never falls back.
+        /// Persist the ring, then use it.
+        ///
+        /// In this order, a restart never falls back to older keys.
         case adopt(KeyRing<Key>, Cause)
-        /// The peer there has this node's ring.
+        /// The peer at this address has this node's ring.
         case agreed(PeerAddress)
-        /// The order is over; with nil, all members that are up have it.
+        /// The command has ended; a nil error means that all live members applied it.
         case finish(token: UInt64, KeyCommandError?)
         case wake(at: MonotonicInstant)
     }
@@ -89,61 +89,62 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     package enum Cause: Sendable, Hashable {
         case gracePeriodEnded
         case ordered(KeyStep)
-        /// A peer's ring knew more; nil: one that asked.
+        /// A peer's ring was newer.
+        ///
+        /// The peer is nil if it started the exchange.
         case learned(from: PeerID?)
     }
 
     struct Exchange: Sendable {
         var peer: PeerID
         var address: PeerAddress
-        /// Handshakes that it may still fail before the next sweep.
+        /// The number of further handshakes to try before the next sweep.
         var triesLeft: Int
     }
 
-    /// An order under way.
+    /// A command in progress.
     struct Command: Sendable {
         var token: UInt64
         var step: KeyStep
-        /// Nil: an order of one step.
+        /// Nil for a command of a single step.
         var rotation: Rotation?
         var deadline: MonotonicInstant
-        /// Members that showed the ring as it is.
+        /// The members that have confirmed the current ring.
         var agreed: Set<PeerID> = []
     }
 
     struct Rotation: Sendable {
         var key: Key
-        /// What it replaces; known when the new key seals.
+        /// The keys to replace; set when the new key becomes primary.
         var replaced: [KeyFingerprint] = []
     }
 
     package internal(set) var ring: KeyRing<Key>
     let settings: Settings
-    /// What is on disk.
+    /// The ring that is on disk.
     var persisted: KeyRing<Key>
     var command: Command?
     var exchanges: [UInt64: Exchange] = [:]
     var numbers: UInt64 = 0
     var sweepAt = MonotonicInstant.zero
-    /// Who was asked last of those that are down.
     var lastDeadPeerDialed: PeerID?
-    /// When a peer was asked last, for its key or its key set alone; of peers lately asked.
+    /// The time of the last exchange that a key mismatch triggered, by peer.
     var lastRequestAt: [PeerID: MonotonicInstant] = [:]
     var effects: [Effect] = []
-    /// Rings exchanged with peers, and those that failed, since the start.
+    /// The number of completed and failed exchanges since the start.
     package private(set) var exchangesDone: UInt64 = 0
     package private(set) var exchangesFailed: UInt64 = 0
-    /// Rings of peers since the start of which nothing was taken, because they would have left no key here.
+    /// The number of peers' rings that were ignored because they would have removed all keys.
     package private(set) var ringsRefused: UInt64 = 0
 
-    /// `ring` is what the node uses now, and what its root keeps.
+    /// `ring` is the node's current and persisted ring.
     package init(ring: KeyRing<Key>, settings: Settings) {
         self.ring = ring
         persisted = ring
         self.settings = settings
     }
 
-    /// What the load record shows of the ring.
+    /// The hash of the ring for the load record.
     package var keySet: UInt16 { UInt16(truncatingIfNeeded: ring.setHash) }
 
     package mutating func handle(_ event: Event, at moment: Moment) -> [Effect] {
@@ -159,7 +160,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         case .ordered(let token, let order): begin(order, token, moment)
         case .notPersisted: rollBack()
         }
-        // A node that has no secret key has nothing to tell.
+        // A node without a cluster key exchanges no rings.
         if ring.hasClusterKey {
             let next = command == nil ? sweepAt : min(sweepAt, moment.now + settings.pollInterval)
             effects.append(.wake(at: next))
@@ -175,7 +176,9 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         effects.append(.adopt(fresh, cause))
     }
 
-    /// The shell says at once when it could not keep a ring, so `kept` is the one before until the next event.
+    /// Restores the persisted ring.
+    ///
+    /// The shell reports a failed write at once, so `persisted` is still the previous ring.
     private mutating func rollBack() {
         ring = persisted
         if let command {
@@ -184,7 +187,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         }
     }
 
-    /// The ring that was adopted last is on disk.
+    /// Records that the last adopted ring is on disk.
     package mutating func didPersist() { persisted = ring }
 
     private mutating func learn(_ theirs: KeyRing<Key>, from peer: PeerID?, _ moment: Moment) {
@@ -207,7 +210,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         effects.append(.exchange(number: numbers, with: peer, at: address, ring))
     }
 
-    /// Exchanges once a sweep at most, whatever a peer's datagrams and links say.
+    /// Starts at most one exchange per peer and sweep, however many mismatches its traffic shows.
     private mutating func requestRing(_ peer: PeerID, at address: PeerAddress, _ now: MonotonicInstant) {
         if let last = lastRequestAt[peer], now < last + settings.sweepInterval { return }
         if lastRequestAt.count >= Self.requestsTrackedMax { lastRequestAt = [:] }
@@ -215,7 +218,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         exchange(with: peer, at: address, triesLeft: ring.entries.count)
     }
 
-    /// More peers than a cluster has.
+    /// A bound above the size of any cluster.
     private static var requestsTrackedMax: Int { 16_384 }
 
     private mutating func answered(_ number: UInt64, _ theirs: KeyRing<Key>, _ moment: Moment) {
@@ -231,7 +234,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         guard let failed = exchanges.removeValue(forKey: number) else { return }
         exchangesFailed += 1
         guard wasReached, failed.triesLeft > 0 else { return }
-        // Its next key, at once: the partition may have healed for all but this.
+        // Try the next key at once: the key mismatch may be all that remains of a partition.
         exchange(with: failed.peer, at: failed.address, triesLeft: failed.triesLeft - 1)
     }
 }

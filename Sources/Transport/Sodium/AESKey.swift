@@ -1,7 +1,7 @@
 internal import COpenSSL
 internal import Synchronization
 
-/// An AES-256-GCM key, ready for use: libcrypto computes what follows from it once, not for each record.
+/// An AES-256-GCM key whose key schedule libcrypto computes once, not for each record.
 // @unchecked: the contexts are used under `lock` only.
 final class AESKey: @unchecked Sendable {
     private let sealing: OpaquePointer
@@ -24,7 +24,7 @@ final class AESKey: @unchecked Sendable {
         EVP_CIPHER_CTX_free(opening)
     }
 
-    /// Seals `count` bytes at `text` in place and writes the tag behind them; the nonce has 12 bytes.
+    /// Encrypts `count` bytes at `text` in place and appends the tag; the nonce has 12 bytes.
     func seal(
         _ text: UnsafeMutablePointer<UInt8>, count: Int, nonce: UnsafePointer<UInt8>, header: UnsafePointer<UInt8>,
         headerCount: Int
@@ -41,7 +41,7 @@ final class AESKey: @unchecked Sendable {
         }
     }
 
-    /// Opens `count` bytes at `text`, whose tag lies behind them, in place; false when anything is wrong.
+    /// Decrypts `count` bytes at `text`, followed by their tag, in place; returns false if authentication fails.
     func open(
         _ text: UnsafeMutablePointer<UInt8>, count: Int, nonce: UnsafePointer<UInt8>, header: UnsafePointer<UInt8>,
         headerCount: Int

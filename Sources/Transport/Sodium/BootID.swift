@@ -1,12 +1,12 @@
-/// Numbers the starts of a node, so that a restart is told from a replay and no nonce is used twice.
+/// Numbers the starts of a node, so that a restart is distinct from a replay and no nonce is reused.
 ///
-/// A boot id is max(unix seconds, last + 1) in the upper 32 bits and 32 random bits below; it only grows for a node.
+/// A boot ID has max(Unix seconds, last + 1) in the upper 32 bits and 32 random bits below, so it only increases.
 package enum BootID {
-    /// Takes the next boot id and stores it at `path` before it is used.
+    /// Generates the next boot ID and stores it at `path` before it is used.
     ///
-    /// `unixSeconds` is the wall clock's reading. The new id is higher than `floor`, too: the id under which another
-    /// process uses this node's identity. Throws `SodiumError` when the file cannot be read or written, holds no
-    /// number, or no higher number is left.
+    /// The new ID also exceeds `floor`, the boot ID of a clone of this node.
+    ///
+    /// - Throws: `SodiumError` if the file cannot be read or written, holds no number, or no higher ID is left.
     package static func next(file path: String, unixSeconds: UInt32, above floor: UInt64 = 0) throws -> UInt64 {
         var last: UInt64 = 0
         if SecretFile.exists(path) {
@@ -27,7 +27,7 @@ package enum BootID {
         return next
     }
 
-    /// A boot id for a node that keeps none on disk.
+    /// Generates a boot ID without storing it.
     package static func make(unixSeconds: UInt32, after last: UInt64 = 0) -> UInt64 {
         let upper = max(UInt64(unixSeconds), min((last >> 32) + 1, UInt64(UInt32.max)))
         return upper << 32 | RandomBytes.seed() & 0xFFFF_FFFF

@@ -15,9 +15,9 @@ package struct ClusterKey: Sendable {
         ClusterKey(secret: try .random(count: byteCount))
     }
 
-    /// The key of a node that was given none: the same everywhere, so it keeps nobody out.
+    /// The well-known key of a node that was given none.
     ///
-    /// Whoever uses it must not listen beyond loopback.
+    /// It excludes nobody, so such a node must listen only on loopback.
     package static func publicDefault() throws -> ClusterKey {
         let hash = KeyedHash.hash(Array("peerbuild: no cluster key".utf8), count: byteCount)
         return ClusterKey(secret: try SecretBytes(count: byteCount) { $0.update(from: hash, count: byteCount) })
@@ -25,7 +25,7 @@ package struct ClusterKey: Sendable {
 
     /// Parses base64 (standard alphabet, with padding) of exactly 32 bytes.
     ///
-    /// `place` says where the text came from, for the error.
+    /// `place` names the source of the text in the error.
     package init(base64 text: String, place: String) throws {
         let letters = Array(text.utf8).map { CChar(bitPattern: $0) }
         var decoded = 0
@@ -49,7 +49,7 @@ package struct ClusterKey: Sendable {
 
     /// The key as base64: 44 characters.
     package var base64: String {
-        let capacity = 45  // 4 letters for each 3 bytes begun, and a zero.
+        let capacity = 45  // 4 characters per started 3 bytes, and a terminator.
         var text = [CChar](repeating: 0, count: capacity)
         secret.withBytes {
             _ = sodium_bin2base64(&text, capacity, $0, Self.byteCount, Int32(sodium_base64_VARIANT_ORIGINAL))
@@ -57,10 +57,10 @@ package struct ClusterKey: Sendable {
         return String(decoding: text.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self)
     }
 
-    /// Low byte of the key's hash: says which key of a ring sealed a packet, and nothing else about it.
+    /// One byte of the key's hash, which selects the key of a packet within a ring and reveals nothing else.
     package var id: UInt8 { KeyedHash.hash(Array("key id".utf8), key: secret)[0] }
 
-    /// Names the key to people and peers, and says nothing about it.
+    /// Identifies the key to users and peers without revealing it.
     package var fingerprint: KeyFingerprint {
         let hash = KeyedHash.hash(Array("key fingerprint".utf8), key: secret)
         return KeyFingerprint(rawValue: hash.prefix(8).reduce(0) { $0 << 8 | UInt64($1) })

@@ -1,19 +1,19 @@
 package import ClusterKeys
 internal import ClusterModel
 
-/// A ring as bytes: what members exchange over sealed links, and what the root directory keeps with mode 0600.
+/// The encoding of a ring, for exchanges over encrypted links and for the file in the root directory (mode 0600).
 ///
 /// | size | field |
 /// | --- | --- |
 /// | 4 | magic `PBK2` |
 /// | 16 | map key |
-/// | 1, then 48 each | keys: secret 32, generation 8, retired until 8 (0: in service) |
+/// | 1, then 48 each | keys: secret 32, generation 8, retired until 8 (0: installed) |
 /// | 1, then 16 each | removed keys: fingerprint 8, generation 8 |
 extension KeyRing where Key == ClusterKey {
     private static var magic: [UInt8] { Array("PBK2".utf8) }
     private static var entryBytes: Int { ClusterKey.byteCount + 16 }
     private static var rankBytes: Int { 16 }
-    /// Longest encoding.
+    /// The maximum size of the encoding.
     package static var encodedBytesMax: Int {
         magic.count + mapKeyBytes + 2 + heldMax * entryBytes + removedMax * rankBytes
     }
@@ -76,7 +76,7 @@ extension KeyRing where Key == ClusterKey {
         guard entries.filter(\.isRetired).allSatisfy({ names.contains($0.fingerprint) }) else {
             throw KeyRingError.malformed("a retired key that is not listed as removed")
         }
-        // A removed key may seal when it is all that is left.
+        // A removed key may be primary if it is the only one left.
         let installed = entries.filter { !$0.isRetired }
         guard !installed.isEmpty, installed.count == 1 || !installed.contains(where: { names.contains($0.fingerprint) })
         else { throw KeyRingError.malformed("no key in service, or a removed one") }
@@ -84,10 +84,10 @@ extension KeyRing where Key == ClusterKey {
 }
 
 extension KeyRing where Key == ClusterKey {
-    /// The ring that a node starts with: what its root keeps, and what its key file says beside it.
+    /// Returns the ring for a node's start: the persisted ring, plus new keys from the key file.
     ///
-    /// A key of the file that the kept ring has never met was put there by an operator: the first of them seals from now
-    /// on. A key that was retired while the node ran stays retired, though the file may still hold it.
+    /// A key in the file that the persisted ring does not know was added by an operator; if it is the file's first key,
+    /// it becomes primary. A retired key stays retired even if the file still contains it.
     package static func atStart(keyFile ring: ClusterKeyRing, kept path: String, now: UInt64) throws -> ClusterKeyRing {
         guard ring.hasClusterKey, SecretFile.exists(path) else { return ring }
         var kept: ClusterKeyRing
@@ -108,7 +108,7 @@ extension KeyRing where Key == ClusterKey {
         return kept
     }
 
-    /// Keeps the ring at `path`, mode 0600, whole or not at all; the ring of a node without a key is not kept.
+    /// Writes the ring atomically to `path` with mode 0600; does nothing without a cluster key.
     package func keep(at path: String) throws {
         guard hasClusterKey else { return }
         try SecretFile.write(encoded(), to: path)

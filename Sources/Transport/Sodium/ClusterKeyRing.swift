@@ -7,7 +7,7 @@ extension ClusterKey: RingKey {}
 
 extension KeyRing where Key == ClusterKey {
     static var mapKeyBytes: Int { 16 }
-    /// A key file is at most this long: four keys with comments.
+    /// The maximum size of a key file: four keys with comments.
     private static var fileBytesMax: Int { 16 << 10 }
 
     /// A ring of one or more keys.
@@ -29,9 +29,9 @@ extension KeyRing where Key == ClusterKey {
         Array(KeyedHash.hash(Array("cache map hash".utf8), key: first.secret).prefix(mapKeyBytes))
     }
 
-    /// Reads a key file: one base64 key a line, the sealing one first; blank lines and lines that begin with `#` are skipped.
+    /// Reads a key file: one base64 key per line, the primary key first.
     ///
-    /// A file that group or others may read or write is refused.
+    /// Blank lines and lines that begin with `#` are skipped. A file that group or others may read or write is refused.
     package init(file path: String) throws {
         let content = try SecretFile.read(path, bytesMax: Self.fileBytesMax)
         var keys: [ClusterKey] = []
@@ -49,9 +49,9 @@ extension KeyRing where Key == ClusterKey {
         self.init(primary: first, others: Array(keys.dropFirst()))
     }
 
-    /// The key that seals.
+    /// The key that encrypts.
     package var primary: ClusterKey { entries[0].key }
 
-    /// All keys that open, the primary first, those in their grace last.
+    /// All keys that decrypt: the primary first, the retired ones last.
     package var keys: [ClusterKey] { entries.map(\.key) }
 }

@@ -5,10 +5,9 @@ package struct EphemeralKeyPair: Sendable {
     package static let publicKeyBytes = 32
 
     private let secret: SecretBytes
-    /// What the other side is told.
     package let publicKey: [UInt8]
 
-    /// A fresh pair.
+    /// Generates a key pair.
     package init() throws {
         let scalar = try SecretBytes.random(count: 32)
         secret = scalar

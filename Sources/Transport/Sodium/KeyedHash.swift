@@ -2,7 +2,7 @@ internal import CSodium
 
 /// BLAKE2b, with or without a key.
 package enum KeyedHash {
-    /// Fewest and most bytes of a hash.
+    /// The allowed sizes of a hash.
     package static let byteCounts = 16...64
 
     /// Hash of `message` under `key`, `count` bytes long.
@@ -30,7 +30,7 @@ package enum KeyedHash {
         }
     }
 
-    /// Whether two hashes are equal, in a time that does not depend on where they differ.
+    /// Compares two hashes in constant time.
     package static func matches(_ left: [UInt8], _ right: [UInt8]) -> Bool {
         left.count == right.count && sodium_memcmp(left, right, left.count) == 0
     }

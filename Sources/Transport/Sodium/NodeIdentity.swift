@@ -1,6 +1,6 @@
 internal import CSodium
 
-/// A node's Ed25519 key pair: what it signs with, and what its id comes from.
+/// A node's Ed25519 key pair, which signs handshakes and determines the node's ID.
 package struct NodeIdentity: Sendable {
     package static let publicKeyBytes = 32
     package static let signatureBytes = 64
@@ -62,7 +62,7 @@ package struct NodeIdentity: Sendable {
         return crypto_sign_verify_detached(signature, message, UInt64(message.count), publicKey) == 0
     }
 
-    /// The node id that belongs to a public key.
+    /// Derives the node ID from a public key.
     package static func id(ofPublicKey publicKey: [UInt8]) -> UInt64 {
         KeyedHash.hash(publicKey).prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
     }

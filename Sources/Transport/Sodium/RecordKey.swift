@@ -1,22 +1,22 @@
 internal import CSodium
 
-/// How the records of a link can be sealed; the numbers are on the wire.
+/// The AEAD algorithm of a link's records; the raw values appear on the wire.
 package enum RecordAlgorithm: UInt8, Sendable, CaseIterable, CustomStringConvertible {
-    /// ChaCha20-Poly1305 (RFC 8439): on every machine.
+    /// ChaCha20-Poly1305 (RFC 8439), available on every machine.
     case chacha20Poly1305 = 1
-    /// AES-256-GCM (NIST SP 800-38D): where the processor has instructions for it.
+    /// AES-256-GCM (NIST SP 800-38D), available if the CPU has instructions for it.
     case aes256GCM = 2
 
-    /// What this machine can do, best first.
+    /// The algorithms that this machine supports, best first.
     package static let available: [RecordAlgorithm] = {
-        // The library knows the processor only once it is started.
+        // libsodium detects CPU features only during its initialisation.
         guard (try? SodiumLibrary.start()) != nil, crypto_aead_aes256gcm_is_available() == 1 else {
             return [.chacha20Poly1305]
         }
         return [.aes256GCM, .chacha20Poly1305]
     }()
 
-    /// Its name, for people.
+    /// The display name.
     package var description: String {
         switch self {
         case .chacha20Poly1305: "ChaCha20-Poly1305"
@@ -25,20 +25,20 @@ package enum RecordAlgorithm: UInt8, Sendable, CaseIterable, CustomStringConvert
     }
 }
 
-/// A key that seals records in place, with a counter as nonce.
+/// A key that encrypts records in place, with a counter as the nonce.
 ///
-/// AES-256-GCM is libcrypto's, which is several times as fast as libsodium's.
-/// A counter must never be used twice with one key.
+/// A counter must never be used twice with one key. AES-256-GCM comes from libcrypto, which is several times as fast as
+/// libsodium.
 package struct RecordKey: Sendable {
     package static let keyBytes = 32
-    /// What sealing adds behind the text.
+    /// The size of the authentication tag after the ciphertext.
     package static let tagBytes = 16
     /// Both algorithms take 96 bits: four zero bytes and the counter.
     private static let nonceBytes = 12
 
     package let algorithm: RecordAlgorithm
     private let secret: SecretBytes
-    /// Nil for ChaCha20, which libsodium does.
+    /// Nil for ChaCha20, which libsodium implements.
     private let aesKey: AESKey?
 
     /// Wraps a 32-byte secret; `algorithm` is one of `RecordAlgorithm.available`.
@@ -54,14 +54,14 @@ package struct RecordKey: Sendable {
         }
     }
 
-    /// The key that follows this one; nobody can compute backwards.
+    /// Derives the next key; this key cannot be recovered from it.
     package func next(label: [UInt8]) throws -> RecordKey {
         try RecordKey(try KeyedHash.derive(from: secret, label: label), algorithm: algorithm)
     }
 
-    /// Seals `count` bytes at `text` in place and writes the tag into the 16 bytes behind them, which must be there.
+    /// Encrypts `count` bytes at `text` in place and writes the tag into the 16 bytes after them, which must exist.
     ///
-    /// `header` is authenticated and stays as it is.
+    /// `header` is authenticated but not encrypted.
     package func seal(
         _ text: UnsafeMutablePointer<UInt8>, count: Int, counter: UInt64, header: UnsafePointer<UInt8>,
         headerCount: Int
@@ -78,8 +78,7 @@ package struct RecordKey: Sendable {
         }
     }
 
-    /// Opens `count` bytes at `text`, whose tag lies behind them, in place; false when the key, the header, the counter
-    /// or a byte is wrong.
+    /// Decrypts `count` bytes at `text`, followed by their tag, in place; returns false if authentication fails.
     package func open(
         _ text: UnsafeMutablePointer<UInt8>, count: Int, counter: UInt64, header: UnsafePointer<UInt8>,
         headerCount: Int

@@ -1,12 +1,12 @@
 internal import CSodium
 
-/// A key of XChaCha20-Poly1305 (IETF construction): authenticated encryption in place.
+/// An XChaCha20-Poly1305 key (IETF construction) for authenticated encryption in place.
 ///
-/// A nonce must never be used twice with one key; callers make it of a counter that only grows.
+/// A nonce must never be used twice with one key; callers derive it from a counter.
 package struct SealingKey: Sendable {
     package static let keyBytes = 32
     package static let nonceBytes = 24
-    /// What sealing adds.
+    /// The size of the authentication tag.
     package static let tagBytes = 16
 
     private let secret: SecretBytes
@@ -17,9 +17,7 @@ package struct SealingKey: Sendable {
         self.secret = secret
     }
 
-    /// Seals `buffer[range]` in place and writes the tag into the 16 bytes after it.
-    ///
-    /// The buffer must already be `tagBytes` longer than the range's end.
+    /// Encrypts `buffer[range]` in place and writes the tag into the 16 bytes after it, which must exist.
     package func seal(_ buffer: inout [UInt8], range: Range<Int>, nonce: [UInt8], authenticating header: [UInt8]) {
         precondition(nonce.count == Self.nonceBytes, "nonce of \(nonce.count) bytes")
         precondition(range.upperBound + Self.tagBytes <= buffer.count, "no room for the tag: \(range), \(buffer.count)")
@@ -34,9 +32,9 @@ package struct SealingKey: Sendable {
         }
     }
 
-    /// Opens `buffer[range]`, whose last 16 bytes are the tag, in place.
+    /// Decrypts `buffer[range]`, whose last 16 bytes are the tag, in place.
     ///
-    /// - Returns: the plaintext's place in `buffer`; nil when the key, the header, the nonce or a byte is wrong.
+    /// - Returns: the range of the plaintext in `buffer`; nil if authentication fails.
     package func open(
         _ buffer: inout [UInt8], range: Range<Int>, nonce: [UInt8], authenticating header: [UInt8]
     ) -> Range<Int>? {
@@ -54,7 +52,7 @@ package struct SealingKey: Sendable {
         return status == 0 ? range.lowerBound..<range.lowerBound + length : nil
     }
 
-    /// Seals `buffer[range]` in place with the nonce at `nonceAt` of the same buffer, and writes the tag behind it.
+    /// Encrypts `buffer[range]` in place with the nonce at `nonceAt` of the same buffer, and appends the tag.
     package func seal(
         _ buffer: UnsafeMutableBufferPointer<UInt8>, range: Range<Int>, nonceAt: Int, authenticating header: [UInt8]
     ) {
@@ -69,10 +67,11 @@ package struct SealingKey: Sendable {
         }
     }
 
-    /// Opens `buffer[range]`, whose last 16 bytes are the tag, in place with the nonce at `nonceAt` of the same buffer.
+    /// Decrypts `buffer[range]`, whose last 16 bytes are the tag, in place with the nonce at `nonceAt` of the same
+    /// buffer.
     ///
-    /// - Returns: the plaintext's place in `buffer`; nil when the key, the header, the nonce or a byte is wrong, and
-    ///   then the buffer is as it was.
+    /// - Returns: the range of the plaintext in `buffer`; nil if authentication fails, which leaves the buffer
+    ///   unchanged.
     package func open(
         _ buffer: inout [UInt8], range: Range<Int>, nonceAt: Int, authenticating header: [UInt8]
     ) -> Range<Int>? {

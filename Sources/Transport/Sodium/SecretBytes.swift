@@ -6,10 +6,9 @@ internal import CSodium
 // @unchecked: `memory` is filled before `init` returns and never written again, so any thread may read it.
 package final class SecretBytes: @unchecked Sendable {
     private let memory: UnsafeMutableRawPointer
-    /// Number of bytes.
     package let count: Int
 
-    /// Guards `count` bytes that `fill` writes.
+    /// Allocates `count` guarded bytes, which `fill` initialises.
     package init(count: Int, filledBy fill: (UnsafeMutablePointer<UInt8>) throws -> Void) throws {
         try SodiumLibrary.start()
         guard let fresh = sodium_malloc(count) else { throw SodiumError.unavailable(call: "sodium_malloc") }
@@ -31,13 +30,13 @@ package final class SecretBytes: @unchecked Sendable {
         try SecretBytes(count: count) { randombytes_buf($0, count) }
     }
 
-    /// Lends the bytes for the time of `body`.
+    /// Provides the bytes for the duration of `body`.
     package func withBytes<Result>(_ body: (UnsafePointer<UInt8>) throws -> Result) rethrows -> Result {
         try body(UnsafePointer(memory.assumingMemoryBound(to: UInt8.self)))
     }
 }
 
-/// Start of libsodium, once a process.
+/// Initialises libsodium once per process.
 enum SodiumLibrary {
     private static let status = sodium_init()
 

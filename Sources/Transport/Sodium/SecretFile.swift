@@ -1,6 +1,6 @@
 internal import Glibc
 
-/// Reading and writing of files that hold secrets: mode 0600, whole or not at all.
+/// Reads and writes files that hold secrets, atomically and with mode 0600.
 package enum SecretFile {
     /// Reads a file of at most `bytesMax` bytes that only its owner may read.
     package static func read(_ path: String, bytesMax: Int) throws(SodiumError) -> [UInt8] {

@@ -1,4 +1,4 @@
-/// A failure of key handling or of libsodium, with what the operator can do about it.
+/// A failure of key handling or of libsodium, with a remedy.
 package enum SodiumError: Error, Equatable, Sendable, CustomStringConvertible {
     /// libsodium could not start or could not get guarded memory.
     case unavailable(call: String)
@@ -6,7 +6,7 @@ package enum SodiumError: Error, Equatable, Sendable, CustomStringConvertible {
     case file(path: String, call: String, code: Int32, text: String)
     /// A secret's file can be read by others.
     case permissions(path: String, mode: UInt32)
-    /// A file or text does not hold what it should.
+    /// A file or text has invalid content.
     case malformed(what: String, place: String, remedy: String)
 
     package var description: String {

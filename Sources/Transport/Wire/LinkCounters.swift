@@ -1,8 +1,8 @@
 package import ClusterModel
 
-/// What the peer plane has done since its start.
+/// The counters of all peer traffic since the node's start.
 package struct LinkCounters: Sendable, Hashable {
-    /// Bytes of messages, without framing and sealing.
+    /// The traffic of one service; bytes exclude framing and encryption.
     package struct Service: Sendable, Hashable {
         package var bytesIn: UInt64 = 0
         package var bytesOut: UInt64 = 0
@@ -13,42 +13,42 @@ package struct LinkCounters: Sendable, Hashable {
     package var services: [String: Service] = [:]
     package var datagramsIn: UInt64 = 0
     package var datagramsOut: UInt64 = 0
-    /// Bytes of sealed datagrams.
+    /// Bytes of encrypted datagrams.
     package var datagramBytesIn: UInt64 = 0
     package var datagramBytesOut: UInt64 = 0
-    /// Datagrams that went no further, by cause.
+    /// Dropped datagrams, by cause.
     package var datagramDrops: [DatagramDrop: UInt64] = [:]
-    /// Taken, but sealed with a key in its grace.
+    /// Accepted datagrams whose key is in its grace period.
     package var datagramsUnderRetiredKey: UInt64 = 0
-    /// The kernel did not take them.
+    /// Datagrams that the kernel refused.
     package var datagramsUnsent: UInt64 = 0
     package var handshakesCompleted: UInt64 = 0
     package var handshakesFailed: UInt64 = 0
     /// Connections closed because too many were pending.
     package var handshakesRefused: UInt64 = 0
-    /// Of those that failed: without this cluster's key, and given up as too slow.
+    /// The failed handshakes that lacked this cluster's key, and those that timed out.
     package var handshakesWithWrongKey: UInt64 = 0
     package var handshakesTimedOut: UInt64 = 0
     package var linksBroken: UInt64 = 0
-    /// Of those that broke: by a record that was not the next one, by a rule that the peer broke, by silence.
+    /// The broken links by cause: a corrupt record, a protocol violation, or a ping timeout.
     package var linksDamaged: UInt64 = 0
     package var linksViolated: UInt64 = 0
     package var linksSilent: UInt64 = 0
-    /// Records of all links, and keys that they took after their first.
+    /// The records and rekeys of all links.
     package var recordsIn: UInt64 = 0
     package var recordsOut: UInt64 = 0
     package var rekeys: UInt64 = 0
-    /// Streams of content that had to wait until others were served.
+    /// Bulk streams that were queued before being served.
     package var servesDelayed: UInt64 = 0
-    /// Times that the rate limit held content back.
+    /// Times that the rate limit delayed bulk data.
     package var rateLimited: UInt64 = 0
-    /// Now.
+    /// The current number of links.
     package var links = 0
     package var openStreams = 0
 
     package func dropped(_ cause: DatagramDrop) -> UInt64 { datagramDrops[cause] ?? 0 }
 
-    /// Adds the records and keys of one link, which counts them itself.
+    /// Adds the records and rekeys of one link, which counts them itself.
     mutating func add(_ link: Link) {
         let (sent, received) = (link.machine.sent, link.machine.received)
         recordsOut += sent.records
@@ -64,11 +64,11 @@ package struct LinkCounters: Sendable, Hashable {
     }
 }
 
-/// What one link to a peer is and has moved.
+/// The state and traffic of one link.
 package struct LinkReport: Sendable, Hashable {
-    /// One direction, since the link's start.
+    /// The traffic in one direction since the link's start.
     package struct Direction: Sendable, Hashable {
-        /// Bytes of records, sealed.
+        /// Bytes of encrypted records.
         package var bytes: UInt64 = 0
         package var records: UInt64 = 0
         package var rekeys: UInt64 = 0
@@ -80,7 +80,7 @@ package struct LinkReport: Sendable, Hashable {
     package var address: PeerAddress
     /// Whether this node dialed.
     package var isDialer: Bool
-    /// The cipher's name, for people.
+    /// The cipher's display name.
     package var cipher: String
     package var age: Duration
     package var openStreams: Int

@@ -1,17 +1,17 @@
 internal import ClusterModel
 internal import Logging
 
-/// What the peer plane counts, and its warnings: one line per cause and minute, with how many were left out.
+/// The counters and rate-limited warnings that datagrams and links share.
 ///
-/// Datagrams and links share one. Lives on the loop's thread.
+/// It is confined to the event loop's thread.
 final class LinkTelemetry {
     let logger: Logger
     private let clusterName: String
     var counted = LinkCounters()
     var warnings = RateLimitedLog<Warning>()
-    /// Why the last attempt to connect to each address failed.
+    /// The error of the last failed dial of each address.
     private(set) var dialFailures: [PeerAddress: WireError] = [:]
-    /// With more addresses all are forgotten; the next attempts tell again.
+    /// A full map is cleared; later dials fill it again.
     private static let dialFailuresMax = 256
 
     init(clusterName: String, logger: Logger) {
@@ -24,19 +24,19 @@ final class LinkTelemetry {
         dialFailures[address] = failure
     }
 
-    /// Counts a datagram that went no further.
+    /// Counts a dropped datagram and warns about it.
     func drop(_ cause: DatagramDrop, _ host: @autoclosure () -> String?) {
         counted.drop(cause)
         warn(.datagrams(cause), "datagrams are dropped: \(cause.explanation)", host() ?? "?")
     }
 
-    /// Warns, unless the last line about this cause is younger than a minute.
+    /// Logs a warning, at most once per cause and minute.
     func warn(_ cause: Warning, _ text: @autoclosure () -> String, _ source: @autoclosure () -> String) {
         warnings.log(cause, to: logger, .warning, text(), ["source": "\(source())", "cluster": "\(clusterName)"])
     }
 }
 
-/// What is warned of, each once a minute.
+/// The causes of warnings, each with its own rate limit.
 enum Warning: Hashable, Sendable {
     case datagrams(DatagramDrop)
     case connections

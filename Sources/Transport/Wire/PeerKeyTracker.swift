@@ -2,29 +2,28 @@ internal import ClusterKeys
 package import ClusterModel
 internal import Sodium
 
-/// A peer that seals with another key than this node: it has missed a change of keys, or this node has.
+/// A peer that encrypts with another key than this node, because one of the two has missed a key change.
 package struct KeyMismatch: Sendable, Hashable {
     package let peer: PeerID
     package let address: PeerAddress
 }
 
-/// The cluster keys that peers seal with: they decide with which key an address is dialed, and who may need this node's
+/// Tracks the cluster keys that peers use, to choose the key for dialing and to report peers that may need this node's
 /// ring.
 ///
-/// Datagrams and links share one. Lives on the loop's thread.
+/// Datagrams and links share it. It is confined to the event loop's thread.
 final class PeerKeyTracker {
-    /// Least time between two notices about one peer.
+    /// The minimum time between two notices about one peer.
     static let noticeInterval: Duration = .seconds(2)
 
-    /// With which keys addresses are dialed.
     var dialKeys = DialKeys(addressesMax: WireLimits.replaySendersMax)
     private var noticedAt: [PeerID: ContinuousClock.Instant] = [:]
     private let notices: AsyncStream<KeyMismatch>.Continuation
 
-    /// Peers with another key than this node's are told to `notices`.
+    /// Reports key mismatches to `notices`.
     init(notices: AsyncStream<KeyMismatch>.Continuation) { self.notices = notices }
 
-    /// A peer has sealed with `key`, which is not `sealing`, the one that this node seals with.
+    /// Records that a peer encrypted with `key` instead of `sealing`, this node's primary key.
     func recordMismatch(
         _ key: KeyFingerprint, of peer: PeerID, at address: PeerAddress, sealing: KeyFingerprint,
         now: ContinuousClock.Instant
@@ -36,7 +35,7 @@ final class PeerKeyTracker {
         notices.yield(KeyMismatch(peer: peer, address: address))
     }
 
-    /// The handshake of a link is over: it was made with `key`; nil is the one that this node seals with.
+    /// Records the key of a completed handshake; nil stands for this node's primary key.
     func recordHandshake(
         with key: KeyFingerprint?, to peer: PeerID, at address: PeerAddress, sealing: KeyFingerprint,
         now: ContinuousClock.Instant

@@ -1,34 +1,34 @@
 package import ClusterModel
 package import Sodium
 
-/// What a node's peer plane needs to know.
+/// The configuration of a node's peer transport.
 package struct PeerLinkConfiguration: Sendable {
-    /// Where to listen, UDP and TCP; port 0 takes a free one.
-    ///
-    /// The host is an address.
+    /// The IP address and port for both UDP and TCP; port 0 picks a free one.
     package var bind: PeerAddress
     package var identity: NodeIdentity
-    /// Grows with every start of the node; see `BootID`.
+    /// Increases with every start of the node; see `BootID`.
     package var bootID: UInt64
     package var keys: ClusterKeyRing
-    /// Nodes of clusters with other names do not hear each other, even with one key.
+    /// Nodes with different cluster names ignore each other, even with the same key.
     package var clusterName: String
     package var times: LinkTimeouts
-    /// Largest UDP payload, sealed, in bytes: what first words to an address are padded to.
+    /// The maximum UDP payload after encryption, in bytes; the first packets to an address are padded to it.
     package var packetLimit = 1_200
-    /// The key of the ring that a handshake is begun with, when it is not the first.
+    /// The key for dialing, if it is not the primary key.
     var dialKey: ClusterKey?
     /// The protocol versions that this node speaks.
     package var versions = ProtocolVersions.supported
-    /// Ciphers of links that this node uses, best first; one at least.
+    /// The link ciphers that this node supports, best first; at least one.
     package var ciphers = RecordAlgorithm.available
-    /// Bytes a second of content that all links together send at most, pulls and prefetches; nil is no limit.
+    /// The rate limit for pulls and prefetches on all links together, in bytes per second; nil is no limit.
     ///
-    /// Control is never held back.
+    /// Control traffic is exempt.
     package var bulkRateMax: Int?
-    /// Streams of content that are served at once; more wait their turn, those that block a step first.
+    /// The maximum number of bulk streams served at once.
+    ///
+    /// Further ones are queued, with those that block a step first.
     package var servedBulkMax = WireLimits.servedBulkMax
-    /// Whether records are sealed and opened on threads of their own, beside the loop's.
+    /// Whether large batches of records are encrypted and decrypted off the event loop's thread.
     package var usesCipherThreads = WireLimits.usesCipherThreads
 
     package init(

@@ -4,27 +4,29 @@ package import Logging
 package import Sodium
 package import UVLoop
 
-/// A node's peer plane: one UDP socket and one TCP listener on one address, everything sealed with the cluster key.
+/// A node's peer transport: one UDP socket and one TCP listener on one address, encrypted with the cluster key.
 ///
-/// The actor lives on a libuv thread of its own, where all its parts are used too: `DatagramPort` has the UDP socket,
-/// `LinkTable` says which link leads to a peer, each `Link` moves its own bytes, `StreamServer` serves peers' streams.
+/// The actor and all its parts run on a dedicated libuv thread. `DatagramPort` owns the UDP socket, `LinkTable` maps
+/// peers to links, each `Link` moves its own bytes, and `StreamServer` serves the streams that peers open.
 package actor PeerLinks {
     /// Serves one stream that a peer opened.
     ///
-    /// The stream ends when the handler lets go of it.
+    /// The stream ends when the handler releases it.
     package typealias Handler =
         @Sendable (_ service: String, _ peer: PeerID, _ stream: any PeerStream) async -> Void
 
     let loop: LoopThread
-    /// Whether the loop was made here; one that was lent is not ended.
+    /// Whether this actor created the loop; a shared loop is not shut down.
     private let ownsLoop: Bool
     var configuration: PeerLinkConfiguration
     let logger: Logger
     let own: PeerID
-    /// Datagrams of peers, oldest first; bounded, the oldest are dropped when nobody reads.
+    /// Received datagrams, oldest first.
+    ///
+    /// When the buffer is full, the oldest are dropped.
     package nonisolated let datagrams: AsyncStream<ReceivedDatagram>
     private let inbox: AsyncStream<ReceivedDatagram>.Continuation
-    /// Peers that seal with another key than this node, seldom enough to act on each.
+    /// Peers that encrypt with another key than this node, rate-limited per peer.
     package nonisolated let keyMismatches: AsyncStream<KeyMismatch>
     private let keyMismatchFeed: AsyncStream<KeyMismatch>.Continuation
     let datagramPort: DatagramPort
@@ -34,15 +36,15 @@ package actor PeerLinks {
     let watch = LinkKeepalive()
 
     var listener: TCPListener?
-    /// Of whoever drives a protocol on this thread.
+    /// The timer of the membership protocol.
     var wakeTimer: LoopTimer?
-    /// Memory that bytes of links pass through.
+    /// The buffers for the bytes of links.
     let pool = BlockPool()
-    /// What bulk of all links may pass; nil is no limit.
+    /// The rate limit for the bulk data of all links; nil is no limit.
     var limiter: TokenBucket?
     var limitTimer: LoopTimer?
     var isWaitingForAllowance = false
-    /// The link that was the last to send before the limit was reached.
+    /// The last link that sent before the rate limit was reached.
     var lastLimited: UInt64 = 0
     var table = LinkTable()
     var streams: [UInt64: StreamEntry] = [:]
@@ -52,9 +54,9 @@ package actor PeerLinks {
 
     package nonisolated var unownedExecutor: UnownedSerialExecutor { loop.asUnownedSerialExecutor() }
 
-    /// Makes the keys and the loop's thread; nothing is bound yet.
+    /// Derives the keys and starts the event loop, without binding a socket.
     ///
-    /// Whoever makes one must `stop()` it. `loop` lets several nodes of one process share a thread.
+    /// The caller must call `stop()`. With `loop`, several nodes in one process share a thread.
     package init(configuration: PeerLinkConfiguration, logger: Logger, loop lent: LoopThread? = nil) throws {
         self.configuration = configuration
         self.logger = logger
@@ -72,7 +74,7 @@ package actor PeerLinks {
         loop = try lent ?? LoopThread()
     }
 
-    /// This node's id.
+    /// This node's ID.
     package nonisolated var peerID: PeerID { own }
 
     /// Binds both sockets.
@@ -94,7 +96,7 @@ package actor PeerLinks {
         }
     }
 
-    /// Port 0 takes the port that TCP got; it is tried again when UDP has that one in use.
+    /// With port 0, UDP takes the port that TCP got; if that is in use, both are bound again.
     private func bindBoth() throws(UVError) -> PeerAddress {
         let attempts = configuration.bind.port == 0 ? 16 : 1
         var remaining = attempts
@@ -113,7 +115,7 @@ package actor PeerLinks {
     private func bindOnce() throws(UVError) -> PeerAddress {
         let wanted = SocketAddress(configuration.bind)
         let freshListener = try TCPListener(loop: loop, address: wanted) { [weak self] connection in
-            // The connection travels in a box: a closure cannot hand on what it may not copy.
+            // A closure cannot pass on a noncopyable value, so the connection is boxed.
             let box = AcceptedConnection(connection)
             self?.assumeIsolated { $0.accepted(box) }
         }
@@ -126,9 +128,7 @@ package actor PeerLinks {
         return PeerAddress(bound)
     }
 
-    /// Breaks all links, ends all handlers and closes the sockets and the thread.
-    ///
-    /// Waits until all of that is done.
+    /// Closes all links and sockets, cancels the handlers, stops the thread, and waits for all of that.
     package func stop() async {
         guard !isStopped else { return }
         isStopped = true
@@ -147,7 +147,7 @@ package actor PeerLinks {
         if ownsLoop { await loop.shutDown() }
     }
 
-    /// What was sent and received so far.
+    /// Returns the counters since the start.
     package func counters() -> LinkCounters {
         var counters = telemetry.counted
         for link in table.all { counters.add(link) }
@@ -156,12 +156,14 @@ package actor PeerLinks {
         return counters
     }
 
-    /// Open libuv handles: what a leak test counts.
+    /// The number of open libuv handles, for leak tests.
     package nonisolated var handleCount: Int { loop.handleCount }
 
-    // MARK: For the parts of this type
+    // MARK: Internal helpers
 
-    /// Runs `body` inside the actor, in order with the loop's other work; from any thread.
+    /// Runs `body` on the actor, in order with the loop's other work.
+    ///
+    /// It may be called from any thread.
     nonisolated func onLoop(_ body: @escaping @Sendable (isolated PeerLinks) -> Void) {
         if loop.isCurrent {
             assumeIsolated { body($0) }
@@ -191,16 +193,18 @@ extension PeerLinks {
     /// The keys that links and datagrams use now.
     package var keys: ClusterKeyRing { configuration.keys }
 
-    /// Takes another ring; links that are up stay up, they have keys of their own.
+    /// Replaces the key ring.
+    ///
+    /// Established links stay open, because they have their own session keys.
     package func replaceKeys(_ ring: ClusterKeyRing) throws {
         try datagramPort.replaceKeys(ring)
         configuration.keys = ring
     }
 
-    /// The peer at `address` has this node's ring: what it was known to seal with says nothing any more.
+    /// Forgets the key recorded for `address`, because that peer now has this node's ring.
     package func keyRingMatched(at address: PeerAddress) { peerKeys.dialKeys.agreed(at: address) }
 
-    /// The configuration for a handshake with `address`: with the key that is known there, or whose turn it is.
+    /// Returns the configuration for a handshake with `address`, with the peer's known key or the next one to try.
     func handshakeConfiguration(for address: PeerAddress) -> PeerLinkConfiguration {
         var own = configuration
         own.keys.expire(at: Self.unixSeconds)

@@ -1,16 +1,19 @@
 package import Logging
 
-/// One log line per cause and minute, however often it happens.
+/// Limits logging to one line per cause and minute.
 package struct RateLimitedLog<Cause: Hashable & Sendable>: Sendable {
     package static var interval: Duration { .seconds(60) }
-    /// Causes that are told apart; with more, such as addresses that change, all are forgotten and logged anew.
+    /// The maximum number of tracked causes.
+    ///
+    /// With more, such as changing addresses, all are reset.
     package static var causesMax: Int { 256 }
 
     private var causes: [Cause: (loggedAt: ContinuousClock.Instant, silent: UInt64)] = [:]
 
     package init() {}
 
-    /// How many went unsaid since the last line, when a line is due; counts this one as unsaid otherwise.
+    /// Returns the number of suppressed lines if a line is due; otherwise counts this one as suppressed and returns
+    /// nil.
     package mutating func due(_ cause: Cause, at now: ContinuousClock.Instant) -> UInt64? {
         guard let last = causes[cause], last.loggedAt.duration(to: now) < Self.interval else {
             let silent = causes[cause]?.silent ?? 0

@@ -1,20 +1,20 @@
 package import ClusterModel
 
-/// A failure of the peer plane: what happened, with whom, and what to do.
+/// A failure of the peer transport.
 package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConvertible {
     /// The node's address cannot be used.
     case bind(address: PeerAddress, reason: String)
     /// A name without addresses.
     case unresolved(name: String, reason: String)
     case unreachable(address: PeerAddress, reason: String)
-    /// The peer closed the connection, or said nothing, before it had proved itself.
+    /// The peer closed the connection or stayed silent before it was authenticated.
     case handshakeFailed(address: PeerAddress, reason: String)
     /// The two nodes have no protocol version in common.
     case incompatibleVersion(address: PeerAddress, own: ProtocolVersions, peer: ProtocolVersions)
     /// Another node than the expected one answered.
     case unexpectedPeer(address: PeerAddress, expected: PeerID, found: PeerID)
     case linkBroken(peer: PeerID, reason: String)
-    /// The peer ended the stream before its end.
+    /// The peer reset the stream.
     case streamReset(service: String, peer: PeerID)
     /// This side has finished or reset the stream.
     case streamClosed(service: String, peer: PeerID)
@@ -26,9 +26,9 @@ package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConve
     case concurrentReceive(service: String)
     case stopped
 
-    /// The reason of a handshake that failed because both ends are one node.
+    /// The reason of a handshake that failed because the node dialed itself.
     package static let selfDialed = "it is this node itself"
-    /// The beginning of the reason of a handshake that got no answer.
+    /// The prefix of the reason of a handshake that timed out.
     package static let handshakeTimedOut = "no handshake within"
 
     package var isLinkLost: Bool {

@@ -225,7 +225,7 @@ package actor CacheMapShell {
     private func wakeForAnswer() {
         jobs.start {
             do {
-                try await Task.sleep(for: HaveExchange.answerLimit)
+                try await Task.sleep(for: HaveExchange.responseTimeout)
             } catch {
                 // The node stops: who waits is answered all the same.
             }

@@ -1,15 +1,15 @@
 package import ClusterModel
 
-/// What is known of the addresses that datagrams come from and go to: who is there, and whether that is proved.
+/// Tracks which node is at each datagram address, and whether the address is validated.
 ///
-/// Two questions are answered from it. *Whom to bind a packet to:* the node and boot that was heard, or that the member
-/// table names, as long as it does not look as if somebody else were there now. *How much may be sent:* to an address
-/// that has not shown that it hears this node, no more bytes than came from it, so that a packet with a made-up source
-/// makes nobody a target.
+/// A packet is bound to the node and boot ID that last sent from its destination, or that the member table names,
+/// unless another node may be there by now. An address that is not validated gets at most the bytes that came from it,
+/// so that a spoofed source cannot turn this node into an amplifier.
 package struct AddressValidator: Sendable {
-    /// A node that was silent for this long may have been replaced by another at its address.
+    /// After this much silence, another node may have taken over the address.
     static let entryTTL: Duration = .seconds(600)
-    /// Packets in a row without a sign of life after which they are no longer bound: the node may have started anew.
+    /// After this many consecutive unanswered packets, packets are no longer bound, because the node may have
+    /// restarted.
     static let unansweredMax = 8
     static let addressesMax = 4_096
 
@@ -17,7 +17,8 @@ package struct AddressValidator: Sendable {
         var receiver: DatagramCipher.Receiver
         var lastReceived: ContinuousClock.Instant
         var unanswered = 0
-        /// It sent something that only a hearer of this node can have made, or this node began to talk to it.
+        /// Whether the address sent a packet that only a receiver of this node's packets could create, or the member
+        /// table names it.
         var isValidated: Bool
         /// Bytes that may still be sent to it while it is not validated.
         var credit = 0
@@ -29,14 +30,14 @@ package struct AddressValidator: Sendable {
 
     package var count: Int { entries.count }
 
-    /// A packet of `bytes` bytes came from `address`.
+    /// Records a packet of `bytes` bytes from `address`.
     package mutating func heard(
         _ sender: DatagramCipher.Receiver, at address: PeerAddress, bytes: Int, isBound: Bool,
         now: ContinuousClock.Instant
     ) {
         guard evictExpired(for: address, now) else { return }
         var entry = entries[address] ?? Entry(receiver: sender, lastReceived: now, isValidated: false)
-        // A bound packet proves the address for its sender; anybody else there has to prove it anew.
+        // A bound packet validates the address for its sender; another node there must validate it again.
         entry.isValidated = isBound || entry.isValidated && entry.receiver.node == sender.node
         entry.receiver = sender
         entry.lastReceived = now
@@ -45,11 +46,10 @@ package struct AddressValidator: Sendable {
         entries[address] = entry
     }
 
-    /// A packet of `bytes` bytes of an earlier start of `sender`'s node came from `address`; says whether it may be
-    /// answered.
+    /// Records a packet from an earlier boot of its sender, and returns whether it may be answered.
     ///
-    /// Its sender may live there still, behind a copy of its root directory that started later; or it is a replay from a
-    /// made-up address. So it proves nothing, and takes no address from anybody.
+    /// The sender may be alive but displaced by a clone, or the packet may be a spoofed replay. So it neither validates
+    /// the address nor replaces the node recorded there.
     package mutating func recordStale(
         _ sender: DatagramCipher.Receiver, at address: PeerAddress, bytes: Int, now: ContinuousClock.Instant
     ) -> Bool {
@@ -60,7 +60,7 @@ package struct AddressValidator: Sendable {
         return entries[address] != nil
     }
 
-    /// The member table says who is at `address`.
+    /// Records the node that the member table has at `address`.
     package mutating func know(_ member: DatagramCipher.Receiver, at address: PeerAddress, now: ContinuousClock.Instant) {
         if let entry = entries[address], entry.receiver.node == member.node, entry.receiver.bootID >= member.bootID {
             return
@@ -69,18 +69,19 @@ package struct AddressValidator: Sendable {
         entries[address] = Entry(receiver: member, lastReceived: now, isValidated: true)
     }
 
-    /// What may go to an address.
+    /// The decision about a packet to an address.
     package enum Permit: Hashable, Sendable {
-        /// Nothing of that size before it has proved itself.
+        /// The packet exceeds the credit of an address that is not validated.
         case withheld
-        /// To whoever is there; the address may have been `heard` or named before.
+        /// Send it unbound.
+        ///
+        /// `isKnown` means that the address was validated earlier.
         case open(isKnown: Bool)
-        /// Bound to this node and boot.
+        /// Send it bound to this node and boot ID.
         case bound(DatagramCipher.Receiver)
     }
 
-    /// Whether a packet of `bytes` may go to `address` now, and bound to whom; takes it from the address's credit and
-    /// counts it as sent.
+    /// Decides whether and how a packet of `bytes` may be sent to `address`, and charges it to the address's credit.
     package mutating func permit(_ bytes: Int, to address: PeerAddress, now: ContinuousClock.Instant) -> Permit {
         guard let index = entries.index(forKey: address) else { return .open(isKnown: false) }
         if !entries.values[index].isValidated {

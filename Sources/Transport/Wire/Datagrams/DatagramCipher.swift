@@ -1,32 +1,35 @@
 package import ClusterKeys
 package import Sodium
 
-/// The envelope of datagrams: who may read them, who sent them, and that they are whole.
+/// Encrypts and authenticates datagrams.
 ///
 /// | offset | size | field |
 /// | --- | --- | --- |
 /// | 0 | 1 | version (high 4 bits), flags (low 4 bits; 1: bound to the receiver; 2: padded) |
-/// | 1 | 1 | key id |
-/// | 2 | 2 | cluster tag: what is not ours is dropped before any cryptography |
-/// | 4 | 24 | node id, boot id, counter, big-endian: the nonce |
-/// | 28 | n | sealed records; when padded, 0x80 and zeros behind them |
+/// | 1 | 1 | key ID |
+/// | 2 | 2 | cluster tag, by which foreign packets are dropped before any cryptography |
+/// | 4 | 24 | the nonce: node ID, boot ID and counter, big-endian |
+/// | 28 | n | encrypted records; if padded, followed by 0x80 and zeros |
 /// | 28 + n | 16 | tag |
 ///
-/// Authenticated besides: the header, the cluster's name, and, when bound, the receiver's node and boot id: such a
-/// packet opens at that node only, and not after its restart. The counter goes on when keys change, and a boot id is
-/// never taken twice, so no nonce meets a key again.
+/// The associated data is the header, the cluster name and, for a bound packet, the receiver's node ID and boot ID.
+/// Only that node can decrypt a bound packet, and only until it restarts. The counter continues across key changes and
+/// a boot ID is never reused, so no nonce repeats.
+///
+/// The version is independent of `ProtocolVersions`. Packets of an unknown version are dropped, counted and logged, so
+/// a release must keep sending the version that the previous release reads.
 package struct DatagramCipher: Sendable {
-    /// What sealing adds to a datagram.
+    /// The bytes that encryption adds to a datagram.
     package static let overhead = headerBytes + SealingKey.tagBytes
     static let headerBytes = 28
     private static let version: UInt8 = 1
     private static let boundFlag: UInt8 = 1
     private static let paddedFlag: UInt8 = 2
     private static let paddingMark: UInt8 = 0x80
-    /// Key id and tag of keys that were dropped while this node ran: told from strangers by them.
+    /// The number of expired keys that are remembered, to distinguish their packets from foreign ones.
     private static let goneMax = 8
 
-    /// Whom a packet is for.
+    /// The node that a packet is bound to.
     package struct Receiver: Hashable, Sendable {
         package let node: UInt64
         package let bootID: UInt64
@@ -49,22 +52,22 @@ package struct DatagramCipher: Sendable {
         let retiredUntil: UInt64?
     }
 
-    /// What an opened packet says of itself.
+    /// The authenticated header of a decrypted packet.
     package struct Opened: Hashable, Sendable {
         package let node: UInt64
         package let bootID: UInt64
         package let counter: UInt64
-        /// Made for this node since its start: its source address is not made up.
+        /// Whether the packet was bound to this boot of this node, which shows that its source is not spoofed.
         package let isBound: Bool
         package let key: KeyFingerprint
-        /// The key that this node seals with.
+        /// Whether it was encrypted with this node's primary key.
         package let isPrimary: Bool
-        /// The key is in its grace.
+        /// Whether its key is in its grace period.
         package let isRetired: Bool
     }
 
     package enum Result: Hashable, Sendable {
-        /// The packet's array holds the records alone now.
+        /// The packet's array now holds only the plaintext.
         case opened(Opened)
         case dropped(DatagramDrop)
     }
@@ -74,7 +77,7 @@ package struct DatagramCipher: Sendable {
     private let clusterName: [UInt8]
     private var own: Receiver
     private var counter: UInt64 = 0
-    /// Header, cluster name, receiver: filled anew for each packet, allocated once.
+    /// The associated data (header, cluster name, receiver); allocated once and refilled for each packet.
     private var associated: [UInt8]
 
     package init(keys ring: ClusterKeyRing, clusterName: String, node: UInt64, bootID: UInt64) throws {
@@ -85,7 +88,7 @@ package struct DatagramCipher: Sendable {
         try replaceKeys(ring)
     }
 
-    /// Takes another ring; what its first key is seals from now on.
+    /// Replaces the keys; the ring's first key encrypts from now on.
     package mutating func replaceKeys(_ ring: ClusterKeyRing) throws {
         let fresh = try ring.entries.map { entry in
             let tag = KeyedHash.hash(Array("cluster tag ".utf8) + clusterName, key: entry.key.secret)
@@ -100,15 +103,15 @@ package struct DatagramCipher: Sendable {
         keys = fresh
     }
 
-    /// The key that packets are sealed with.
+    /// The key that encrypts packets.
     var sealingKey: KeyFingerprint { keys[0].fingerprint }
 
-    /// Seals under a higher boot id from now on, and opens what is bound to it, no more what was bound to the one before.
+    /// Switches to a higher boot ID; packets bound to the previous one no longer decrypt.
     mutating func advanceBootID(_ bootID: UInt64) { own = Receiver(node: own.node, bootID: bootID) }
 
-    /// Seals `bytes` with the next counter.
+    /// Encrypts `bytes` with the next counter.
     ///
-    /// `receiver` binds it; `packetBytes` pads the packet to that size.
+    /// The packet is bound to `receiver` and padded to `packetBytes`.
     package mutating func seal(_ bytes: [UInt8], for receiver: Receiver?, paddedTo packetBytes: Int = 0) -> [UInt8] {
         let key = keys[0]
         let padding = max(0, packetBytes - bytes.count - Self.overhead)
@@ -138,9 +141,7 @@ package struct DatagramCipher: Sendable {
         return packet
     }
 
-    /// Says why a packet is not worth a look into it; nil when it has to be opened.
-    ///
-    /// Costs no cryptography and no copy.
+    /// Returns the reason to drop a packet without decrypting or copying it, if there is one.
     package func rejects(_ packet: UnsafeRawBufferPointer, now: UInt64) -> DatagramDrop? {
         guard packet.count >= Self.overhead else { return .truncated }
         guard packet.count <= WireLimits.datagramBytesMax + Self.overhead else { return .oversized }
@@ -156,7 +157,7 @@ package struct DatagramCipher: Sendable {
         return wasRetired ? .retiredKey : .foreign
     }
 
-    /// Opens a packet in place.
+    /// Decrypts a packet in place.
     package mutating func open(_ packet: inout [UInt8], now: UInt64) -> Result {
         if let cause = packet.withUnsafeBytes({ rejects($0, now: now) }) { return .dropped(cause) }
         let label = packet.withUnsafeBytes { Self.label($0) }

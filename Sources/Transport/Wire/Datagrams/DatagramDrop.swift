@@ -1,29 +1,29 @@
-/// Why a datagram that came in, or an answer that should go out, went no further.
+/// The reason why an incoming datagram or an outgoing reply was dropped.
 package enum DatagramDrop: String, Sendable, Hashable, CaseIterable {
     /// Longer than any that a node sends.
     case oversized
     /// Too short for an envelope.
     case truncated
-    /// Another version of the envelope, or flags that nobody sets.
+    /// An unknown version of the envelope, or unknown flags.
     case unknownVersion
-    /// From another cluster, or sealed with a key that this node has never had.
+    /// From another cluster, or encrypted with a key that this node never had.
     case foreign
-    /// Sealed with a key whose grace is over.
+    /// Encrypted with a key whose grace period has ended.
     case retiredKey
-    /// The envelope is this cluster's, but the seal does not open: damaged, forged, or bound to another receiver.
+    /// It has this cluster's tag but fails authentication: corrupt, forged, or bound to another receiver.
     case forged
     /// Seen before, or older than the window.
     case replayed
-    /// From an earlier start of its sender.
+    /// From an earlier boot of its sender.
     case staleBoot
-    /// Says that this node sent it: somebody runs a copy of this node's root directory.
+    /// It has this node's own ID, so a copy of this node's root directory is running.
     case cloned
-    /// Good, but nobody took it in time.
+    /// Valid, but the inbox was full.
     case overflow
-    /// Not sent: more than a source that has not proved its address may be answered.
+    /// A reply that exceeds the credit of an address that is not validated.
     case unvalidated
 
-    /// What an operator is told once a minute.
+    /// The text for the rate-limited warning.
     var explanation: String {
         switch self {
         case .oversized: "too long for this protocol"

@@ -3,10 +3,10 @@ internal import Logging
 internal import Sodium
 internal import UVLoop
 
-/// A node's UDP socket: seals and binds what goes out, and takes of what comes in only what is this cluster's, new, and
-/// from the newest start of its sender.
+/// A node's UDP socket.
 ///
-/// Lives on the loop's thread.
+/// It encrypts outgoing datagrams, and drops incoming ones that are foreign, replayed or from an outdated boot. It is
+/// confined to the event loop's thread.
 final class DatagramPort {
     private let own: PeerID
     private let packetLimit: Int
@@ -15,16 +15,16 @@ final class DatagramPort {
     private let inbox: AsyncStream<ReceivedDatagram>.Continuation
     private var seal: DatagramCipher
     private var replays = ReplayGuard()
-    /// Which node was heard at an address, so that datagrams can be bound to it, and what may be sent there.
+    /// The node and the send credit of each address.
     private var heard = AddressValidator()
     private var addresses = AddressCache()
     private var staleAnsweredAt: ContinuousClock.Instant?
-    /// nil before the node's start and after its end.
+    /// Nil before the node starts and after it stops.
     var socket: UDPSocket?
-    /// Takes datagrams in place of the inbox.
+    /// Receives datagrams instead of the inbox.
     var handler: PeerLinks.DatagramHandler?
 
-    /// Makes the keys; nothing is bound yet.
+    /// Derives the keys; the socket is bound later.
     init(
         configuration: PeerLinkConfiguration, inbox: AsyncStream<ReceivedDatagram>.Continuation, keys: PeerKeyTracker,
         telemetry: LinkTelemetry
@@ -41,18 +41,18 @@ final class DatagramPort {
 
     private var now: ContinuousClock.Instant { .now }
 
-    /// Seals with the first key of `ring` from now on.
+    /// Encrypts with the first key of `ring` from now on.
     func replaceKeys(_ ring: ClusterKeyRing) throws { try seal.replaceKeys(ring) }
 
-    /// Seals under a higher boot id from now on; what is bound to the one before opens no more.
+    /// Switches to a higher boot ID; packets bound to the previous one no longer decrypt.
     func advanceBootID(_ bootID: UInt64) { seal.advanceBootID(bootID) }
 
-    /// The member table says that this node and boot is at `address`.
+    /// Records that the member table has this node and boot ID at `address`.
     func know(_ peer: PeerID, bootID: UInt64, at address: PeerAddress) {
         heard.know(DatagramCipher.Receiver(node: peer.rawValue, bootID: bootID), at: address, now: now)
     }
 
-    /// Seals `bytes` and hands them to the kernel; false when it does not take them.
+    /// Encrypts and sends `bytes`; returns false if the kernel refuses them.
     ///
     /// - Throws: `WireError.datagramTooLong`, `WireError.stopped`.
     func send(_ bytes: [UInt8], to address: PeerAddress) throws -> Bool {
@@ -84,7 +84,7 @@ final class DatagramPort {
         }
     }
 
-    /// Takes a packet from the socket, or drops it and counts why.
+    /// Handles a packet from the socket, or drops it and counts the cause.
     func receive(_ incoming: IncomingDatagram) {
         let packet = incoming.bytes
         let unixSeconds = PeerLinks.unixSeconds
@@ -117,8 +117,9 @@ final class DatagramPort {
         deliver(ReceivedDatagram(bytes: bytes, source: address, sender: peer, senderBootID: opened.bootID))
     }
 
-    /// Lets the protocol tell a node that a later start of it is known, once a second: a node behind a copy of itself
-    /// hears nothing else.
+    /// Passes on at most one packet of an outdated boot per second.
+    ///
+    /// Gossip's reply is the only way in which a node that its clone has displaced learns of that.
     private func recordStale(
         _ opened: DatagramCipher.Opened, _ bytes: [UInt8], _ packetBytes: Int, at address: PeerAddress
     ) {
@@ -137,28 +138,28 @@ final class DatagramPort {
     }
 }
 
-/// A datagram that was sealed by a node with the cluster key and is no replay.
+/// An authenticated datagram that is not a replay.
 package struct ReceivedDatagram: Sendable, Hashable {
     /// The plaintext.
     package let bytes: [UInt8]
-    /// Where it came from: answers go there.
+    /// The source address, to which replies go.
     package let source: PeerAddress
-    /// The node that its nonce names.
+    /// The node ID in its nonce.
     ///
-    /// A holder of the cluster key could lie here; links prove it.
+    /// Any holder of the cluster key could forge it; only links prove identities.
     package let sender: PeerID
     package let senderBootID: UInt64
 }
 
-/// Text forms of addresses and the kernel's, so that neither is made anew for each datagram.
+/// Caches conversions between text addresses and socket addresses, which every datagram needs.
 struct AddressCache {
-    /// Addresses that are kept, each way; with more, all are forgotten, which costs time only.
+    /// The maximum number of entries per direction; a full cache is cleared.
     static let entriesMax = 8_192
 
     private var names: [KernelAddress: PeerAddress] = [:]
     private var kernelForms: [PeerAddress: KernelAddress] = [:]
 
-    /// The text form; nil when the kernel has none for it.
+    /// Returns the text form; nil if the address has none.
     mutating func name(of kernel: KernelAddress) -> PeerAddress? {
         if let known = names[kernel] { return known }
         guard let text = SocketAddress(kernel) else { return nil }
@@ -168,7 +169,7 @@ struct AddressCache {
         return name
     }
 
-    /// The kernel's form; throws when the text is no address.
+    /// Returns the socket address; throws if the text is not an address.
     mutating func kernelForm(of name: PeerAddress) throws(UVError) -> KernelAddress {
         if let known = kernelForms[name] { return known }
         let kernel = try KernelAddress(SocketAddress(name))

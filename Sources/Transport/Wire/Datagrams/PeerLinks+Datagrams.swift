@@ -3,37 +3,37 @@ internal import Glibc
 internal import Logging
 internal import UVLoop
 
-/// What the membership protocol uses: datagrams, a timer, and what it says of members.
+/// The interface for the membership protocol: datagrams, a timer, and updates about members.
 extension PeerLinks {
-    /// Takes datagrams on the loop's thread, without a queue in between.
+    /// Receives datagrams directly on the event loop's thread.
     package typealias DatagramHandler = @Sendable (ReceivedDatagram) -> Void
 
-    /// Longest plaintext of a datagram that fits a packet of `packetBytes`.
+    /// Returns the maximum plaintext size for a packet of `packetBytes`.
     package static func datagramBytes(inPacketOf packetBytes: Int) -> Int { packetBytes - DatagramCipher.overhead }
 
-    /// Gives datagrams to `handler` from now on instead of to `datagrams`; what waits there comes first.
+    /// Delivers further datagrams to `handler` instead of `datagrams`.
     package func setDatagramHandler(_ handler: DatagramHandler?) { datagramPort.handler = handler }
 
-    /// Seals `bytes` and hands them to the kernel.
+    /// Encrypts and sends `bytes`, best effort.
     ///
-    /// They may get lost, as UDP may. What goes to an address that has not proved itself is bounded by what came from
-    /// there, and first words to an address are padded, so that an answer of any size is no amplification.
+    /// An address that is not validated gets at most the bytes that came from it. The first packets to an address are
+    /// padded, so that no reply is an amplification.
     ///
-    /// - Returns: whether the kernel took them.
+    /// - Returns: whether the kernel accepted the packet.
     /// - Throws: `WireError.datagramTooLong`, `WireError.stopped`.
     @discardableResult
     package func sendDatagram(_ bytes: [UInt8], to address: PeerAddress) throws -> Bool {
         try datagramPort.send(bytes, to: address)
     }
 
-    /// Sets what `wake(after:)` calls, on the loop's thread.
+    /// Sets the function that `wake(after:)` calls on the event loop's thread.
     package func setWakeHandler(_ handler: @escaping @Sendable () -> Void) throws {
         wakeTimer = try LoopTimer(loop: loop, fire: handler)
     }
 
-    /// Calls the wake handler after `delay`, instead of what was asked for before.
+    /// Calls the wake handler after `delay`, replacing an earlier request.
     ///
-    /// The loop counts milliseconds: one more is waited, so that it never comes early.
+    /// The loop counts whole milliseconds, so one is added to avoid firing early.
     package func wake(after delay: Duration) {
         do {
             try wakeTimer?.start(after: delay + .milliseconds(1))
@@ -42,10 +42,9 @@ extension PeerLinks {
         }
     }
 
-    /// Goes on under a higher boot id, as if this node had been restarted.
+    /// Switches to a higher boot ID, as after a restart; a lower or equal one is ignored.
     ///
-    /// Links of the earlier one are ended: to those who hold the other end they belong to a node that is gone. What is
-    /// no higher than the boot id of now changes nothing.
+    /// All links are closed, because peers consider them links to a process that is gone.
     package func advanceBootID(_ bootID: UInt64) {
         guard bootID > configuration.bootID, !stopped else { return }
         configuration.bootID = bootID
@@ -53,9 +52,8 @@ extension PeerLinks {
         for link in table.all { close(link, "this node switched to a new boot ID") }
     }
 
-    /// The member table says that this node and boot is at `address`: packets there are bound to it.
-    ///
-    /// Links to an earlier boot of it are ended.
+    /// Binds packets for `address` to this node and boot ID from the member table, and closes links to its earlier
+    /// boots.
     package func know(_ peer: PeerID, bootID: UInt64, at address: PeerAddress) {
         datagramPort.know(peer, bootID: bootID, at: address)
         for link in table.learn(bootID: bootID, of: peer) {
@@ -63,8 +61,7 @@ extension PeerLinks {
         }
     }
 
-    /// Ends the links to a peer that is dead, and the tries to reach it, instead of waiting for their silence to be long
-    /// enough: whoever waits for an answer on them can go on.
+    /// Closes the links and dials to a dead peer at once, so that their callers need not wait for a timeout.
     package func giveUp(_ peer: PeerID, at address: PeerAddress) {
         for link in table.all {
             if link.peer == peer {
@@ -75,6 +72,6 @@ extension PeerLinks {
         }
     }
 
-    /// Wall clock, for the grace of retired keys.
+    /// The wall clock, for the grace periods of retired keys.
     package static var unixSeconds: UInt64 { UInt64(max(0, time(nil))) }
 }

@@ -1,11 +1,12 @@
-/// Replay windows per node; a node's newer boot replaces the older one at once.
+/// Keeps one replay window per node; a newer boot ID replaces the window at once.
 ///
-/// Memory is bounded: `sendersMax` windows of 160 bytes. When they are all taken, the longest silent eighth goes.
+/// Memory is bounded by `sendersMax` windows of 160 bytes. When all are in use, the least recently active eighth is
+/// evicted.
 package struct ReplayGuard: Sendable {
     package enum Verdict: Sendable {
         case fresh
         case replayed
-        /// From an earlier start of the sender than one that was heard already.
+        /// The packet is from an earlier boot than one already seen.
         case staleBoot
     }
 
@@ -23,7 +24,9 @@ package struct ReplayGuard: Sendable {
 
     package var sendersCount: Int { senders.count }
 
-    /// Whether this is the first packet with these numbers; call it for authenticated packets only.
+    /// Checks and records a packet's counter.
+    ///
+    /// Call it only for authenticated packets.
     package mutating func admit(node: UInt64, bootID: UInt64, counter: UInt64) -> Verdict {
         clock += 1
         if senders[node] == nil {
@@ -33,7 +36,7 @@ package struct ReplayGuard: Sendable {
         return admitKnown(clock, bootID, counter, &senders[node])
     }
 
-    /// In place: a copy of the window per packet would cost more than the look-up.
+    /// Works in place, because copying the window for each packet would cost more than the lookup.
     private func admitKnown(_ clock: UInt64, _ bootID: UInt64, _ counter: UInt64, _ sender: inout Sender?) -> Verdict {
         guard let boot = sender?.bootID, bootID >= boot else { return .staleBoot }
         if bootID > boot { sender = Sender(bootID: bootID, window: ReplayWindow(), lastReceived: clock) }
@@ -48,18 +51,18 @@ package struct ReplayGuard: Sendable {
     }
 }
 
-/// Which of a sender's newest 1,024 counters were seen (RFC 6479's idea, one word at a time).
+/// Tracks which of a sender's newest 1,024 counters were seen (as in RFC 6479).
 struct ReplayWindow: Sendable {
-    /// Counters that may arrive out of order.
+    /// The number of counters that may arrive out of order.
     static let width: UInt64 = 1_024
-    /// One more than the width needs: the newest word is rarely full.
+    /// One word more than the width needs, because the newest word is rarely full.
     private static let words = Int(width / 64) + 1
 
     private var bits = [UInt64](repeating: 0, count: words)
     private var newest: UInt64 = 0
     private var isEmpty = true
 
-    /// Whether `counter` is new; remembers it.
+    /// Records `counter` and returns whether it was new.
     mutating func admit(_ counter: UInt64) -> Bool {
         if isEmpty || counter > newest {
             advance(to: counter)

@@ -18,18 +18,20 @@ package struct DNSName: Hashable, Sendable {
     fileprivate var encoded: [UInt8] { labels.flatMap { [UInt8($0.count)] + $0 } + [0] }
 }
 
-/// What is used of a DNS message by service discovery: PTR, SRV, TXT and addresses (RFC 1035, RFC 2782, RFC 3596).
+/// The subset of a DNS message that service discovery uses: PTR, SRV, TXT and addresses (RFC 1035, RFC 2782, RFC 3596).
 package struct DNSMessage: Hashable, Sendable {
-    /// Longest message of multicast DNS (RFC 6762, section 17).
+    /// The maximum size of a multicast DNS message (RFC 6762, section 17).
     package static let bytesMax = 9_000
-    /// Questions and records that are looked at; a message with more is no seed's.
+    /// A message with more questions and records is refused; no PeerBuild node sends one.
     static let entriesMax = 128
 
     enum Kind: UInt16 {
         case a = 1, ptr = 12, txt = 16, aaaa = 28, srv = 33
     }
 
-    /// Internet; the top bit means "flush what you knew" in records.
+    /// The class IN.
+    ///
+    /// In records, the top bit of the class is the cache-flush bit.
     private static let internetClass: UInt16 = 1
     private static let flushBit: UInt16 = 0x8000
 
@@ -44,23 +46,23 @@ package struct DNSMessage: Hashable, Sendable {
             case service(target: DNSName, port: UInt16)
             /// 4 or 16 bytes.
             case address([UInt8])
-            /// Character strings, whole.
+            /// The raw character strings.
             case text([UInt8])
-            /// Of a kind or class that nobody here asks for.
+            /// A type or class that discovery does not use.
             case other
         }
 
         package var name: DNSName
-        /// In seconds; 0 takes the record back.
+        /// The TTL in seconds; 0 withdraws the record.
         package var lifetime: UInt32
         package var content: Content
-        /// Whether it stands for all records of its name and kind.
+        /// The cache-flush bit: the record replaces all others of its name and type.
         package var isUnique = false
     }
 
     package var isResponse: Bool
     package var questions: [Question] = []
-    /// Of all three sections.
+    /// The records of all three sections.
     package var records: [Record] = []
 
     package init(isResponse: Bool) { self.isResponse = isResponse }
@@ -69,7 +71,7 @@ package struct DNSMessage: Hashable, Sendable {
 
     package init(decoding bytes: [UInt8]) throws(CodecError) {
         guard bytes.count <= Self.bytesMax else { throw .outOfRange(field: "message") }
-        // Skips the message's id.
+        // Skip the message ID.
         var reader = ByteReader(bytes, from: 2)
         isResponse = try reader.read(UInt16.self) & 0x8000 != 0
         let questionCount = Int(try reader.read(UInt16.self))
@@ -124,7 +126,7 @@ package struct DNSMessage: Hashable, Sendable {
         case .aaaa: content = .address(try reader.read(count: 16))
         case .ptr: content = .pointer(try Self.name(&reader, in: message))
         case .srv:
-            // Skips priority and weight.
+            // Skip the priority and the weight.
             _ = try reader.read(UInt32.self)
             let port: UInt16 = try reader.read()
             content = .service(target: try Self.name(&reader, in: message), port: port)
@@ -139,7 +141,7 @@ package struct DNSMessage: Hashable, Sendable {
 
     // MARK: Encoding
 
-    /// The message; names are written in full, as ours are few and short.
+    /// Encodes the message without name compression; its names are few and short.
     package func encoded() -> [UInt8] {
         var writer = ByteWriter()
         // A multicast DNS response is authoritative.

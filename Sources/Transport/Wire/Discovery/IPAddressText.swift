@@ -1,6 +1,6 @@
-/// IP addresses as bytes of a DNS record and as text.
+/// Converts IP addresses between the bytes of a DNS record and text.
 enum IPAddressText {
-    /// 4 or 16 bytes in text form; nil for other sizes and for addresses that no node is reached at by all.
+    /// Formats 4 or 16 bytes; nil for other sizes and for addresses that cannot be a node's.
     static func text(of bytes: [UInt8]) -> String? {
         switch bytes.count {
         case 4:
@@ -17,7 +17,7 @@ enum IPAddressText {
         }
     }
 
-    /// 4 or 16 bytes of an address in text form; nil when it is none.
+    /// Parses an address into 4 or 16 bytes; nil if it is invalid.
     static func bytes(of text: String) -> [UInt8]? {
         if text.utf8.contains(UInt8(ascii: ":")) { return bytes(ofIPv6: text) }
         let parts = text.split(separator: ".", omittingEmptySubsequences: false)

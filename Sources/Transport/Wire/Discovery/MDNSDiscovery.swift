@@ -2,9 +2,9 @@ package import ClusterModel
 package import Logging
 internal import UVLoop
 
-/// Finds nodes on this node's links: the shell of `LinkBeacon`, with a socket for IPv4 and one for IPv6.
+/// Discovers nodes on the local networks: the shell of `MDNSResponder`, with one socket each for IPv4 and IPv6.
 ///
-/// It lives on the peer links' loop thread.
+/// It runs on the event loop of the peer links.
 package actor MDNSDiscovery {
     private static let groups = [
         SocketAddress(host: "224.0.0.251", port: MDNSResponder.port),
@@ -29,12 +29,13 @@ package actor MDNSDiscovery {
         origin = .now
     }
 
-    /// Messages of the links that are no DNS.
+    /// The number of malformed messages received.
     package var malformed: UInt64 { beacon.malformed }
 
-    /// Begins to announce and to ask; `found` is told all that is known with each change, on the loop's thread.
+    /// Starts announcing and querying.
     ///
-    /// A machine without multicast is no reason not to run: it is logged, and nothing is found.
+    /// On each change, `found` receives all known addresses on the event loop's thread. Missing multicast support is
+    /// only logged.
     package func start(_ found: @escaping @Sendable ([PeerAddress]) -> Void) {
         self.found = found
         do {
@@ -50,7 +51,7 @@ package actor MDNSDiscovery {
         handle(.start)
     }
 
-    /// Takes back what was announced and closes the sockets.
+    /// Withdraws the announcement and closes the sockets.
     package func stop() {
         guard timer != nil else { return }
         handle(.stop)
@@ -94,7 +95,7 @@ package actor MDNSDiscovery {
         }
     }
 
-    /// On every link that there is now: interfaces come and go.
+    /// Sends on all current interfaces, which can change at any time.
     private func send(_ bytes: [UInt8]) {
         var names: Set<String> = []
         for interface in NetworkInterface.all {

@@ -1,45 +1,46 @@
 package import ClusterModel
 
-/// One node's part in finding others on its link: multicast DNS with service discovery (RFC 6762, RFC 6763), as a state
-/// machine.
+/// The state machine for discovering nodes by multicast DNS and DNS-SD (RFC 6762, RFC 6763).
 ///
-/// It answers for the service `_peerbuild._udp.local` with an instance that is named after the node's id, so that names are
-/// unique without probing for them, and asks for the others' ever more seldom. What it finds is a hint like any seed: who
-/// lacks the cluster's key is not heard. Give each event with the present time and carry out the effects in order.
+/// It answers for the service `_peerbuild._udp.local`. Its instance is named after the node's ID, so the name is unique
+/// without probing. It queries for other instances with exponential backoff. A discovered address is only a seed:
+/// joining still needs the cluster key. Pass each event with the current time and perform the effects in order.
 package struct MDNSResponder: Sendable {
     package enum Event: Sendable {
         case start
-        /// A datagram of the group, and the port that it came from.
+        /// A datagram to the multicast group, and its source port.
         case datagram([UInt8], port: UInt16)
         case timer
-        /// Takes back what was announced.
+        /// Withdraws the announcement.
         case stop
     }
 
     package enum Effect: Hashable, Sendable {
-        /// To the group, from its port, on all links.
+        /// Send to the multicast group, from its port, on all interfaces.
         case send([UInt8])
         /// Deliver `.timer` at this instant. Replaces the former wake.
         case wake(at: MonotonicInstant)
-        /// All that is known now.
+        /// All currently known addresses.
         case found([PeerAddress])
     }
 
     package static let service = DNSName(["_peerbuild", "_udp", "local"])
     /// RFC 6762, section 3.
     package static let port: UInt16 = 5_353
-    /// Lifetime of records, in seconds, as section 10 recommends for those that name a host.
+    /// The TTL of records in seconds, as section 10 recommends for those that name a host.
     static let lifetime: UInt32 = 120
-    /// Nodes of a link that are kept; more are ignored until some are gone.
+    /// The maximum number of tracked nodes; further ones are ignored.
     package static let foundMax = 32
-    /// Addresses of one node.
+    /// The maximum number of addresses per node.
     private static let addressesMax = 4
     private static let queryIntervalMin = Duration.seconds(1)
-    /// Section 5.2 allows an hour; a node that starts announces itself, so that this is for lost packets only.
+    /// Section 5.2 allows an hour.
+    ///
+    /// A starting node announces itself, so queries only make up for lost packets.
     private static let queryIntervalMax = Duration.seconds(60)
-    /// Announced twice, a second apart (section 8.3).
+    /// A node announces itself twice, a second apart (section 8.3).
     private static let announcements = 2
-    /// Answers to a question of many wait so long, by chance, so that they do not meet (section 6).
+    /// The random delay of a response in milliseconds, which avoids collisions (section 6).
     private static let answerDelay = 20...120
 
     private struct Found: Sendable {
@@ -59,10 +60,10 @@ package struct MDNSResponder: Sendable {
     private var answerAt: MonotonicInstant?
     private var hasStopped = false
     private var effects: [Effect] = []
-    /// Messages that are no DNS.
+    /// The number of malformed messages received.
     package private(set) var malformed: UInt64 = 0
 
-    /// `addresses` are what peers reach this node at; IP addresses in text form, of one port.
+    /// `addresses` are the node's advertised IP addresses, all with the same port.
     package init(id: PeerID, addresses: [PeerAddress], random: SplitMix64) {
         let name = "\(id)"
         instance = DNSName(labels: [Array(name.utf8)] + Self.service.labels)
@@ -121,7 +122,7 @@ package struct MDNSResponder: Sendable {
     private func query() -> DNSMessage {
         var message = DNSMessage(isResponse: false)
         message.questions = [DNSMessage.Question(name: Self.service, kind: DNSMessage.Kind.ptr.rawValue)]
-        // Who is known already need not answer (section 7.1).
+        // Known-answer suppression (section 7.1).
         for name in found.keys.sorted(by: { $0.labels[0].lexicographicallyPrecedes($1.labels[0]) }) {
             message.records.append(pointer(to: name, lifetime: Self.lifetime))
         }
@@ -157,7 +158,7 @@ package struct MDNSResponder: Sendable {
             return
         }
         if message.isResponse {
-            // Of another port it is no multicast DNS (section 6).
+            // A response from another port is not multicast DNS (section 6).
             if port == Self.port { learn(message.records, at: now) }
         } else if needsResponse(message), answerAt == nil {
             answerAt = now + randomDelay()
@@ -175,7 +176,9 @@ package struct MDNSResponder: Sendable {
         return isAsked && !isKnown
     }
 
-    /// Takes instances of the service with their addresses; both have to be in one message, as all nodes send them.
+    /// Records the service's instances.
+    ///
+    /// An instance and its addresses must be in one message, as all nodes send them.
     private mutating func learn(_ records: [DNSMessage.Record], at now: MonotonicInstant) {
         var hosts: [DNSName: [[UInt8]]] = [:]
         for record in records {

@@ -2,15 +2,16 @@ package import ClusterModel
 internal import UVLoop
 
 extension PeerAddress {
-    /// Where to ask the kernel for the way out: addresses of no host (RFC 5737, RFC 3849); nothing is sent there.
+    /// Documentation addresses (RFC 5737, RFC 3849) for querying the default routes; nothing is sent to them.
     private static let routeTargets = [
         SocketAddress(host: "192.0.2.1", port: 9), SocketAddress(host: "2001:db8::1", port: 9),
     ]
 
-    /// What peers can reach a socket at that is bound to `bound`, the best first; none when there is no such address.
+    /// Returns the addresses at which peers can reach a socket bound to `bound`, best first.
     ///
-    /// For a socket on all addresses: those of the routes to `seeds`, then those of the default routes, then those of the
-    /// interfaces; one IPv4 and, for an IPv6 socket, one IPv6 address.
+    /// For a wildcard address, the candidates are the source addresses of the routes to `seeds`, then those of the
+    /// default routes, then those of the interfaces. The result has one IPv4 address and, for an IPv6 socket, one IPv6
+    /// address.
     package static func reachable(at bound: PeerAddress, seeds: [PeerAddress]) -> [PeerAddress] {
         guard SocketAddress(bound).isWildcard else { return [bound] }
         let isDual = bound.host == "::"

@@ -1,21 +1,23 @@
 package import ClusterModel
 internal import UVLoop
 
-/// One way to other nodes as an operator wrote it.
+/// A seed as given to `--join`.
 package enum SeedName: Hashable, Sendable, CustomStringConvertible {
     /// `HOST:PORT`, whose host is an address or a DNS name.
     case endpoint(PeerAddress)
-    /// A DNS name without a port: its SRV records are looked up, and its own addresses when it has none.
+    /// A DNS name without a port.
+    ///
+    /// Its SRV records are used, or its own addresses if it has none.
     case service(String)
 
-    /// What SRV records of a bare name are called (RFC 2782).
+    /// The prefix of the SRV name for a bare name (RFC 2782).
     package static let servicePrefix = "_peerbuild._udp."
     /// The port of a bare name without SRV records.
     package static let defaultPort: UInt16 = 7_946
     /// RFC 1035, 2.3.4.
     private static let nameBytesMax = 253
 
-    /// Parses a seed; nil when it is neither.
+    /// Parses a seed; nil if it is neither form.
     package init?(_ text: String) {
         if let address = PeerAddress(text), address.port > 0 {
             self = .endpoint(address)
@@ -42,14 +44,14 @@ package enum SeedName: Hashable, Sendable, CustomStringConvertible {
 }
 
 extension PeerLinks {
-    /// All addresses that a seed means now, best first; names are asked of the resolver each time.
+    /// Resolves a seed to its current addresses, best first, without caching.
     package nonisolated func resolve(_ seed: SeedName) async throws -> [PeerAddress] {
         try await seed.addresses(from: loop)
     }
 }
 
 extension SeedName {
-    /// What the system's resolver says of the name, asked by way of `loop`.
+    /// Resolves the name with the system's resolver on `loop`.
     fileprivate func addresses(from loop: LoopThread) async throws -> [PeerAddress] {
         switch self {
         case .endpoint(let address): return try await Self.addresses(of: address, from: loop)

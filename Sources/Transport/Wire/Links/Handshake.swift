@@ -15,25 +15,25 @@ internal import Sodium
 /// ephemeral X25519 key. Sealing keys derive from the cluster key, the shared secret and the transcript hash; signatures
 /// cover that hash and the signer's role. All messages have fixed lengths, so a stranger cannot cause an allocation.
 package struct Handshake {
-    /// What a finished handshake gives.
+    /// The result of a completed handshake.
     struct Result {
         let peerPublicKey: [UInt8]
         let peerBootID: UInt64
         let peerVersions: ProtocolVersions
         /// The key of the ring that both sides used.
         let key: KeyFingerprint
-        /// Which of the ring's keys both have.
+        /// The ID of that key.
         let clusterKeyID: UInt8
         var sealing: RecordCipher
         var opening: RecordCipher
     }
 
     enum Failure: Error, Equatable, CustomStringConvertible {
-        /// Another cluster key or name, or no PeerBuild node at all.
+        /// The peer has another cluster key or name, or is not a PeerBuild node.
         case wrongKey
         /// A PeerBuild node with another handshake format.
         case otherVersion
-        /// The peer can do none of this node's ciphers, or chose one that it was not offered.
+        /// The peer supports none of this node's ciphers, or chose one that was not offered.
         case noCipher
         /// The peer has the key but did not prove its identity.
         case unauthenticated
@@ -97,7 +97,7 @@ package struct Handshake {
         expecting = role == .dialer ? .reply : .hello
     }
 
-    /// Bytes of the message that must come next; 0 when none.
+    /// The size of the next expected message; 0 if there is none.
     var bytesWanted: Int {
         switch expecting {
         case .hello: Self.helloBytes
@@ -116,7 +116,9 @@ package struct Handshake {
         return message
     }
 
-    /// Takes a message of `bytesWanted` bytes: what to answer, and the result when that was the last.
+    /// Handles a message of `bytesWanted` bytes.
+    ///
+    /// Returns the reply, and the result if the handshake is complete.
     mutating func receive(_ message: [UInt8]) throws -> (answer: [UInt8], result: Result?) {
         switch expecting {
         case .hello: return (try reply(to: message), nil)
@@ -171,7 +173,7 @@ package struct Handshake {
         return (answer, try finish(peer))
     }
 
-    /// Says who this node is, sealed and signed, and adds it to the transcript.
+    /// Returns this node's signed and encrypted identity, and adds it to the transcript.
     private mutating func proof() throws -> [UInt8] {
         var message = identity.publicKey + bootID.bigEndianBytes
         message += identity.sign(statement(of: role, publicKeyAndBoot: message))
@@ -207,7 +209,7 @@ package struct Handshake {
 
     // MARK: Keys
 
-    /// Each key of a handshake seals one message, so its nonce may be fixed.
+    /// Each handshake key encrypts only one message, so a fixed nonce is safe.
     private static let zeroNonce = [UInt8](repeating: 0, count: SealingKey.nonceBytes)
 
     private func handshakeKey(of sender: Role) throws -> SealingKey { SealingKey(try derive("handshake", sender)) }
@@ -216,7 +218,7 @@ package struct Handshake {
         try RecordKey(try derive("traffic", sender), algorithm: algorithm)
     }
 
-    /// Secret for `purpose` and the direction from `sender`, from the cluster key, the exchange and what was said.
+    /// Derives the secret for `purpose` and one direction from the cluster key, the shared secret and the transcript.
     private func derive(_ purpose: String, _ sender: Role) throws -> SecretBytes {
         guard let shared else { preconditionFailure("keys before the exchange") }
         let mixed = try KeyedHash.derive(
@@ -236,6 +238,6 @@ package struct Handshake {
 }
 
 extension RecordAlgorithm {
-    /// Its place among the ciphers that a dialer offers.
+    /// Its bit in the dialer's cipher offer.
     fileprivate var bit: UInt8 { 1 << (rawValue - 1) }
 }

@@ -1,8 +1,8 @@
 internal import UVLoop
 
-/// Bytes of the socket that are not taken yet, in one block.
+/// Buffers a socket's unprocessed bytes in one block.
 ///
-/// Holds no block while there are none, so that quiet links cost no memory.
+/// It holds no block while empty, so idle links cost no memory.
 struct InboundBytes {
     private let pool: BlockPool
     private var block: ByteBlock?
@@ -12,17 +12,17 @@ struct InboundBytes {
     init(pool: BlockPool) { self.pool = pool }
 
     var count: Int { end - start }
-    /// Nothing can be read before something is taken.
+    /// Whether bytes must be consumed before the next read.
     var isFull: Bool { block.map { end == $0.capacity && start == 0 } ?? false }
 
-    /// Memory for the next read; there is some unless `isFull`.
+    /// Returns memory for the next read, which is not empty unless `isFull`.
     mutating func room() -> ReadBuffer {
         guard let block else {
             let fresh = pool.take()
             block = fresh
             return ReadBuffer(fresh, from: 0)
         }
-        // Nothing is moved for a little room: the rest of a long record may need all of it, and moving costs a copy.
+        // Compact only when little room is left: that costs a copy, but a long record may need the whole block.
         if start > 0, block.capacity - end < block.capacity / 4 {
             block.start.update(from: block.start + start, count: count)
             end -= start
@@ -31,13 +31,13 @@ struct InboundBytes {
         return ReadBuffer(block, from: end)
     }
 
-    /// The last `room` was filled with so many bytes.
+    /// Records that `count` bytes were read into the last `room`.
     mutating func filled(_ count: Int) {
         end += count
         dropIfEmpty()
     }
 
-    /// Copies and takes `count` bytes, which must be there.
+    /// Removes and returns `count` bytes, which must be available.
     mutating func take(_ count: Int) -> [UInt8] {
         guard let block else { return [] }
         let bytes = [UInt8](block.bytes(start..<start + count))
@@ -46,10 +46,11 @@ struct InboundBytes {
         return bytes
     }
 
-    /// Places of the texts of the whole records at the front, and their bytes in all; at most `bytesMax` unless the
-    /// first is longer.
+    /// Returns the plaintext ranges of the complete records at the front, and their total size.
     ///
-    /// - Throws: `LinkFault` when a record announces a length that no record has.
+    /// The size is at most `bytesMax`, unless the first record is longer.
+    ///
+    /// - Throws: `LinkProtocolError` if a record announces an invalid length.
     func records(bytesMax: Int) throws(LinkProtocolError) -> (texts: [Range<Int>], bytes: Int) {
         guard let block else { return ([], 0) }
         var texts: [Range<Int>] = []
@@ -69,7 +70,7 @@ struct InboundBytes {
         return (texts, position - start)
     }
 
-    /// Takes the block with its first `bytes` bytes; what follows is kept in another.
+    /// Detaches the block with its first `bytes` bytes; the remainder moves to another block.
     mutating func detach(_ bytes: Int) -> (block: ByteBlock, end: Int)? {
         guard let taken = block else { return nil }
         let boundary = start + bytes
@@ -95,9 +96,9 @@ struct InboundBytes {
     }
 }
 
-/// Blocks of one size that are used again, so that bulk does not fault in fresh memory all the time.
+/// A pool of equal-sized blocks, which spares bulk transfers constant page faults.
 ///
-/// Lives on the loop's thread.
+/// It is confined to the event loop's thread.
 package final class BlockPool {
     private let blockBytes: Int
     private let keptMax: Int

@@ -3,37 +3,37 @@ internal import Logging
 internal import Sodium
 internal import UVLoop
 
-/// One TCP connection to a peer with its protocol state and what waits for it.
+/// One TCP connection to a peer, with its protocol state and its waiters.
 ///
-/// Lives on the loop's thread.
+/// It is confined to the event loop's thread.
 final class Link {
-    /// Names the link within the node.
+    /// Identifies the link within the node.
     let number: UInt64
     let isDialer: Bool
-    /// What was dialed, or where the connection came from.
+    /// The dialed address, or the source of an accepted connection.
     let address: PeerAddress
     let started: ContinuousClock.Instant
     var connection: TCPConnection?
     var machine: LinkMachine
-    /// Set once the handshake is over.
+    /// Set when the handshake completes.
     private(set) var peer: PeerID?
     private(set) var bootID: UInt64 = 0
     private(set) var protocolVersion: UInt8 = 0
     var lastReceived: ContinuousClock.Instant
     var isPingPending = false
-    /// The connection is up; the handshake may not be over.
+    /// Whether TCP is connected; the handshake may still be running.
     var isConnected = false
-    /// Whether the socket is read; not while there is no room.
+    /// Whether the socket is being read; false while the inbound buffer is full.
     var isReading = false
-    /// Since when there are no streams; nil while there are some.
+    /// The time at which the last stream ended; nil while there are streams.
     var idleSince: ContinuousClock.Instant?
-    /// Either side has said that it opens no more streams.
+    /// Whether either side has sent a go-away frame.
     var isLeaving = false
-    /// Why the link is over.
+    /// The error that closed the link.
     var failure: WireError?
-    /// Streams of the link by their number on it.
+    /// The handles of its streams, by stream ID.
     var handles: [UInt32: UInt64] = [:]
-    /// Tasks that wait until the link is established or over.
+    /// Tasks that wait until the link is established or closed.
     var dialWaiters: [CheckedContinuation<Void, Never>] = []
 
     init(
@@ -49,7 +49,7 @@ final class Link {
         lastReceived = now
     }
 
-    /// The handshake is over.
+    /// Records the result of the handshake.
     func establish(peer: PeerID, bootID: UInt64, protocolVersion: UInt8, at now: ContinuousClock.Instant) {
         self.peer = peer
         self.bootID = bootID
@@ -66,7 +66,7 @@ final class Link {
         for waiter in woken { waiter.resume() }
     }
 
-    /// What the link is and has moved; nil before its handshake is over.
+    /// Returns the link's state and traffic; nil before the handshake completes.
     func report(at now: ContinuousClock.Instant) -> LinkReport? {
         guard let peer, let algorithm = machine.algorithm else { return nil }
         return LinkReport(
@@ -75,25 +75,25 @@ final class Link {
             received: machine.received)
     }
 
-    /// Which of two links between one pair of nodes both nodes keep: that which the smaller id dialed.
+    /// Whether this link is kept if two exist between the same nodes: both keep the one that the smaller ID dialed.
     func isPreferred(own: PeerID) -> Bool {
         guard let peer else { return false }
         return isDialer == (own < peer)
     }
 }
 
-/// A link's bytes: from its socket through the cipher to streams, and back.
+/// Moves a link's bytes between its socket, the cipher and the streams.
 ///
-/// Everything here runs inside the actor that owns the link; callbacks find the link again by its number.
+/// All of it runs on the actor that owns the link; callbacks find the link again by its number.
 extension Link {
-    /// Reads until there is no room, and hands on what follows.
+    /// Reads and processes bytes until the inbound buffer is full.
     func startReading(in links: isolated PeerLinks) {
         connection?.preferLatency(unsentBytesMax: Int32(WireLimits.unsentBytesMax))
         isReading = true
         let number = number
         do {
             try connection?.startReading(into: { [weak links] in
-                // A link that is over has no connection that reads; what is lent then is never filled.
+                // A closed link does not read, so the fallback buffer is never filled.
                 links?.assumeIsolated { $0.room(of: number) } ?? ReadBuffer(ByteBlock(capacity: 1), from: 0)
             }) { [weak links] event in
                 links?.assumeIsolated { $0.table[number]?.read(event, in: $0) }
@@ -116,7 +116,7 @@ extension Link {
         }
     }
 
-    /// Takes all steps that are possible with what was read.
+    /// Processes all buffered input.
     private func advance(in links: isolated PeerLinks) {
         do {
             steps: while failure == nil {
@@ -145,12 +145,12 @@ extension Link {
         advance(in: links)
     }
 
-    /// Hands events on until one of them ends the link.
+    /// Forwards events until one of them closes the link.
     func handle(_ events: [LinkMachine.Event], in links: isolated PeerLinks) {
         for event in events where failure == nil { links.handle(event, on: self) }
     }
 
-    /// Reads only while there is room: the kernel's buffers fill, and the peer has to wait.
+    /// Pauses reading while the inbound buffer is full, so that TCP flow control slows the peer.
     private func applyBackpressure(in links: isolated PeerLinks) {
         guard failure == nil, isReading == machine.isInboundFull else { return }
         if isReading {
@@ -161,7 +161,7 @@ extension Link {
         }
     }
 
-    /// Hands a batch to another thread if that is worth it; false when it is not, and nothing happens.
+    /// Passes a batch to another thread and returns true, unless the batch is too small for that to pay off.
     private func offload(
         _ batch: RecordBatch, in links: isolated PeerLinks, _ work: @escaping @Sendable (RecordBatch) -> Void,
         then done: @escaping @Sendable (Link, isolated PeerLinks) -> Void
@@ -181,7 +181,7 @@ extension Link {
         return true
     }
 
-    /// Seals and writes what is due, as long as the kernel takes it.
+    /// Encrypts and writes pending frames for as long as the kernel accepts them.
     func pump(in links: isolated PeerLinks) {
         guard failure == nil else { return }
         do {
@@ -209,7 +209,7 @@ extension Link {
         try write(batch, in: links)
     }
 
-    /// A batch is back; the next one, if it is large, is sealed while this one is written.
+    /// Writes an encrypted batch; a large next batch is encrypted on another thread meanwhile.
     private func sealed(_ batch: RecordBatch, in links: isolated PeerLinks) {
         do {
             try machine.sealed(batch)

@@ -2,16 +2,16 @@ internal import ClusterModel
 internal import Logging
 internal import UVLoop
 
-/// Ends links whose handshake or silence lasts too long, and those that nobody uses.
+/// Pings silent links, and closes links that are idle or whose handshake or ping times out.
 ///
-/// It looks at links only while there are any, so that an idle node does not wake up for nothing. Lives on the loop's
+/// Its timer runs only while there are links, so an idle node does not wake up. It is confined to the event loop's
 /// thread.
 final class LinkKeepalive {
     /// Fires `tick`.
     var timer: LoopTimer?
     private var isTicking = false
 
-    /// Begins to look at links, unless it does.
+    /// Starts the timer unless it is running.
     func start(in links: isolated PeerLinks) { tick(after: links.configuration.times.tick, in: links) }
 
     private func tick(after delay: Duration, in links: isolated PeerLinks) {
@@ -24,7 +24,7 @@ final class LinkKeepalive {
         }
     }
 
-    /// Looks at all links, and again when the first of them may have something due.
+    /// Checks all links and schedules the next check.
     func tick(in links: isolated PeerLinks) {
         let now = links.now
         let times = links.configuration.times
@@ -51,11 +51,11 @@ final class LinkKeepalive {
         if !links.table.isEmpty { tick(after: untilNextTick(in: links), in: links) }
     }
 
-    /// Until something may be due at a link: silence is noticed in time, and quiet links wake nobody for nothing.
+    /// Returns the time until the earliest deadline of any link.
     private func untilNextTick(in links: isolated PeerLinks) -> Duration {
         let now = links.now
         let times = links.configuration.times
-        // What a link's state can change to in between waits for the next ping's turn at the longest.
+        // A deadline that arises in the meantime is noticed within one ping interval.
         var wait = times.ping
         for link in links.table.all {
             guard link.peer != nil else {
@@ -80,7 +80,7 @@ final class LinkKeepalive {
             link.machine.streams.goAway()
             link.pump(in: links)
         } else {
-            // Asked already; the peer has no streams to keep it for.
+            // The go-away was already sent, and the peer has opened no streams since.
             links.fail(link, .linkBroken(peer: peer, reason: "idle"))
         }
     }

@@ -3,41 +3,41 @@ package import ClusterModel
 internal import Sodium
 internal import UVLoop
 
-/// One link without its socket and its threads: bytes in, events and bytes out.
+/// The protocol state of one link, without I/O: bytes in, events and bytes out.
 ///
-/// First the handshake, then records of frames. Ciphers may leave with a batch of records and come back with it; until
-/// then the other direction goes on, and this one waits.
+/// It runs the handshake, then exchanges records of frames. A direction's cipher can leave with a batch of records;
+/// that direction waits for its return while the other continues.
 package struct LinkMachine {
     package enum Event: Equatable {
         case established(peer: PeerID, bootID: UInt64)
         case stream(StreamMultiplexer.Event)
     }
 
-    /// What is to be done next with what was read.
+    /// The next action for the buffered input.
     enum Inbound {
         case events([Event])
-        /// Open this, wherever, and bring it back with `opened`.
+        /// Decrypt this batch on any thread and return it with `opened`.
         case open(RecordBatch)
-        /// Nothing, until more is read or the batch in work comes back.
+        /// Wait for more bytes or for the outstanding batch.
         case waiting
     }
 
     private var handshake: Handshake?
     private var handshakeOutput: [UInt8] = []
-    /// nil during the handshake, and while a batch has it.
+    /// Nil during the handshake and while a batch has it.
     private var sealing: RecordCipher?
     private var opening: RecordCipher?
     private var inbound: InboundBytes
     private let pool: BlockPool
     private(set) var algorithm: RecordAlgorithm?
-    /// Which of the ring's keys the peer proved to have.
+    /// The ID of the cluster key that the peer proved to have.
     private(set) var clusterKeyID: UInt8?
-    /// The protocol versions of the peer, once the handshake is over.
+    /// The peer's protocol versions, once the handshake is complete.
     private(set) var peerVersions = ProtocolVersions(oldest: 0, newest: 0)
     private(set) var sent = LinkReport.Direction()
     private(set) var received = LinkReport.Direction()
     var streams: StreamMultiplexer
-    /// The cluster key that the handshake was made with, once it is over.
+    /// The cluster key of the handshake, once it is complete.
     private(set) var key: KeyFingerprint?
 
     package init(role: Handshake.Role, configuration: PeerLinkConfiguration, pool: BlockPool = BlockPool()) throws {
@@ -51,20 +51,22 @@ package struct LinkMachine {
 
     var isEstablished: Bool { handshake == nil }
 
-    // MARK: In
+    // MARK: Input
 
-    /// Whether the socket must not be read now, because there is no room before something is opened.
+    /// Whether reading must pause until buffered records are decrypted.
     var isInboundFull: Bool { inbound.isFull }
 
-    /// Memory for the socket's next bytes; not while `isInboundFull`.
+    /// Returns memory for the socket's next bytes.
+    ///
+    /// Do not call it while `isInboundFull`.
     mutating func room() -> ReadBuffer { inbound.room() }
 
-    /// So many bytes were read into the last `room`.
+    /// Records that `count` bytes were read into the last `room`.
     mutating func filled(_ count: Int) { inbound.filled(count) }
 
-    /// Takes the next step with what was read.
+    /// Processes the next part of the buffered input.
     ///
-    /// - Throws: `Handshake.Fault` before the link is established, `LinkFault` after; the link is over then.
+    /// - Throws: `Handshake.Failure` before the link is established and `LinkProtocolError` after; both end the link.
     mutating func next() throws -> Inbound {
         if handshake != nil { return try nextOfHandshake() }
         guard let cipher = opening else { return .waiting }
@@ -74,7 +76,7 @@ package struct LinkMachine {
         return .open(RecordBatch(block: block, texts: texts, end: end, cipher: cipher))
     }
 
-    /// Takes back a batch that was opened.
+    /// Processes a decrypted batch.
     mutating func opened(_ batch: RecordBatch) throws -> [Event] {
         opening = batch.cipher
         received = batch.cipher.passed
@@ -105,17 +107,17 @@ package struct LinkMachine {
         return .events([.established(peer: peer, bootID: result.peerBootID)])
     }
 
-    // MARK: Out
+    // MARK: Output
 
-    /// The handshake's next bytes for the socket; they go before any record.
+    /// Returns the pending handshake bytes, which must be written before any record.
     package mutating func takeHandshakeOutput() -> [UInt8] {
         defer { handshakeOutput = [] }
         return handshakeOutput
     }
 
-    /// The next records for the socket, still to be sealed, wherever, and brought back with `sealed`.
+    /// Returns the next records, to be encrypted on any thread and returned with `sealed`.
     ///
-    /// No batch when nothing is due, or another is in work.
+    /// There is no batch if nothing is pending or another batch is outstanding.
     mutating func fill(bulkAllowance: inout Int) -> (batch: RecordBatch?, events: [Event]) {
         guard let cipher = sealing else { return (nil, []) }
         let block = pool.take()
@@ -138,7 +140,7 @@ package struct LinkMachine {
         return (RecordBatch(block: block, texts: texts, end: end, cipher: cipher), events)
     }
 
-    /// Takes back the cipher of a batch that was sealed; its bytes go to the socket next.
+    /// Takes back the cipher of an encrypted batch, whose bytes must be written next.
     mutating func sealed(_ batch: RecordBatch) throws {
         sealing = batch.cipher
         sent = batch.cipher.passed
@@ -146,13 +148,11 @@ package struct LinkMachine {
     }
 }
 
-/// A machine that is driven in one place, without blocks lent to a socket and without cipher threads.
-///
-/// For connections that end with their handshake, and for whoever gives a machine bytes of any kind.
+/// Drives a machine synchronously, without zero-copy reads or cipher threads; for TCP probes, tests and fuzzing.
 extension LinkMachine {
-    /// Takes bytes as a socket would bring them, and all steps that follow.
+    /// Processes `bytes` as if they had been read from the socket.
     ///
-    /// - Throws: as `next` and `opened`; the link is over then.
+    /// - Throws: the errors of `next` and `opened`, which end the link.
     package mutating func receive(_ bytes: [UInt8]) throws -> [Event] {
         var events: [Event] = []
         var rest = bytes[...]
@@ -177,7 +177,6 @@ extension LinkMachine {
             switch try next() {
             case .waiting: return events
             case .events(let more):
-                // A step of the handshake that says nothing yet is a step all the same.
                 events += more
             case .open(let batch):
                 batch.open()

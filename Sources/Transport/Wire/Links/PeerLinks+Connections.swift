@@ -4,7 +4,7 @@ package import ClusterModel
 internal import Logging
 internal import UVLoop
 
-/// Links: how they begin and end, and what is known of them.
+/// Dials, accepts, closes and reports links.
 extension PeerLinks {
     func accepted(_ box: AcceptedConnection) {
         guard let connection = box.take() else { return }
@@ -12,7 +12,7 @@ extension PeerLinks {
             table.count < WireLimits.linksMax
         else {
             telemetry.counted.handshakesRefused += 1
-            return  // The connection closes as its owner goes.
+            return  // Dropping the connection closes it.
         }
         do {
             let machine = try LinkMachine(
@@ -24,10 +24,10 @@ extension PeerLinks {
         }
     }
 
-    /// Whether one more connection may start its handshake; if too many are pending, one of them is evicted.
+    /// Decides whether another connection may start its handshake, and evicts a pending one if there are too many.
     ///
-    /// An address with more pending handshakes than `source` loses its oldest at once. Otherwise the victim gets some time
-    /// first, so that many nodes that connect together do not evict each other.
+    /// An address with more pending handshakes than `source` loses its oldest at once. Otherwise the victim gets a
+    /// grace period, so that many nodes that connect together do not evict each other.
     private func admitHandshake(from source: String) -> Bool {
         let pending = table.pendingHandshakes
         guard pending.count >= WireLimits.pendingHandshakesMax else { return true }
@@ -42,7 +42,7 @@ extension PeerLinks {
         return true
     }
 
-    /// Starts a link to `address`; its `dialWaiters` are woken when it is established or over.
+    /// Starts a link to `address`; its `dialWaiters` are woken when it is established or closed.
     func dial(_ address: PeerAddress) throws -> Link {
         guard table.count < WireLimits.linksMax else {
             throw WireError.unreachable(address: address, reason: "\(WireLimits.linksMax) links are open already")
@@ -85,7 +85,7 @@ extension PeerLinks {
         link.pump(in: self)
     }
 
-    /// Ends a link with the error that fits how far it had come.
+    /// Closes a link as broken, or as a failed handshake if it was not established.
     func close(_ link: Link, _ reason: String) {
         if let peer = link.peer {
             fail(link, .linkBroken(peer: peer, reason: reason))
@@ -94,7 +94,7 @@ extension PeerLinks {
         }
     }
 
-    /// Ends a link over what the peer sent, and counts what it was.
+    /// Closes a link because of invalid input from the peer, and counts the cause.
     func close(_ link: Link, fault: any Error) {
         switch fault {
         case let fault as Handshake.Failure:
@@ -115,7 +115,7 @@ extension PeerLinks {
             fail(link, .handshakeFailed(address: link.address, reason: fault.description))
         case let fault as LinkProtocolError:
             if fault == .damaged { telemetry.counted.linksDamaged += 1 } else { telemetry.counted.linksViolated += 1 }
-            // By kind and not by its words: what a peer writes into frames must not make each line one of its own.
+            // The rate limit is by kind, not by text, so that a peer cannot flood the log with varying frames.
             telemetry.warn(
                 fault == .damaged ? .damagedLinks : .violatedLinks, "peer link closed: \(fault)",
                 "\(link.address), peer \(link.peer.map { "\($0)" } ?? "?")")
@@ -155,9 +155,9 @@ extension PeerLinks {
         link.wakeDialers()
     }
 
-    /// Ends a link: closes the connection, breaks its streams, wakes everybody who waits for it.
+    /// Closes a link's connection, fails its streams and wakes its waiters.
     ///
-    /// Harmless when over.
+    /// It does nothing for a closed link.
     func fail(_ link: Link, _ error: WireError) {
         guard link.failure == nil else { return }
         link.failure = error
@@ -176,10 +176,10 @@ extension PeerLinks {
         logger.debug("peer link ended", metadata: ["peer": "\(link.address)", "reason": "\(error)"])
     }
 
-    /// Why the last attempt to connect to an address failed; nil when it did not, or is forgotten.
+    /// The error of the last dial of an address; nil if it succeeded or is no longer remembered.
     package func dialFailure(at address: PeerAddress) -> WireError? { telemetry.dialFailures[address] }
 
-    /// The peer opens no more streams here: without streams there is nothing to keep the link for.
+    /// Handles a go-away frame: the link takes no new streams, and closes if it has none.
     func handleGoAway(_ link: Link) {
         link.isLeaving = true
         table.demote(link)
@@ -187,9 +187,8 @@ extension PeerLinks {
         fail(link, .linkBroken(peer: peer, reason: "idle"))
     }
 
-    /// Closes the links whose handshake used a key that is not among these, given by their ids.
-    ///
-    /// For a key that was taken out of the ring: who has only that one must not stay.
+    /// Closes the links whose handshake used none of these keys, so that a peer with only a removed key is
+    /// disconnected.
     package func closeLinks(exceptUnder keyIDs: Set<UInt8>) {
         for link in table.all {
             guard let id = link.machine.clusterKeyID, let peer = link.peer, !keyIDs.contains(id) else { continue }
@@ -215,18 +214,18 @@ extension PeerLinks {
         }
     }
 
-    /// What each link is and has moved, by peer and then by age.
+    /// The state and traffic of each link, sorted by peer and then by age.
     package func linkReports() -> [LinkReport] {
         table.all.compactMap { $0.report(at: now) }.sorted { ($0.peer, $1.age) < ($1.peer, $0.age) }
     }
 }
 
-/// Bytes of all links together: the memory that they pass through, and the limit of what they send.
+/// The buffers and the rate limit that all links share.
 extension PeerLinks {
-    /// Where a link's next bytes go.
+    /// Returns the buffer for a link's next read.
     func room(of number: UInt64) -> ReadBuffer { table[number]?.machine.room() ?? ReadBuffer(pool.take(), from: 0) }
 
-    /// The next records, unless the kernel has enough or others are being sealed.
+    /// Returns the link's next records, unless the socket's send queue is full or a batch is outstanding.
     func fill(_ link: Link) -> RecordBatch? {
         guard let pending = link.connection?.pendingWriteBytes, pending < WireLimits.unsentBytesMax else { return nil }
         var allowance = limiter?.allowance(at: now) ?? Int.max
@@ -242,7 +241,7 @@ extension PeerLinks {
 
     // MARK: Rate limit
 
-    /// Looks at all links again when the limit lets something pass.
+    /// Schedules `resumeAfterRateLimit` for the time when the rate limit has tokens again.
     private func waitForAllowance() {
         guard !isWaitingForAllowance, let limiter else { return }
         telemetry.counted.rateLimited += 1
@@ -254,7 +253,7 @@ extension PeerLinks {
         }
     }
 
-    /// Links take turns at being the first.
+    /// Resumes all links, rotating which one goes first.
     func resumeAfterRateLimit() {
         isWaitingForAllowance = false
         let numbers = table.numbers
@@ -267,14 +266,14 @@ extension PeerLinks {
     }
 }
 
-/// Carries a connection through a closure, which cannot take over what may not be copied.
+/// Boxes a noncopyable connection, so that a closure can pass it on.
 // @unchecked: filled and emptied on the loop's thread.
 final class AcceptedConnection: @unchecked Sendable {
     private var connection: TCPConnection?
 
     init(_ connection: consuming TCPConnection) { self.connection = consume connection }
 
-    /// The connection, once.
+    /// Returns the connection on the first call and nil afterwards.
     func take() -> TCPConnection? {
         let taken = connection.take()
         return taken

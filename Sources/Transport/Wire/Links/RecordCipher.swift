@@ -1,15 +1,15 @@
 internal import Sodium
 internal import UVLoop
 
-/// One direction of a link: seals or opens records with a counter as nonce, and takes the next key by bytes and by
-/// records.
+/// Encrypts or decrypts one direction of a link, with a counter as the nonce.
 ///
-/// A record is the length of its ciphertext (4 bytes, which are authenticated) and the ciphertext.
+/// It rekeys after a number of bytes or records. A record is the length of its ciphertext (4 authenticated bytes)
+/// followed by the ciphertext.
 struct RecordCipher {
     static let lengthBytes = 4
-    /// What a record is longer than its text.
+    /// The bytes that a record adds to its plaintext.
     static let overhead = lengthBytes + RecordKey.tagBytes
-    /// Lengths that a record can announce: a record without text says nothing.
+    /// The valid ciphertext lengths; an empty record is invalid.
     static let ciphertextBytes = RecordKey.tagBytes + 1...WireLimits.recordTextBytesMax + RecordKey.tagBytes
 
     private var key: RecordKey
@@ -17,7 +17,7 @@ struct RecordCipher {
     private var bytesUnderKey = 0
     private let rekeyBytes: Int
     private let rekeyRecords: UInt64
-    /// What has passed since the link's start.
+    /// The traffic since the link's start.
     private(set) var passed = LinkReport.Direction()
 
     init(
@@ -30,7 +30,7 @@ struct RecordCipher {
 
     var algorithm: RecordAlgorithm { key.algorithm }
 
-    /// Seals a record in place: `textBytes` bytes after room for the length, before room for the tag.
+    /// Encrypts a record in place: `textBytes` bytes between the space for the length and the space for the tag.
     mutating func seal(_ record: UnsafeMutablePointer<UInt8>, textBytes: Int) throws {
         precondition((1...WireLimits.recordTextBytesMax).contains(textBytes), "record of \(textBytes) bytes")
         let sealed = UInt32(textBytes + RecordKey.tagBytes)
@@ -43,7 +43,7 @@ struct RecordCipher {
         try advance(by: textBytes)
     }
 
-    /// Opens a record in place; false when it is not the next one of this link.
+    /// Decrypts a record in place; returns false if it is corrupt or out of sequence.
     mutating func open(_ record: UnsafeMutablePointer<UInt8>, textBytes: Int) throws -> Bool {
         let isNext = key.open(
             record + Self.lengthBytes, count: textBytes, counter: counter, header: record,
@@ -66,18 +66,18 @@ struct RecordCipher {
     }
 }
 
-/// Some records of one direction, on their way through its cipher, on the loop's thread or beside it.
+/// Records of one direction that are encrypted or decrypted together, on the event loop or on a cipher thread.
 ///
-/// The cipher travels with the records, so that no two batches of a direction can be at work, and order is kept.
-// @unchecked: handed from the loop's thread to one of the pool's and back; one of them has it at a time.
+/// The batch carries the cipher, so each direction has at most one batch in progress, which keeps the order.
+// @unchecked: passed from the event loop's thread to a pool thread and back; only one of them has it at a time.
 final class RecordBatch: @unchecked Sendable {
     let block: ByteBlock
-    /// Bytes of the block up to the end of the last record.
+    /// The offset in the block after the last record.
     let end: Int
-    /// Places of the texts in the block; lengths lie before them, tags behind.
+    /// The plaintext ranges in the block; each is preceded by its length and followed by its tag.
     private let texts: [Range<Int>]
     private(set) var cipher: RecordCipher
-    /// Why it could not be sealed or opened.
+    /// The error of encrypting or decrypting, if any.
     private(set) var failure: (any Error)?
 
     init(block: ByteBlock, texts: [Range<Int>], end: Int, cipher: RecordCipher) {
@@ -110,7 +110,7 @@ final class RecordBatch: @unchecked Sendable {
         }
     }
 
-    /// The opened texts in order.
+    /// Calls `body` with each plaintext in order.
     func forEachText<Failure: Error>(
         _ body: (UnsafeRawBufferPointer) throws(Failure) -> Void
     ) throws(Failure) {

@@ -1,25 +1,27 @@
 package import ClusterModel
 internal import UVLoop
 
-/// What a TCP connection to a node's address brought: evidence about a member that does not answer datagrams.
+/// The result of a TCP probe, which is evidence about a member that does not answer datagrams.
 package enum TCPProbeResult: Sendable, Hashable {
-    /// The host answers, but nothing listens there: the process is gone.
+    /// The host refused the connection, so the process is gone.
     case refused
-    /// The kernel took the connection, but no handshake came back in time: the process is stopped or overloaded.
+    /// The kernel accepted but no handshake arrived in time, so the process is stopped or overloaded.
     case accepted
-    /// A node answered the handshake: it lives, and only datagrams do not get through.
+    /// A node answered the handshake, so only UDP is blocked.
     case answered(peer: PeerID, bootID: UInt64)
-    /// Nothing came back in time.
+    /// There was no response in time.
     case silent
-    /// The network says that there is no way to the host.
+    /// The network reported the host as unreachable.
     case unreachable
 }
 
 extension PeerLinks {
-    /// Evidence connections at once; more are told `silent` after no try at all, which accuses nobody.
+    /// The maximum number of concurrent probes.
+    ///
+    /// Further ones return `silent` at once, the weakest evidence.
     static let probesMax = 64
 
-    /// Dials `address` anew, for evidence only, and says what came of it within `wait`.
+    /// Probes `address` with a new connection and returns the result within `wait`.
     package func probeTCP(at address: PeerAddress, within wait: Duration) async -> TCPProbeResult {
         guard !stopped, listener != nil, probes.count < Self.probesMax else { return .silent }
         let number = nextNumber()
@@ -39,17 +41,17 @@ extension PeerLinks {
         }
     }
 
-    /// Ends a probe; without an outcome its time is up.
+    /// Ends a probe; a nil outcome means that it timed out.
     func finishProbe(_ number: UInt64, _ outcome: TCPProbeResult?) {
         probes.removeValue(forKey: number)?.finish(outcome)
     }
 }
 
-/// One connection for evidence: it goes as far as the peer's answer to a handshake.
+/// A connection that runs only until the peer's handshake reply.
 ///
-/// Lives on the loop's thread.
+/// It is confined to the event loop's thread.
 final class TCPProbe {
-    /// Names the probe within the node.
+    /// Identifies the probe within the node.
     private let number: UInt64
     private var machine: LinkMachine
     private var connection: TCPConnection?
@@ -66,10 +68,10 @@ final class TCPProbe {
         self.timer = consume timer
     }
 
-    /// Starts; what comes of it is there before `wait` is over.
+    /// Starts the probe, which ends before `wait` has passed.
     func dial(_ address: PeerAddress, within wait: Duration, in links: isolated PeerLinks) throws {
         let number = number
-        // The word has to be there before the requester's patience ends, not with it: timers and hops take a while.
+        // The result must arrive before the requester's timeout, and timers and actor hops take time.
         try timer?.start(after: wait * 3 / 4)
         try connection?.connect(to: SocketAddress(address)) { [weak links] error in
             links?.assumeIsolated { $0.probes[number]?.connected(error, in: $0) }
@@ -93,7 +95,7 @@ final class TCPProbe {
 
     private func read(_ event: TCPConnection.ReadEvent, in links: isolated PeerLinks) {
         guard case .bytes(let bytes) = event else {
-            // Closed before it said who it is: nobody of this cluster, or one that cannot take more links.
+            // The peer closed before it identified itself: it is not of this cluster, or has too many links.
             return links.finishProbe(number, .accepted)
         }
         do {
@@ -105,13 +107,13 @@ final class TCPProbe {
         }
     }
 
-    /// Tells `continuation` the outcome, now or when there is one.
+    /// Resumes `continuation` with the outcome, now or when there is one.
     func notify(_ continuation: CheckedContinuation<TCPProbeResult, Never>) {
         if let outcome { return continuation.resume(returning: outcome) }
         waiter = continuation
     }
 
-    /// Closes the connection; nil says that the time is up.
+    /// Closes the connection; a nil outcome means that the probe timed out.
     func finish(_ outcome: TCPProbeResult?) {
         let outcome = outcome ?? (isConnected ? .accepted : .silent)
         connection = nil

@@ -1,15 +1,15 @@
-/// A rate limit for bulk: a piece may overdraw it, and the next one waits until that is paid.
+/// The rate limit for bulk data.
 ///
-/// What may pass is saved up while nothing does, to a bound.
+/// A frame may overdraw the bucket, and the next one waits until the debt is paid.
 struct TokenBucket {
-    /// Saved up at most: what passes in this time.
+    /// The bucket holds this much time's worth of bytes.
     ///
-    /// Longer bursts would fill the switches that the limit spares.
+    /// Longer bursts would overflow the switch buffers that the limit protects.
     static let burst = Duration.milliseconds(50)
-    /// Less is not worth waking up for.
+    /// The minimum number of bytes that is worth a wakeup.
     static let quantumBytes = 64 << 10
 
-    /// Bytes a second.
+    /// In bytes per second.
     let rate: Int
     private let capacity: Int
     private var tokens: Int
@@ -24,12 +24,12 @@ struct TokenBucket {
         counted = now
     }
 
-    /// Bytes that may pass now; not above zero when it is too early.
+    /// Refills the bucket and returns the bytes that may be sent now, which is negative while in debt.
     mutating func allowance(at now: ContinuousClock.Instant) -> Int {
         let elapsed = counted.duration(to: now)
         let seconds = Double(elapsed.components.seconds) + Double(elapsed.components.attoseconds) / 1e18
         let earned = Int(min(Double(capacity) * 2, seconds * Double(rate)))
-        // What is too short for one token is not forgotten.
+        // Time too short to earn a token carries over.
         if earned > 0 {
             tokens = min(capacity, tokens + earned)
             counted = now
@@ -37,10 +37,10 @@ struct TokenBucket {
         return tokens
     }
 
-    /// So much has passed; more than the allowance is paid later.
+    /// Takes tokens for sent bytes, possibly going into debt.
     mutating func spend(_ bytes: Int) { tokens -= bytes }
 
-    /// From now until a worthwhile piece may pass.
+    /// The time until `quantumBytes` may be sent.
     var pause: Duration {
         let missing = max(0, Self.quantumBytes - tokens)
         return .seconds(Double(missing) / Double(rate))

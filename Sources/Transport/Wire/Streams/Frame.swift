@@ -1,28 +1,32 @@
-/// What a record of a link holds: frames of type 1, stream 4, length 3, data.
+/// The type of a frame.
+///
+/// A record holds frames of type (1 byte), stream ID (4), length (3) and data.
 package enum FrameType: UInt8 {
     /// Opens a stream; data is its priority (1 byte), the service's name, and optionally a zero byte and a traceparent.
     case open = 1
     /// The last part of a message, or all of it.
     case dataEnd = 2
-    /// A part of a message that is not the last; data begins with the number of bytes that follow in later frames (4).
+    /// A part of a message that is not the last.
+    ///
+    /// Its first 4 bytes give the number of bytes in later frames.
     case data = 3
-    /// No more messages from this side.
+    /// This side sends no more messages.
     case finish = 4
-    /// The stream is over, both ways.
+    /// Aborts the stream in both directions.
     case reset = 5
-    /// 4 bytes: that much more may be sent.
+    /// Extends the flow-control window by a 4-byte amount.
     case credit = 6
-    /// 8 bytes that come back in a pong. Stream 0.
+    /// Carries 8 bytes that the pong repeats, on stream 0.
     case ping = 7
     case pong = 8
-    /// This side opens no more streams and would like the link to close. Stream 0.
+    /// This side opens no more streams and wants to close the link; on stream 0.
     case goAway = 9
 }
 
-/// Writes frames into memory that a record is made of.
+/// Writes frames into the buffer of a record.
 package struct FrameWriter {
     static let headerBytes = 8
-    /// What a part of a message has before its bytes, unless it is the last.
+    /// The size of the remaining-bytes field of a `data` frame.
     static let restBytes = 4
 
     private let start: UnsafeMutablePointer<UInt8>
@@ -76,7 +80,7 @@ package struct FrameWriter {
     }
 }
 
-/// Reads the frames of an opened record.
+/// Reads the frames of a decrypted record.
 struct FrameReader {
     struct Frame {
         let type: FrameType
@@ -111,11 +115,11 @@ struct FrameReader {
     }
 }
 
-/// Why a link has to be closed.
+/// Invalid input from a peer, which closes the link.
 package enum LinkProtocolError: Error, Hashable, CustomStringConvertible {
-    /// A record that is not the next one of this link.
+    /// A record is corrupt or out of sequence.
     case damaged
-    /// The peer breaks the protocol.
+    /// The peer violated the protocol.
     case violation(String)
 
     package var description: String {

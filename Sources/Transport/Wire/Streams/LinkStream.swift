@@ -1,10 +1,10 @@
 internal import ClusterModel
 internal import UVLoop
 
-/// A stream over a peer link.
+/// A stream over a peer link, whose operations run on the links' actor.
 ///
-/// What a task does with it happens inside the actor of the links. Letting go of the last reference ends it: after
-/// `finish()` what was sent still arrives, without it the peer sees a reset.
+/// Releasing the last reference ends it: after `finish()` the sent messages still arrive, otherwise the peer sees a
+/// reset.
 final class LinkStream: PeerStream {
     private let links: PeerLinks
     private let handle: UInt64
@@ -49,14 +49,14 @@ final class LinkStream: PeerStream {
     }
 
     private func linkRate(in links: isolated PeerLinks) -> LinkRate? {
-        // A limit of ours is as good as a slow link.
+        // The local rate limit has the same effect as a slow link.
         if let limiter = links.limiter { return LinkRate(bytesPerSecond: Double(limiter.rate), isLowerBound: false) }
         return links.streams[handle]?.link.connection?.deliveryRate.map {
             LinkRate(bytesPerSecond: $0.bytesPerSecond, isLowerBound: $0.isLowerBound)
         }
     }
 
-    // MARK: Out
+    // MARK: Sending
 
     private func send(_ message: [UInt8], in links: isolated PeerLinks) async throws {
         guard message.count <= PeerStreamLimits.messageBytesMax else {
@@ -89,7 +89,7 @@ final class LinkStream: PeerStream {
         }
     }
 
-    // MARK: In
+    // MARK: Receiving
 
     private func receive(in links: isolated PeerLinks) async throws -> [UInt8]? {
         while true {
@@ -125,45 +125,44 @@ final class LinkStream: PeerStream {
     }
 }
 
-/// A stream of this node: which link it is on, and the tasks that wait for it.
+/// A stream's link and the tasks that wait for the stream.
 ///
-/// Lives on the loop's thread.
+/// It is confined to the event loop's thread.
 struct StreamEntry {
     let link: Link
-    /// The stream's number on the link.
+    /// The stream's ID on the link.
     let id: UInt32
     let service: String
     let priority: StreamPriority
     var reader: (ticket: UInt64, continuation: CheckedContinuation<Void, any Error>)?
     var writers: [(ticket: UInt64, continuation: CheckedContinuation<Void, any Error>)] = []
 
-    /// Wakes the reader.
     mutating func wakeReader() {
         reader?.continuation.resume()
         reader = nil
     }
 
-    /// Wakes all writers; each looks for room again.
+    /// Wakes all writers, which check for room again.
     mutating func wakeWriters() {
         let woken = writers
         writers = []
         for writer in woken { writer.continuation.resume() }
     }
 
-    /// Ends a writer's wait with `CancellationError`; harmless when it was woken.
+    /// Ends a writer's wait with `CancellationError`; does nothing if it was already woken.
     mutating func cancelWriter(_ ticket: UInt64) {
         guard let index = writers.firstIndex(where: { $0.ticket == ticket }) else { return }
         writers.remove(at: index).continuation.resume(throwing: CancellationError())
     }
 
-    /// Ends the reader's wait with `CancellationError`; harmless when it was woken.
+    /// Ends the reader's wait with `CancellationError`; does nothing if it was already woken.
     mutating func cancelReader(_ ticket: UInt64) {
         guard let waiting = reader, waiting.ticket == ticket else { return }
         reader = nil
         waiting.continuation.resume(throwing: CancellationError())
     }
 
-    /// Why nothing more can be sent or received.
+    /// The error for a stream that can no longer send or receive.
     var ended: WireError {
         if let failure = link.failure, !link.machine.streams.isResetByPeer(id) { return failure }
         guard let peer = link.peer else { return .stopped }
@@ -171,7 +170,7 @@ struct StreamEntry {
             ? .streamReset(service: service, peer: peer) : .streamClosed(service: service, peer: peer)
     }
 
-    /// Frees the stream's place on its link, which may have nothing to do then.
+    /// Removes the stream from its link, which may become idle.
     func leaveLink(in links: isolated PeerLinks) {
         link.handles[id] = nil
         link.pump(in: links)

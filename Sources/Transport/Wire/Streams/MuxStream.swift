@@ -10,7 +10,7 @@ struct MuxStream {
 
     // Outbound.
     var queue = Deque<[UInt8]>()
-    /// Bytes of the queue's first message that are framed already.
+    /// The bytes of the queue's first message that are already framed.
     var framed = 0
     /// Bytes in the queue that are not framed.
     var queuedBytes = 0
@@ -22,7 +22,7 @@ struct MuxStream {
     // Inbound.
     var partial: [UInt8] = []
     var partialCost = 0
-    /// Bytes of the message that are still to come, as its first frame said; nil between messages.
+    /// The remaining bytes of the current message, as its first frame announced; nil between messages.
     var partialRest: Int?
     var messages = Deque<(bytes: [UInt8], cost: Int)>()
     var messagesCost = 0
@@ -31,11 +31,11 @@ struct MuxStream {
     var isCreditPending = false
     var isPeerFinished = false
 
-    /// Nobody reads any more.
+    /// Whether the stream's user has released it, so that nothing reads.
     var isAbandoned = false
-    /// Ended by a reset, of either side, or by the link's end.
+    /// Whether either side reset the stream or the link closed.
     var isReset = false
-    /// The peer's own word ended it, whatever has become of the link since.
+    /// Whether the peer reset the stream, regardless of the link's later state.
     var isResetByPeer = false
 
     init(service: String, priority: StreamPriority) {
@@ -43,11 +43,11 @@ struct MuxStream {
         self.priority = priority
     }
 
-    /// Bytes of the first message that are to be sent, and may be: there is credit for a frame of some of them.
+    /// The unframed bytes of the first message; nil if there is none or too little credit for a frame.
     var unframed: Int? {
         guard let message = queue.first else { return nil }
         let rest = message.count - framed
-        // Frames as short as the credit allows would cost more than they carry.
+        // Very short frames would cost more than they carry.
         return min(rest, WireLimits.shortFrameBytes) + WireLimits.frameCost <= sendCredit ? rest : nil
     }
 
@@ -58,10 +58,10 @@ struct MuxStream {
 
     var isFinishDue: Bool { isFinishing && !isFinishSent && queue.isEmpty && !isReset }
 
-    /// What is held for the reader, and the room that waits for the rest of a message.
+    /// The bytes buffered for the reader, plus those reserved for the rest of a message.
     var held: Int { messagesCost + partialCost + (partialRest ?? 0) }
 
-    /// Forgets what was received.
+    /// Discards all received data.
     mutating func dropReceived() {
         dropPartial()
         messages = Deque()

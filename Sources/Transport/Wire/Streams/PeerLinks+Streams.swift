@@ -1,24 +1,24 @@
 package import ClusterModel
 internal import UVLoop
 
-/// Streams: how they begin, and what links say of them.
+/// Opens and accepts streams, and handles their events.
 extension PeerLinks {
-    /// What is said on a stream of the service while it waits; nil says nothing.
+    /// Returns the keepalive message for a queued stream of a service; nil sends none.
     package typealias QueuedMessage = @Sendable (_ service: String) -> [UInt8]?
 
-    /// Sets what serves the streams that peers open; without one they are reset.
+    /// Sets the handler for the streams that peers open; without one they are reset.
     package func setHandler(_ handler: @escaping Handler) { server.handler = handler }
 
-    /// Sets what is said on streams that wait to be served, at once and then every `LinkTimes.waitingPulse`.
+    /// Sets the keepalive for queued streams, which is sent at once and then every
+    /// `LinkTimeouts.queuedKeepaliveInterval`.
     ///
-    /// The messages come before all that the handler sends, and none comes after the handler has got the stream. Until
-    /// this is called nothing is said.
+    /// All keepalives precede the handler's messages. By default none is sent.
     package func setQueuedMessage(_ message: @escaping QueuedMessage) { server.queuedMessage = message }
 
-    /// Opens a stream for `service` on the link to a node, which is dialed when there is none.
+    /// Opens a stream for `service` on the link to a node, and dials if there is no link.
     ///
-    /// `priority` holds for both directions. `expecting` is the node that must answer; nil takes any that has the cluster
-    /// key.
+    /// `priority` applies to both directions. `expecting` is the node that must answer; nil accepts any node with the
+    /// cluster key.
     ///
     /// - Throws: `WireError` or `CancellationError`.
     package func open(
@@ -54,7 +54,7 @@ extension PeerLinks {
         guard link.peer == nil else { return link }
         await withCheckedContinuation { link.dialWaiters.append($0) }
         if let failure = link.failure { throw failure }
-        // When both have dialed at once, the other link may be the one to keep.
+        // If both nodes dialed at once, the other link may be the one to keep.
         return link.peer.flatMap { table.link(to: $0) } ?? link
     }
 
@@ -76,7 +76,7 @@ extension PeerLinks {
         case .opened(let id, let service, let priority): accept(id, service, priority, on: link)
         case .readable(let id): link.handles[id].map { streams[$0]?.wakeReader() }
         case .writable(let id): link.handles[id].map { streams[$0]?.wakeWriters() }
-        case .pinged, .ponged: break  // `pump` sends the pong; hearing anything is proof of life.
+        case .pinged, .ponged: break  // `pump` sends the pong; any input counts as a sign of life.
         case .goAway: handleGoAway(link)
         }
     }

@@ -1,9 +1,11 @@
 internal import ClusterModel
 internal import DequeModule
 
-/// Frames in: everything here comes from a peer that has the key, and may still be wrong.
+/// Handles incoming frames.
+///
+/// They come from an authenticated peer but are still validated.
 extension StreamMultiplexer {
-    /// Takes the frames of an opened record.
+    /// Handles the frames of a decrypted record.
     package mutating func receive(_ record: UnsafeRawBufferPointer) throws(LinkProtocolError) -> [Event] {
         var reader = FrameReader(record)
         var events: [Event] = []
@@ -47,7 +49,7 @@ extension StreamMultiplexer {
             let service = String(validating: name, as: UTF8.self)
         else { throw .violation("service name of \(name.count) bytes") }
         lastPeer = id
-        // Twice the opener's bound: here a stream lasts until it is read, there until it is sent.
+        // Twice the opener's limit: a stream lasts here until it is read, but there only until it is sent.
         guard streams.count - ownCount < WireLimits.streamsMax * 2 else {
             guard owedResets < WireLimits.owedResetsMax else { throw .violation("too many streams opened") }
             enqueueControl(.reset, stream: id)
@@ -59,13 +61,13 @@ extension StreamMultiplexer {
         return [.opened(stream: id, service: service, priority: priority)]
     }
 
-    /// A part of a message, of which `rest` bytes are still to come.
+    /// Handles a part of a message, of which `rest` bytes are still to come.
     private mutating func dataReceived(
         _ id: UInt32, _ data: UnsafeRawBufferPointer, rest: Int
     ) throws(LinkProtocolError) -> [Event] {
         guard var stream = streams.removeValue(forKey: id) else {
             try checkKnown(id)
-            return []  // Sent before the peer knew of the reset.
+            return []  // Sent before the peer received the reset.
         }
         let heldBefore = stream.held
         defer {

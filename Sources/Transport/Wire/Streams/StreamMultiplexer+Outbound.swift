@@ -1,14 +1,15 @@
 internal import ClusterModel
 internal import DequeModule
 
-/// Frames out.
+/// Produces outgoing frames.
 extension StreamMultiplexer {
-    /// Whether data waits that only the rate limit keeps back.
+    /// Whether data is pending that only the rate limit delays.
     var isBulkWaiting: Bool { turns.isWaiting(allowsBulk: true) }
 
-    /// Writes frames until `record` is full or nothing is due: control first, then streams in turn.
+    /// Writes frames until `record` is full or nothing is pending: control frames first, then the streams in turn.
     ///
-    /// Bulk goes only while `bulkAllowance`, in bytes, is above zero, and takes from it; the last frame may overdraw it.
+    /// Bulk frames are sent only while `bulkAllowance` is positive and are subtracted from it; the last one may
+    /// overdraw it.
     package mutating func fill(_ record: inout FrameWriter, bulkAllowance: inout Int) -> [Event] {
         fillControl(&record)
         var events: [Event] = []
@@ -29,7 +30,7 @@ extension StreamMultiplexer {
         return events
     }
 
-    /// Room that is worth a turn: shorter frames would cost more than they carry.
+    /// The minimum room for a data frame; shorter frames would cost more than they carry.
     private static let roomForData = FrameWriter.headerBytes + FrameWriter.restBytes + WireLimits.shortFrameBytes
 
     private mutating func fillControl(_ record: inout FrameWriter) {

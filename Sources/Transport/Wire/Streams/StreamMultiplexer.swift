@@ -1,25 +1,23 @@
 package import ClusterModel
 internal import DequeModule
 
-/// The streams of one link: frames in, frames out, credit, turns.
+/// Multiplexes the streams of one link, with flow control and priorities, and without I/O, clock or cipher.
 ///
-/// No socket, no clock, no cipher.
-///
-/// Invariants: for each stream, what is buffered inbound costs at most `WireLimits.windowBytes`; for the link, at most
-/// `WireLimits.linkBufferBytes` and one frame.
+/// Invariants: a stream buffers at most `WireLimits.windowBytes` of input, and a link at most
+/// `WireLimits.linkBufferBytes` plus one frame.
 package struct StreamMultiplexer {
     package enum Event: Equatable {
         case opened(stream: UInt32, service: String, priority: StreamPriority)
-        /// A message, the end or a reset can be taken.
+        /// A message, the end or a reset is available.
         case readable(stream: UInt32)
-        /// There is room for more, or the stream is over.
+        /// There is room to send, or the stream has ended.
         case writable(stream: UInt32)
         case pinged
         case ponged
         case goAway
     }
 
-    /// What a reader gets.
+    /// The result of a read.
     enum Taken: Equatable {
         case message([UInt8])
         case end
@@ -31,14 +29,14 @@ package struct StreamMultiplexer {
         case tooMany
     }
 
-    /// A frame without turns and credit, which goes before all data.
+    /// A frame that bypasses scheduling and flow control and precedes all data.
     struct ControlFrame {
         let type: FrameType
         let stream: UInt32
         let data: [UInt8]
     }
 
-    /// Streams opened here have this parity: the dialer's are odd.
+    /// The parity of locally opened stream IDs; the dialer's are odd.
     let ownParity: UInt32
     var streams: [UInt32: MuxStream] = [:]
     var nextOwn: UInt32
@@ -47,10 +45,10 @@ package struct StreamMultiplexer {
     var control = Deque<ControlFrame>()
     var owedCredits = Deque<UInt32>()
     var turns = StreamScheduler()
-    /// The newest ping that waits for its pong: one answer is enough.
+    /// The payload of the newest unanswered ping; one pong is enough.
     var owedPong: [UInt8]?
     var owedResets = 0
-    /// What all streams hold for their readers.
+    /// The bytes that all streams buffer for their readers.
     private(set) var held = 0
 
     package init(isDialer: Bool) {
@@ -58,17 +56,17 @@ package struct StreamMultiplexer {
         nextOwn = isDialer ? 1 : 2
     }
 
-    /// Streams that are not over, or not read to their end.
+    /// The number of streams that are open or have unread data.
     var streamCount: Int { streams.count }
     func service(of stream: UInt32) -> String? { streams[stream]?.service }
 
-    /// Whether the stream was reset, by either side, or is forgotten.
+    /// Whether the stream was reset by either side, or no longer exists.
     func isReset(_ id: UInt32) -> Bool { streams[id]?.isReset ?? true }
 
     /// Whether the peer reset the stream before the link ended.
     func isResetByPeer(_ id: UInt32) -> Bool { streams[id]?.isResetByPeer ?? false }
 
-    // MARK: Orders of this side
+    // MARK: Local operations
 
     mutating func open(
         service: String, priority: StreamPriority = .control, traceparent: String = ""
@@ -83,13 +81,15 @@ package struct StreamMultiplexer {
         return id
     }
 
-    /// Whether `send` may be called now; a stream that is over says yes, and `send` fails.
+    /// Whether `send` may be called now.
+    ///
+    /// It is true for an ended stream, whose `send` then fails.
     func hasRoom(_ id: UInt32) -> Bool {
         guard let stream = streams[id], !stream.isReset else { return true }
         return stream.queuedBytes < WireLimits.sendBufferBytes
     }
 
-    /// Queues a message; false when the stream is over or finished on this side.
+    /// Queues a message; returns false if the stream has ended or this side has finished it.
     mutating func send(_ message: [UInt8], on id: UInt32) -> Bool {
         guard var stream = streams.removeValue(forKey: id) else { return false }
         defer { streams[id] = stream }
@@ -114,7 +114,7 @@ package struct StreamMultiplexer {
         remove(id)
     }
 
-    /// The stream's user has let go of it: what it has sent still goes out, what comes is dropped.
+    /// Releases a stream: after `finish` its queued messages are still sent, and its input is dropped.
     mutating func abandon(_ id: UInt32) {
         guard let stream = streams[id] else { return }
         guard stream.isFinishing, !stream.isReset, !stream.isFinishSent else { return reset(id) }
@@ -124,7 +124,7 @@ package struct StreamMultiplexer {
         }
     }
 
-    /// The next message for the stream's reader.
+    /// Removes and returns the next message for the stream's reader.
     mutating func take(_ id: UInt32) -> Taken {
         guard let next = streams[id]?.messages.popFirst() else {
             guard let stream = streams[id] else { return .reset }
@@ -137,9 +137,9 @@ package struct StreamMultiplexer {
         return .message(next.bytes)
     }
 
-    /// Ends all streams, as the link is over.
+    /// Ends all streams because the link has closed.
     ///
-    /// What was received whole can still be read.
+    /// The messages of a stream that the peer had finished can still be read.
     mutating func fail() -> [Event] {
         var events: [Event] = []
         for id in streams.keys.sorted() { events += ended(id) }
@@ -152,9 +152,9 @@ package struct StreamMultiplexer {
 
     mutating func goAway() { enqueueControl(.goAway, stream: 0) }
 
-    // MARK: For the parts of this type
+    // MARK: Internal helpers
 
-    /// Changes a stream, and keeps the sum of what is held.
+    /// Changes a stream and updates `held`.
     mutating func change(_ id: UInt32, _ body: (inout MuxStream) -> Void) {
         guard var stream = streams.removeValue(forKey: id) else { return }
         held -= stream.held
@@ -163,7 +163,7 @@ package struct StreamMultiplexer {
         streams[id] = stream
     }
 
-    /// The stream holds so much more for its reader.
+    /// Adjusts `held` by `difference`.
     mutating func hold(_ difference: Int) { held += difference }
 
     mutating func schedule(_ stream: inout MuxStream, _ id: UInt32) {
@@ -177,7 +177,7 @@ package struct StreamMultiplexer {
         if type == .reset { owedResets += 1 }
     }
 
-    /// Marks a stream as reset; what was received up to the peer's end can still be read.
+    /// Marks a stream as reset; if the peer had finished it, its messages can still be read.
     mutating func ended(_ id: UInt32) -> [Event] {
         guard let stream = streams[id], !stream.isReset else { return [] }
         if stream.isAbandoned {
@@ -193,7 +193,7 @@ package struct StreamMultiplexer {
         return [.readable(stream: id), .writable(stream: id)]
     }
 
-    /// Removes a stream that its user need not see any more.
+    /// Removes a stream whose state its user no longer needs.
     mutating func remove(_ id: UInt32) {
         guard let stream = streams.removeValue(forKey: id) else { return }
         held -= stream.held

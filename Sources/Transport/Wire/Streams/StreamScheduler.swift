@@ -1,25 +1,25 @@
 internal import ClusterModel
 internal import DequeModule
 
-/// Which stream sends the next frame: the most urgent first, in turn among equals, and nobody for ever last.
+/// Chooses the stream for the next frame: by priority, round robin among equals, and without starvation.
 struct StreamScheduler {
-    /// After so many frames of more urgent streams, one of the least urgent goes.
+    /// After this many frames of higher priority, one frame of the lowest waiting priority is sent.
     ///
-    /// Large enough that urgent streams keep 15 of 16 parts of a full link, small enough that others never look dead.
+    /// Urgent streams keep about 15/16 of a saturated link, and the others never look dead.
     static let starvationLimit = 16
 
     private var queues = StreamPriority.allCases.map { _ in Deque<UInt32>() }
-    /// Frames that went while somebody less urgent waited.
+    /// The number of frames sent while a stream of lower priority waited.
     private var passedOver = 0
 
     mutating func append(_ stream: UInt32, _ priority: StreamPriority) { queues[Int(priority.rawValue)].append(stream) }
 
-    /// Whether somebody waits who may go; with `allowsBulk` false only control may.
+    /// Whether an eligible stream is waiting; without `allowsBulk`, only control streams are eligible.
     func isWaiting(allowsBulk: Bool) -> Bool {
         StreamPriority.allCases.contains { !queues[Int($0.rawValue)].isEmpty && (allowsBulk || !$0.isBulk) }
     }
 
-    /// Takes the stream whose turn it is.
+    /// Removes and returns the next stream to send.
     mutating func next(allowsBulk: Bool) -> (stream: UInt32, priority: StreamPriority)? {
         let waiting = StreamPriority.allCases.filter {
             !queues[Int($0.rawValue)].isEmpty && (allowsBulk || !$0.isBulk)

@@ -3,25 +3,25 @@ internal import DequeModule
 internal import Logging
 internal import UVLoop
 
-/// Gives the streams that peers open to this node's handler: control at once, content a bounded number at a time.
+/// Passes the streams that peers open to the handler: control streams at once, bulk streams with bounded concurrency.
 ///
-/// Peers are told of streams that have to wait, so that they know that this node lives. Lives on the loop's thread.
+/// Queued streams get keepalives. It is confined to the event loop's thread.
 final class StreamServer {
     /// Without one, streams of peers are reset.
     var handler: PeerLinks.Handler?
     var queuedMessage: PeerLinks.QueuedMessage?
-    /// Fires `pulse`.
+    /// Fires `sendKeepalives`.
     var keepaliveTimer: LoopTimer?
     private var isKeepaliveScheduled = false
     private var slots: ServingSlots
     private var unserved: [UInt64: PendingStream] = [:]
-    /// Handlers at work, so that the node's end can wait for them.
+    /// The running handlers, for which shutdown waits.
     private var serving: [UInt64: Task<Void, Never>] = [:]
 
-    /// Serves at most `bulkMax` streams of content at once.
+    /// Serves at most `bulkMax` bulk streams at once.
     init(bulkMax: Int) { slots = ServingSlots(bulkMax: bulkMax) }
 
-    /// Forgets the streams that wait and cancels the handlers at work, which are returned.
+    /// Drops the queued streams, and cancels and returns the running handlers.
     func stop() -> [Task<Void, Never>] {
         keepaliveTimer = nil
         unserved = [:]
@@ -30,7 +30,7 @@ final class StreamServer {
         return tasks
     }
 
-    /// Serves a stream now, or lets it wait for its turn.
+    /// Serves a stream now, or queues it.
     func accept(_ accepted: PendingStream, as handle: UInt64, in links: isolated PeerLinks) {
         if slots.admit(handle, accepted.priority) {
             serve(accepted, in: links)
@@ -46,7 +46,7 @@ final class StreamServer {
         guard let handler, !links.stopped else { return }
         let (service, priority, peer, stream) = (accepted.service, accepted.priority, accepted.peer, accepted.stream)
         let number = links.nextNumber()
-        // A task of its own: the loop cannot wait for a handler, and nobody else awaits it. The node's end does.
+        // An unstructured task, because the event loop cannot wait for a handler. Shutdown awaits it.
         serving[number] = Task {
             await Self.run(handler, service, peer, stream)
             links.server.served(number, priority, in: links)
@@ -59,16 +59,16 @@ final class StreamServer {
         serve(next, in: links)
     }
 
-    /// Off the loop's thread; lets go of the stream as it returns.
+    /// Runs the handler off the event loop's thread, and releases the stream when it returns.
     private nonisolated static func run(
         _ handler: PeerLinks.Handler, _ service: String, _ peer: PeerID, _ stream: consuming LinkStream
     ) async {
         await handler(service, peer, stream)
     }
 
-    // MARK: Streams that wait
+    // MARK: Queued streams
 
-    /// Queues the word on the stream; the caller lets the link send.
+    /// Queues a keepalive on the stream; the caller must pump the link.
     private func sendKeepalive(_ handle: UInt64, in links: isolated PeerLinks) {
         guard let entry = links.streams[handle], entry.link.failure == nil,
             let message = queuedMessage?(entry.service), entry.link.machine.streams.hasRoom(entry.id),
@@ -77,7 +77,7 @@ final class StreamServer {
         links.telemetry.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
     }
 
-    /// Says on all streams that wait that they still do.
+    /// Sends a keepalive on every queued stream.
     func sendKeepalives(in links: isolated PeerLinks) {
         isKeepaliveScheduled = false
         for handle in Array(unserved.keys) {
@@ -98,7 +98,7 @@ final class StreamServer {
     }
 }
 
-/// A stream that a peer opened and no handler has yet.
+/// A stream that a peer opened and that has not been passed to the handler yet.
 struct PendingStream {
     let service: String
     let priority: StreamPriority
@@ -106,9 +106,9 @@ struct PendingStream {
     let stream: LinkStream
 }
 
-/// Which streams of peers are served at once: control always, of bulk a bounded number, blocking pulls first.
+/// Limits how many bulk streams are served at once, with blocking pulls first; control streams are exempt.
 ///
-/// Who waits stays a stream of its link, so the link's bound of streams is the bound of the queue.
+/// A queued stream still counts against its link's stream limit, which bounds the queue.
 struct ServingSlots {
     private let bulkMax: Int
     private(set) var running = 0
@@ -117,7 +117,7 @@ struct ServingSlots {
     /// Serves at most `bulkMax` bulk streams at once.
     init(bulkMax: Int) { self.bulkMax = bulkMax }
 
-    /// Whether stream `handle` is served now; else it waits until `released` names it.
+    /// Returns whether the stream may be served now; otherwise it is queued until `released` returns it.
     mutating func admit(_ handle: UInt64, _ priority: StreamPriority) -> Bool {
         guard priority.isBulk else { return true }
         guard running >= bulkMax else {
@@ -128,7 +128,7 @@ struct ServingSlots {
         return false
     }
 
-    /// A stream of this priority is no longer served: which one is to be served instead, if any.
+    /// Releases the slot of a served stream, and returns the queued stream that takes it, if any.
     mutating func released(_ priority: StreamPriority) -> UInt64? {
         guard priority.isBulk else { return nil }
         for index in waiting.indices {
