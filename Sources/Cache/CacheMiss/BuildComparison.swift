@@ -1,18 +1,17 @@
 internal import Transfer
 
-/// A build beside earlier ones: tells for each of its steps why the cache did not have it.
+/// Compares a build with earlier builds to explain the cache miss of each step.
 package struct BuildComparison: Sendable {
-    /// Reasons that are named for one step.
+    /// The maximum number of reasons reported per step.
     package static let reasonsMax = 20
 
-    /// A build as its record has it.
+    /// A build as stored in its history record.
     package struct Build: Sendable {
         package let reference: String
         package let inputs: BuildInputs
-        /// Build arguments by name; an empty text is a value, nil one that is not to be shown.
+        /// Build arguments by name; the value is nil if it is secret.
         let arguments: [String: String?]
 
-        /// `arguments` has nil for a value that is secret.
         package init(reference: String, inputs: BuildInputs, arguments: [String: String?]) {
             self.reference = reference
             self.inputs = inputs
@@ -23,13 +22,15 @@ package struct BuildComparison: Sendable {
     private let build: Build
     private let earlier: [(build: Build, counterparts: [Int?])]
 
-    /// `earlier` has the build first that serves best.
+    /// Creates a comparison; `earlier` is ordered with the most similar build first.
     package init(_ build: Build, earlier: [Build]) {
         self.build = build
         self.earlier = earlier.map { ($0, StepMatching.counterparts(of: build.inputs.steps, in: $0.inputs.steps)) }
     }
 
-    /// The reasons of the step at a place, and the build that they are measured against; none for a step that did not run.
+    /// Returns the reasons for a step's cache miss and the build it was compared with.
+    ///
+    /// A step that did not run has no reasons.
     package func reasons(ofStep index: Int) -> (against: String?, reasons: [CacheMissReason]) {
         let step = build.inputs.steps[index]
         guard step.outcome != .cached, step.outcome != .read else { return (nil, []) }
@@ -40,7 +41,7 @@ package struct BuildComparison: Sendable {
             guard let same = other.inputs.steps.first(where: { $0.key == step.key && $0.outcome.hasResult }) else {
                 continue
             }
-            // A result that is moments old comes by its claim, before word of it has spread.
+            // A very recent result is obtained through its claim, before the cache map advertises it.
             guard step.outcome != .unfinished, step.outcome != .shared else { return (other.reference, []) }
             let holder = same.node.isEmpty ? "its node" : "node \(same.node)"
             let text = "nothing changed, but no node had its result: it was garbage-collected or pruned, or \(holder) is unavailable"
@@ -57,7 +58,7 @@ package struct BuildComparison: Sendable {
     }
 }
 
-/// Goes up from a step through all inputs that differ, to the first changes.
+/// Follows the differing inputs of a step back to the earliest changes.
 private struct DependencyWalk {
     typealias Pair = (new: Int, old: Int)
 
@@ -66,7 +67,7 @@ private struct DependencyWalk {
     let counterparts: [Int?]
     var found: [(step: Int, reason: CacheMissReason)] = []
     var open: [Pair] = []
-    /// Inputs that were made differently, of which nobody knows whether the step reads other files there.
+    /// Inputs that were produced differently, where it is unknown whether the files that the step reads differ.
     var uncertain: [Pair] = []
 
     mutating func reasons(of index: Int, against other: Int) -> [CacheMissReason] {
@@ -75,7 +76,7 @@ private struct DependencyWalk {
         while let pair = open.popLast() ?? (found.isEmpty ? uncertain.popLast() : nil) {
             if seen.insert(pair.new).inserted { compare(pair, isTarget: pair.new == index) }
         }
-        // A variable that has changed has done so in all later steps: the first one is named.
+        // A changed variable affects all later steps, so only the first one is reported.
         var reported: Set<String> = []
         let reasons = found.sorted { $0.step < $1.step }.compactMap { step, reason -> CacheMissReason? in
             guard reported.insert(reason.kind == .command ? "\(step)" : reason.text).inserted else { return nil }
@@ -126,7 +127,7 @@ private struct DependencyWalk {
         let (producer, before) = (new.inputs.steps[input.step], old.inputs.steps[other.step])
         if let listing = input.listing, let earlier = other.listing {
             let changes = new.inputs.listings[listing].changes(since: old.inputs.listings[earlier])
-            // Other paths are other files: the change of the instruction says it all.
+            // If the source paths changed, that reason already explains the different files.
             if !found.contains(where: { $0.step == index && $0.reason.subject == "the source" }) {
                 found += changes.map { (index, CacheMissReason(.file, $0.path, "\($0.path) \($0.text)")) }
             }
@@ -144,7 +145,7 @@ private struct DependencyWalk {
         }
     }
 
-    /// The step at `index` takes its input from another step than before.
+    /// Records that the step at `index` takes its input from a different step than before.
     private mutating func replaced(_ before: StepRecord?, by producer: Int, in index: Int) {
         let name = new.inputs.steps[producer].name
         guard counterparts[producer] != nil else {
@@ -168,7 +169,7 @@ private struct DependencyWalk {
             var values = (then[name]?.displayValue ?? "", now[name]?.displayValue ?? "")
             if kind == .variable {
                 let given = (old.arguments[subject], new.arguments[subject])
-                // An argument that is given alike has not changed the variable: its default or an ENV has.
+                // If both builds passed the same argument, then its default or an ENV instruction changed the variable.
                 if given.0 != given.1 || given.0 == .some(nil) { kind = .argument }
                 if kind == .argument, given.0 != .some(nil), given.1 != .some(nil) {
                     values = (Self.quoted(given.0 ?? nil), Self.quoted(given.1 ?? nil))

@@ -1,6 +1,8 @@
-/// A few hundred bytes that tell which builds are of one project, without reading their steps.
+/// A summary of a few hundred bytes that identifies builds of the same project without loading their steps.
 package struct BuildFingerprint: Sendable, Hashable {
-    /// Marks of steps that are kept: the smallest ones, so that like builds keep like marks.
+    /// The number of step hashes kept.
+    ///
+    /// Keeping the smallest ones gives similar builds similar sets (MinHash).
     private static let stepHashesMax = 48
     private static let unknown = "-"
 
@@ -9,11 +11,12 @@ package struct BuildFingerprint: Sendable, Hashable {
     private let directory: String
     private let stepHashes: Set<String>
 
-    /// `options` are the frontend's, `image` is the name of the output, `directory` the client's key for its context.
+    /// Creates a fingerprint from the frontend's `options`, the output `image` name and the client's key for its
+    /// context `directory`.
     package init(_ inputs: BuildInputs, options: [String: String], image: String, directory: String) {
         let chosen = ["target", "platform"].map { options[$0] ?? "" } + [options["filename"] ?? "Dockerfile"]
         self.options = StepRecord.fingerprint(of: chosen.joined(separator: "\0"))
-        // Tags differ from build to build.
+        // Ignore the tag, which differs between builds.
         let path = image.prefix { $0 != "," && $0 != "@" }.split(separator: "/")
         let repository = (path.dropLast() + path.suffix(1).map { $0.prefix { $0 != ":" } }).joined(separator: "/")
         self.image = image.isEmpty ? Self.unknown : StepRecord.fingerprint(of: repository)
@@ -30,19 +33,19 @@ package struct BuildFingerprint: Sendable, Hashable {
         self.stepHashes = Set(stepHashes.sorted().prefix(Self.stepHashesMax))
     }
 
-    /// Reads `words`; nil when they are too few.
+    /// Parses `words`; returns nil if there are too few.
     package init?(words: [String]) {
         guard words.count >= 3 else { return nil }
         (options, image, directory) = (words[0], words[1], words[2])
         stepHashes = Set(words.dropFirst(3).prefix(Self.stepHashesMax))
     }
 
-    /// The likeness as words without spaces.
+    /// The fingerprint as tokens without spaces.
     package var words: [String] { [options, image, directory] + stepHashes.sorted() }
 
-    /// How well another build serves for a comparison, the higher the better; nil for one of another project.
+    /// Scores another build as a baseline, higher being better; returns nil for a build of another project.
     ///
-    /// Like steps count most, then the same target and platform, the same image name, the same directory.
+    /// Similar steps weigh most, then the same target and platform, the same image name and the same directory.
     package func rank(of other: BuildFingerprint) -> Int? {
         let (common, all) = (stepHashes.intersection(other.stepHashes).count, stepHashes.union(other.stepHashes).count)
         let isSimilar = common > 0 && 2 * common >= all

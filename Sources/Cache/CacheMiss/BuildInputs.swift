@@ -1,24 +1,23 @@
 package import Transfer
 
-/// The steps of one build with all that counted for their cache keys: a blob of the build's record.
+/// The steps of one build with everything that went into their cache keys, stored as a blob of the history record.
 package struct BuildInputs: Sendable, Hashable {
-    /// A build with more steps has no such record.
+    /// The maximum number of steps; a larger build is not recorded.
     package static let stepsMax = 5_000
-    /// Bytes of all listings of files: some 25,000 names.
+    /// The total size of all file listings, about 25,000 names.
     package static let listingBytesMax = 1 << 20
-    /// Bytes of the whole; a build that needs more has no such record.
+    /// The maximum encoded size; a larger build is not recorded.
     package static let bytesMax = 4 << 20
     private static let version = "inputs 1"
 
-    /// Inputs before their users.
+    /// The steps in topological order.
     package var steps: [StepRecord] = []
-    /// The files that steps read of sources.
+    /// The source files that steps read.
     package var listings: [ContentListing] = []
 
-    /// No steps.
     package init() {}
 
-    /// Fields one after the other, each behind its length in three bytes.
+    /// The fields in sequence, each with a three-byte length prefix.
     package var encoded: [UInt8] {
         var bytes: [UInt8] = []
         func put(_ field: [UInt8]) {
@@ -42,7 +41,7 @@ package struct BuildInputs: Sendable, Hashable {
         return bytes
     }
 
-    /// Reads what `encoded` gave; nil for damaged bytes and for another version's.
+    /// Decodes `encoded`; returns nil for corrupt data or another version.
     package init?(decoding bytes: [UInt8]) {
         var fields = Fields(rest: bytes[...])
         guard bytes.count <= Self.bytesMax, fields.text() == Self.version else { return nil }
@@ -94,7 +93,7 @@ package struct BuildInputs: Sendable, Hashable {
             return 0
         }
 
-        /// A number of things that follow, each of three bytes at least.
+        /// Reads the count of the following items, each of which takes at least three bytes.
         mutating func count() -> Int { number(below: rest.count / 3 + 1) }
     }
 }

@@ -1,24 +1,26 @@
-/// One reason for which a step was not taken from the cache.
+/// One reason why a step missed the cache.
 package struct CacheMissReason: Sendable, Hashable {
-    /// Raw values are what scripts read.
+    /// The category of a reason.
+    ///
+    /// The raw values appear in JSON output.
     package enum Kind: String, Sendable {
         case file, argument, variable, command, image, source, platform, mount, option
-        /// A step before it is new, gone or has other results.
+        /// An earlier step was added, was removed or produced a different result.
         case step
         case noCache = "no-cache"
-        /// Nothing changed, but no node had the result any more.
+        /// Nothing changed, but no node still had the result.
         case collected
         case neverBuilt = "never-built"
-        /// Stands for reasons that are left out.
+        /// A placeholder for omitted reasons.
         case more
     }
 
     package var kind: Kind
-    /// The path of the file, the name of the argument, and so on; may be empty.
+    /// The file path, argument name or similar; may be empty.
     package var subject: String
     /// A whole sentence, such as `src/main.c changed`.
     package var text: String
-    /// The name of the earlier step that has the change; empty when the step itself has it.
+    /// The name of the earlier step that changed; empty if the step itself changed.
     package var origin = ""
 
     init(_ kind: Kind, _ subject: String = "", _ text: String) {

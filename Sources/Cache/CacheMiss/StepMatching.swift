@@ -1,10 +1,14 @@
-/// Finds for the steps of one build those of another build that stand in their place.
+/// Pairs the steps of one build with the corresponding steps of another build.
 enum StepMatching {
-    /// For each new step the place of the old one, which no other step has; nil for a step that is new.
+    /// Returns the index of the old step for each new step, or nil for an added step.
+    ///
+    /// No old step is used twice.
     static func counterparts(of new: [StepRecord], in old: [StepRecord]) -> [Int?] {
         var found = [Int?](repeating: nil, count: new.count)
         var taken: Set<Int> = []
-        /// Pairs free steps with equal marks, in their order; a mark may depend on the pairs of earlier steps.
+        /// Pairs unmatched steps with equal signatures in order.
+        ///
+        /// A signature may depend on the pairs of earlier steps.
         func pair(_ oldSignature: (StepRecord) -> String?, _ newSignature: (StepRecord, [Int?]) -> String?) {
             var free: [String: [Int]] = [:]
             for index in old.indices.reversed() where !taken.contains(index) {
@@ -25,7 +29,7 @@ enum StepMatching {
         pair { $0.key.isEmpty ? nil : "\($0.key) \($0.title.text)" }
         pair { "\($0.kind) \($0.title.stage)\0\($0.title.text)" }
         pair { "\($0.kind) \($0.title.text)" }
-        // The text has changed: the same instruction on the same base, or else in the same stage.
+        // The text changed: match the same instruction on the same base, or else in the same stage.
         pairByBase()
         pair { "\($0.title.stage)\0\($0.title.verb)" }
         pair { $0.inputs.isEmpty ? $0.kind : nil }

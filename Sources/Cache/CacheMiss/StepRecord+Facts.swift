@@ -3,19 +3,19 @@ package import OCI
 internal import SwiftProtobuf
 
 extension StepRecord {
-    /// Characters of a name or a value that are kept.
+    /// The number of characters kept of a name or value.
     private static let textMax = 300
-    /// Hexadecimal digits of the fingerprint of one value: two values differ, and guesses have many hits.
+    /// Hex digits in the fingerprint of a value: enough to detect a change, too few to confirm a guessed secret.
     private static let valueDigits = 6
 
-    /// The short form of a cache key or a digest of content.
+    /// Returns the short form of a cache key or content digest.
     package static func fingerprint(_ digest: Digest) -> String { String(digest.hex.prefix(16)) }
 
     static func fingerprint(of text: String) -> String { String(Digest.of(text.utf8).hex.prefix(valueDigits)) }
 
-    /// The record of a vertex with one of `inputs` for each of its own.
+    /// Creates the record of a vertex; `inputs` has one element per input of the vertex.
     ///
-    /// `operation` is a digest of all in its operation that counts for a key; `hide` takes secrets out of a text.
+    /// `operation` digests the parts of the operation that affect the cache key. `redact` removes secrets from text.
     package init(_ vertex: Vertex, operation: Digest, inputs: [Input], redact: (String) -> String) {
         digest = vertex.digest.description
         name = String(redact(vertex.name).prefix(Self.textMax))
@@ -72,7 +72,7 @@ extension StepRecord {
         for var mount in exec.mounts {
             name(input: mount.input, mount.dest == "/" ? "base" : mount.dest)
             guard mount.dest != "/" else { continue }
-            // Numbers move when other mounts come, and names of cache volumes count for no key.
+            // Indexes shift when other mounts are added, and cache mount IDs do not affect the key.
             (mount.input, mount.output) = (min(mount.input, 0), min(mount.output, 0))
             mount.clearCacheOpt()
             add(.mount, "the mount at \(mount.dest)", hidden: mount.textFormatString())
@@ -129,7 +129,7 @@ extension StepRecord {
     private mutating func describe(_ source: Pb_SourceOp) {
         let scheme = source.identifier.prefix { $0 != ":" }
         kind = scheme == "docker-image" || scheme == "oci-layout" ? "image" : String(scheme.prefix(20))
-        // Attributes name the client's session; the key tells whether the source is the same.
+        // The attributes contain the client's session ID, so only the key shows whether the source changed.
         operation = ""
         if kind == "image" {
             let name = source.identifier.dropFirst(scheme.count + "://".count)

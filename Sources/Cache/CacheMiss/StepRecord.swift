@@ -1,13 +1,13 @@
-/// All that counted for the cache key of one step of a build, in a form that can be compared with another build's.
+/// Everything that went into the cache key of one step, in a form that can be compared between builds.
 ///
-/// Values are kept as fingerprints: neither variables nor commands nor contents of files are in it.
+/// Variables, commands and file contents are stored only as fingerprints.
 package struct StepRecord: Sendable, Hashable {
-    /// What became of a step.
+    /// The way in which a step ended.
     package enum Outcome: String, Sendable {
         case ran, cached, failed
         /// Another build ran it at the same time.
         case shared
-        /// A source that the home node reads in each build.
+        /// A source that the coordinator reads in every build.
         case read
         /// The build ended before the step did.
         case unfinished
@@ -15,46 +15,46 @@ package struct StepRecord: Sendable, Hashable {
         var hasResult: Bool { self != .failed && self != .unfinished }
     }
 
-    /// One thing that a step's operation says.
+    /// One property of a step's operation.
     struct Fact: Sendable, Hashable {
         var kind: CacheMissReason.Kind
-        /// Unique among the facts of its kind, such as the name of a variable.
+        /// The name of the property, such as a variable's name; unique within its kind.
         var subject: String
         var fingerprint: String
-        /// The value, if it is of a kind that is never secret; else empty.
+        /// The value if its kind is never secret; otherwise empty.
         var displayValue: String
     }
 
-    /// One tree that a step takes.
+    /// One input snapshot of a step.
     package struct Input: Sendable, Hashable {
-        /// What the step does with it; equal in builds that number their inputs differently.
+        /// The purpose of the input, which stays the same when builds number their inputs differently.
         var role = ""
-        /// Place of the step that makes it, which is an earlier one.
+        /// The index of the earlier step that produces the input.
         package var step: Int
-        /// Whether only the files that are read count, not the way in which they were made.
+        /// Whether the key depends only on the files that are read, and not on how they were produced.
         package var isContent = false
-        /// Fingerprint of those files; empty when the build did not need it.
+        /// The fingerprint of those files; empty if the build did not compute it.
         package var content = ""
-        /// Place of their listing in the build's record.
+        /// The index of their listing in `BuildInputs.listings`.
         package var listing: Int?
 
-        /// An input that counts by the cache key of its step.
+        /// Creates an input that is identified by the cache key of its step.
         package init(step: Int) { self.step = step }
     }
 
-    /// Of the vertex.
+    /// The vertex digest.
     package var digest = ""
-    /// As clients show it.
+    /// The name that clients display.
     package var name = ""
-    /// Fingerprint of the cache key; empty when the build ended before it was known.
+    /// The fingerprint of the cache key; empty if the build ended before the key was known.
     package var key = ""
     package var outcome = Outcome.unfinished
-    /// The node that ran it or had its result; empty when that is not known.
+    /// The node that ran the step or had its result; empty if unknown.
     package var node = ""
     var ignoresCache = false
     /// `exec`, `file`, `image`, `local` and so on.
     var kind = ""
-    /// Of the whole operation, for what no fact names.
+    /// The fingerprint of the whole operation, which detects changes that no fact covers.
     var operation = ""
     var facts: [Fact] = []
     var inputs: [Input] = []
@@ -65,7 +65,7 @@ package struct StepRecord: Sendable, Hashable {
         let words = name[..<end].dropFirst().split(separator: " ")
         let stage = words.filter { !$0.allSatisfy { $0.isNumber || $0 == "/" } }.joined(separator: " ")
         let text = name[end...].dropFirst().drop { $0 == " " }
-        // The first stage without a name gets its number only when a second one is added.
+        // An unnamed first stage is labelled `stage-0` only once a second stage is added.
         return (stage == "stage-0" ? "" : stage, kind + " " + text.prefix { $0 != " " }, String(text))
     }
 }

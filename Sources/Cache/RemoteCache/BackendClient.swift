@@ -1,13 +1,13 @@
 internal import Foundation
 internal import HTTP
 
-/// Requests to the service behind a cache: repeated while it is busy or does not answer, within a bound.
+/// An HTTP client for a cache backend that retries, within limits, while the service is busy or unreachable.
 struct BackendClient: Sendable {
-    /// Largest answer that is no blob.
+    /// The maximum size of a response other than a blob.
     static let documentBytesMax = 1 << 20
     private static let messageLengthMax = 500
 
-    /// For messages.
+    /// The backend's name in error messages.
     let backend: String
     private let client: HTTPClient
     private let backoff: Backoff
@@ -19,7 +19,9 @@ struct BackendClient: Sendable {
         backoff = Backoff(limits, attemptsMax: attemptsMax)
     }
 
-    /// Sends what `make` makes, anew for each try, until the service answers something other than "later".
+    /// Sends a request until the response is not retryable.
+    ///
+    /// `make` creates the request for each attempt.
     func send(_ make: @Sendable () async throws -> HTTPRequest) async throws -> HTTPResponse {
         do {
             return try await client.send(retrying: backoff, make)
@@ -28,7 +30,7 @@ struct BackendClient: Sendable {
         }
     }
 
-    /// The body of an answer whole, within a bound.
+    /// Reads the whole body of a response, up to `bytesMax`.
     func body(of response: HTTPResponse, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
         var bytes: [UInt8] = []
         do {
@@ -44,14 +46,14 @@ struct BackendClient: Sendable {
         return bytes
     }
 
-    /// An answer that is no success, as an error.
+    /// Converts an unsuccessful response to an error.
     func responseError(_ response: HTTPResponse) async -> RemoteCacheError {
         let body = (try? await body(of: response)) ?? []
         let text = Self.message(in: String(decoding: body, as: UTF8.self))
         return .httpStatus(status: response.status, message: String(text.prefix(Self.messageLengthMax)), backend: backend)
     }
 
-    /// What a person wants to read of an error in XML or JSON.
+    /// Extracts the human-readable message from an XML or JSON error body.
     static func message(in body: String) -> String {
         if let code = element("Code", in: body) {
             return [code, element("Message", in: body)].compactMap(\.self).joined(separator: ": ")
@@ -64,7 +66,7 @@ struct BackendClient: Sendable {
         return body.trimmingCharacters(in: .whitespacesAndNewlines)
     }
 
-    /// The text of the first XML element of that name.
+    /// Returns the text of the first XML element with this name.
     static func element(_ name: String, in body: String) -> String? {
         guard let start = body.firstRange(of: "<\(name)>"),
             let end = body[start.upperBound...].firstRange(of: "</\(name)>")
@@ -74,9 +76,9 @@ struct BackendClient: Sendable {
 
     // MARK: Blobs
 
-    /// Reads `size` bytes in order, each once; a connection that breaks is opened again where it broke.
+    /// Downloads `size` bytes in order, and resumes at the same offset after a broken connection.
     ///
-    /// `make` makes the request for the bytes from an offset on.
+    /// `make` creates the request for the bytes from an offset.
     func download(
         size: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void,
         _ make: @Sendable (_ offset: Int64) async throws -> HTTPRequest

@@ -4,10 +4,10 @@ internal import OCI
 package import Interfaces
 package import Registry
 
-/// Opens the places that the caches of one client's build are in.
+/// Opens the remote cache backends of one build.
 ///
-/// A node that has a blob and not the client opens the same `CacheTarget` with its proxy of the session; only
-/// directories of the client's are open at its home node alone.
+/// A node that holds a blob opens the same `CacheTarget` through its proxy of the client's session. Only `local` caches
+/// are restricted to the coordinator.
 package struct CacheBackends: Sendable {
     private let registry: RegistryClient
     private let session: (any StepSession)?
@@ -17,7 +17,7 @@ package struct CacheBackends: Sendable {
         self.session = session
     }
 
-    /// The place that a `--cache-from` names.
+    /// Opens the backend of a `--cache-from`.
     package func reader(of target: CacheTarget) throws -> any CacheReader {
         switch target.backend {
         case .registry(let reference, let isInsecure):
@@ -42,7 +42,9 @@ package struct CacheBackends: Sendable {
         }
     }
 
-    /// The place that a `--cache-to` names; nil for `inline`, whose cache goes into the images themselves.
+    /// Opens the backend of a `--cache-to`.
+    ///
+    /// Returns nil for `inline`, whose cache is stored in the images.
     package func writer(to target: CacheTarget) throws -> (any CacheWriter)? {
         switch target.backend {
         case .registry(let reference, let isInsecure):

@@ -1,12 +1,13 @@
-/// Why a `--cache-to` or `--cache-from` cannot be carried out; the words are BuildKit's where it has some.
+/// An invalid `--cache-to` or `--cache-from`.
+///
+/// The messages match BuildKit's where it has one.
 package enum CacheOptionError: Error, Sendable, Hashable, CustomStringConvertible {
-    /// A type that nobody knows.
     case unknownType(String, isExport: Bool)
-    /// An attribute that has to be there: BuildKit's sentence, and what to write.
+    /// A required attribute is missing; has BuildKit's message and a remedy.
     case missing(String, remedy: String)
-    /// An attribute whose value means nothing.
+    /// An attribute has an invalid value.
     case value(name: String, value: String, remedy: String)
-    /// What this builder does not do, and what comes nearest.
+    /// An unsupported feature; the message names the closest alternative.
     case unsupported(String)
 
     package var description: String {

@@ -2,29 +2,31 @@ package import ImageSource
 package import OCI
 package import Registry
 
-/// A place that caches are read from: `--cache-from`.
+/// A backend that imports caches, for `--cache-from`.
 ///
-/// Its layers are read as those of an image are: it is a `BlobProvider`, which `ImageLoader` takes. Whoever reads
-/// a blob verifies its digest.
+/// It is a `BlobProvider`, so `ImageLoader` reads its layers like those of an image. The caller verifies the digest of
+/// each blob.
 package protocol CacheReader: BlobProvider {
-    /// Everything that the place knows: one cache for each platform or scope, none when there is nothing.
+    /// Returns the backend's caches, one per platform or scope; empty if it has none.
     func caches() async throws -> [ImportedCache]
 }
 
-/// A place that a cache is written to: `--cache-to`.
+/// A backend that exports a cache, for `--cache-to`.
 ///
-/// Blobs first, each by `has` and `write` or by `write` alone, from any node that has the blob: a writer made there of
-/// the same `CacheTarget` is as good. Then, once, `finish` at the node that leads the build.
+/// Any node that holds a blob can upload it, through its own writer for the same `CacheTarget`. Calling `has` before
+/// `write` is optional. After all blobs, the coordinator calls `finish` once.
 package protocol CacheWriter: Sendable {
-    /// Whether the place has the blob, so that nobody has to read it.
+    /// Returns whether the backend already has the blob.
     func has(_ blob: Descriptor) async throws -> Bool
 
-    /// Puts a blob there unless it is there; `source` is asked for only when bytes have to be sent.
+    /// Uploads a blob unless the backend has it.
+    ///
+    /// `source` is called only if data must be sent.
     func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> BlobSource) async throws
 
-    /// Writes the config, which makes the cache visible, and returns what the client's exporter response says of it.
+    /// Writes the config, which publishes the cache, and returns the entries of the client's exporter response.
     ///
-    /// `blobs` has a descriptor for every layer of the config, with its diff id and time of creation in its annotations
-    /// (`FoundCache`).
+    /// `blobs` has a descriptor for every layer of the config, annotated with its diff ID and creation time (see
+    /// `ImportedCache`).
     func finish(_ config: CacheConfig, blobs: [Digest: Descriptor]) async throws -> [String: String]
 }

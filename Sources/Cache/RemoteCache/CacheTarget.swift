@@ -4,22 +4,24 @@ internal import Exporters
 package import OCI
 package import Interfaces
 
-/// What one `--cache-to` or `--cache-from` says, checked as a whole.
+/// One validated `--cache-to` or `--cache-from`.
 package struct CacheTarget: Sendable, Hashable {
-    /// Which steps are written.
+    /// The steps to export.
     package enum Mode: String, Sendable, Hashable {
-        /// Those whose layers the result has.
+        /// Only the steps whose layers are in the result.
         case min
-        /// All.
+        /// All steps.
         case max
     }
 
-    /// Where the cache is.
+    /// The location of the cache.
     package enum Backend: Sendable, Hashable {
         case registry(Reference, isInsecure: Bool)
-        /// A directory of the client's; reading needs the digest of the manifest.
+        /// A directory on the client.
+        ///
+        /// Importing needs the digest of the manifest.
         case directory(String, manifest: Digest?)
-        /// In the configs of the images that the build exports; written only.
+        /// The configs of the exported images; export only.
         case inline
         case github(GitHubCacheOptions)
         case bucket(S3Options)
@@ -37,12 +39,12 @@ package struct CacheTarget: Sendable, Hashable {
     package var mode = Mode.min
     package var ignoresErrors = false
     package var compression = LayerCompression(.gzip)
-    /// Pack also those layers anew that have another compression.
+    /// Whether to recompress layers that have another compression.
     package var isCompressionForced = false
-    /// What of the attributes has no effect, each in words for the user.
+    /// Warnings about attributes that have no effect.
     package var warnings: [String] = []
 
-    /// Reads a `--cache-to`.
+    /// Parses a `--cache-to`.
     package init(exporting option: CacheOption) throws {
         try self.init(option, isExport: true)
         let attributes = RemoteCacheAttributes(values: option.attributes)
@@ -59,7 +61,7 @@ package struct CacheTarget: Sendable, Hashable {
         }
     }
 
-    /// Reads a `--cache-from`.
+    /// Parses a `--cache-from`.
     package init(importing option: CacheOption) throws {
         try self.init(option, isExport: false)
         if case .inline = backend {
@@ -103,7 +105,7 @@ package struct CacheTarget: Sendable, Hashable {
         }
     }
 
-    // MARK: Places
+    // MARK: Backends
 
     private static func registry(_ attributes: RemoteCacheAttributes) throws -> Backend {
         let name = try attributes.required("ref", "missing ref", remedy: "add ref=REGISTRY/REPOSITORY:TAG")
@@ -127,7 +129,7 @@ package struct CacheTarget: Sendable, Hashable {
                 throw CacheOptionError.value(name: "digest", value: text, remedy: "use sha256: and 64 hex digits")
             }
         }
-        // The path travels as a header, for which gRPC allows no others.
+        // The path is sent as a gRPC header, which allows only printable ASCII.
         guard path.utf8.allSatisfy({ (0x20...0x7e).contains($0) }) else {
             throw CacheOptionError.value(
                 name: isExport ? "dest" : "src", value: path,

@@ -1,14 +1,14 @@
 package import OCI
 
-/// A cache as it was found at one place: its keys, and the blobs that the place has.
+/// A cache that was read from a backend: its config and the blobs that the backend has.
 package struct ImportedCache: Sendable, Hashable {
-    /// Annotation with a layer's digest when uncompressed.
+    /// The annotation with a layer's uncompressed digest.
     package static let diffIDAnnotation = "containerd.io/uncompressed"
-    /// Annotation with the time at which a layer was made.
+    /// The annotation with a layer's creation time.
     package static let createdAnnotation = "buildkit/createdat"
 
     package var config: CacheConfig
-    /// By digest; their annotations name the diff id and the time of creation where those are known.
+    /// The blobs by digest, annotated with diff ID and creation time where known.
     package var blobs: [Digest: Descriptor]
 
     package init(config: CacheConfig, blobs: [Digest: Descriptor]) {
@@ -16,9 +16,9 @@ package struct ImportedCache: Sendable, Hashable {
         self.blobs = blobs
     }
 
-    /// The layers of a record's results, the lowest first, with the time of creation; the newest result comes first.
+    /// Returns a record's results, newest first, each with its layers (lowest first) and creation time.
     ///
-    /// A result that has a blob which the place does not have is left out.
+    /// Results with a blob that the backend lacks are omitted.
     package func results(ofRecord index: Int) -> [(layers: [Descriptor], created: Int64?)] {
         let record = config.records[index]
         let all =
@@ -32,9 +32,9 @@ package struct ImportedCache: Sendable, Hashable {
 }
 
 extension Descriptor {
-    /// The layer's digest when uncompressed, as its annotation says.
+    /// The layer's uncompressed digest, from its annotation.
     package var diffID: Digest? { annotations?[ImportedCache.diffIDAnnotation].flatMap { Digest($0) } }
 
-    /// When the layer was made, in nanoseconds since 1970, as its annotation says.
+    /// The layer's creation time in nanoseconds since 1970, from its annotation.
     package var created: Int64? { CacheTime.nanoseconds(annotations?[ImportedCache.createdAnnotation]) }
 }

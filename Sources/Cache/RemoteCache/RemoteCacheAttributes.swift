@@ -1,12 +1,12 @@
 internal import GoFormats
 
-/// The attributes of a cache option, read as Go's `strconv` and `time` read them.
+/// The attributes of a `--cache-to` or `--cache-from`, with typed accessors.
 struct RemoteCacheAttributes {
     let values: [String: String]
 
     subscript(name: String) -> String? { values[name] }
 
-    /// The value of a name that has to be there and not empty.
+    /// Returns the value of an attribute that must be present and not empty.
     func required(_ name: String, _ message: String, remedy: String) throws(CacheOptionError) -> String {
         guard let value = values[name], !value.isEmpty else { throw .missing(message, remedy: remedy) }
         return value
@@ -26,7 +26,7 @@ struct RemoteCacheAttributes {
         return number
     }
 
-    /// A length of time such as `90s` or `1h30m`.
+    /// Parses a duration such as `90s` or `1h30m`.
     func duration(_ name: String) throws(CacheOptionError) -> Duration? {
         guard let text = values[name] else { return nil }
         guard let duration = GoDuration.parse(text) else {

@@ -1,20 +1,19 @@
 package import OCI
 
-/// Why a cache could not be read or written at its place.
+/// A failure to read from or write to a cache backend.
 package enum RemoteCacheError: Error, Sendable, Hashable, CustomStringConvertible {
-    /// The place has no such blob.
+    /// The backend does not have the blob.
     case missing(Digest, backend: String)
-    /// Bytes that are not what their digest says.
     case digestMismatch(Digest, backend: String)
-    /// A document of the place that makes no sense: what is wrong with it.
+    /// The backend returned an invalid document or response.
     case malformed(String, backend: String)
-    /// The config of a cache names a layer that nobody described.
+    /// The cache config refers to a layer without a usable descriptor.
     case missingDescriptor(Digest, String)
-    /// A service refused: its status and words.
+    /// The backend returned an unsuccessful HTTP status.
     case httpStatus(status: Int, message: String, backend: String)
-    /// A service could not be asked, or broke off.
+    /// The connection to the backend failed or broke.
     case unreachable(String, backend: String)
-    /// A directory of the client's without a client.
+    /// A `local` cache was requested without a client session.
     case noSession
 
     package var description: String {

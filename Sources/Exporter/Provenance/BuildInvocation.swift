@@ -1,12 +1,12 @@
 package import OCI
 
-/// What a predicate tells of the run itself.
+/// The details of one build invocation that a predicate records.
 package struct BuildInvocation: Sendable {
-    /// Who answered for a step.
+    /// The node that provided a step's result.
     package struct StepPlacement: Sendable, Hashable {
         /// The node's name.
         package var node: String
-        /// Whether it ran the step for this build, ran it for another one, or had its result.
+        /// Whether the node ran the step for this build, ran it for another build, or had it cached.
         package var outcome: String
 
         package init(node: String, outcome: String) {
@@ -16,9 +16,9 @@ package struct BuildInvocation: Sendable {
     }
 
     package struct Layer: Sendable, Hashable {
-        /// Its name in the cluster.
+        /// The layer's ID in the cluster.
         package var name: Digest
-        /// The compressed blob that it came from or was exported as; nil while there is none.
+        /// The compressed blob that the layer was imported from or exported as, if any.
         package var blob: Descriptor?
 
         package init(name: Digest, blob: Descriptor?) {
@@ -31,16 +31,16 @@ package struct BuildInvocation: Sendable {
     /// Nanoseconds since 1970.
     package var started: Int64
     package var finished: Int64
-    /// Of the home node.
+    /// The coordinator's platform.
     package var platform: Platform
     /// Version of the built-in Dockerfile frontend.
     package var dockerfileVersion: String
     package var customFields = CustomProvenanceFields()
-    /// Whose defaults the build used.
+    /// The BuildKit compatibility version whose defaults the build used.
     package var compatibilityVersion: Int?
-    /// By vertex, as far as it is known.
+    /// The known placements by vertex digest.
     package var placements: [Digest: StepPlacement] = [:]
-    /// The layers of each vertex's outputs, lowest first; nil where it has no such output.
+    /// The layers of each vertex's outputs, lowest first; nil for an output that does not exist.
     package var outputs: [Digest: [[Layer]?]] = [:]
 
     package init(id: String, started: Int64, finished: Int64, platform: Platform, dockerfileVersion: String) {

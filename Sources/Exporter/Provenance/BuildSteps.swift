@@ -4,14 +4,16 @@ package import LLB
 package import OCI
 internal import SwiftProtobuf
 
-/// The graph of a result as a predicate has it: numbered steps, inputs first.
+/// The LLB graph in a predicate: numbered steps in topological order.
 package struct BuildSteps: Sendable, Encodable {
     package struct Step: Sendable, Encodable {
         package var id: String
         package var op: JSONValue
-        /// `STEP:OUTPUT`, in the order in which the op names them.
+        /// The inputs as `STEP:OUTPUT`, in the order of the op.
         package var inputs: [String]
-        /// The node of the cluster that answered for it; readers that don't know these two leave them out.
+        /// The node that provided the result.
+        ///
+        /// Like `outcome`, this is a PeerBuild extension that other readers ignore.
         package var node: String?
         package var outcome: String?
     }
@@ -19,10 +21,12 @@ package struct BuildSteps: Sendable, Encodable {
     package var llbDefinition: [Step] = []
     package var digestMapping: [String: String] = [:]
 
-    /// The step of each vertex, by digest.
+    /// Returns the step ID of a vertex.
     package func step(of vertex: Digest) -> String? { digestMapping[vertex.description] }
 
-    /// - Throws: `ProvenanceError.unreadable` for a graph that no build could have run.
+    /// Numbers the steps of a definition.
+    ///
+    /// Throws `ProvenanceError.unreadable` for an invalid graph.
     package init(
         _ definition: Pb_Definition, placements: [Digest: BuildInvocation.StepPlacement] = [:]
     ) throws(ProvenanceError) {
@@ -36,7 +40,7 @@ package struct BuildSteps: Sendable, Encodable {
             let placement = placements[vertex.digest]
             try add(vertex.operation, vertex.inputs, placement)
         }
-        // The op at the end, which only says what the result is.
+        // The terminal op, which only points to the result.
         digestMapping[Digest.of(last).description] = "step\(order.count)"
         try add(Pb_Op(), [target], nil)
     }
@@ -55,11 +59,11 @@ package struct BuildSteps: Sendable, Encodable {
         }
     }
 
-    /// What the target needs, each vertex once and behind its inputs.
+    /// Returns the target and its dependencies in topological order.
     private static func order(from target: Digest, in graph: DefinitionGraph) -> [Vertex] {
         var order: [Vertex] = []
         var seen: Set<Digest> = []
-        // A stack of ours: a graph may be deeper than a thread's.
+        // Iterate, because a deep graph would overflow the thread's stack.
         var stack: [(digest: Digest, isOpen: Bool)] = [(target, false)]
         while let (digest, isOpen) = stack.popLast() {
             guard let vertex = graph.vertex(digest) else { continue }
@@ -76,14 +80,14 @@ package struct BuildSteps: Sendable, Encodable {
     }
 }
 
-/// The source files of a graph, and the places in them that its steps came from.
+/// The source files of a graph, and the locations in them that produced each step.
 package struct SourceMap: Sendable, Encodable {
     package struct File: Sendable, Encodable {
         package var filename: String
         package var language: String?
-        /// Its bytes in base 64.
+        /// The file's content in base64.
         package var data: String
-        /// How the file itself was had.
+        /// The steps that loaded the file itself.
         package var llbDefinition: [BuildSteps.Step]?
         package var digestMapping: [String: String]?
     }
@@ -91,7 +95,7 @@ package struct SourceMap: Sendable, Encodable {
     package var infos: [File] = []
     package var locations: [String: JSONValue] = [:]
 
-    /// Nil when the graph has no source files.
+    /// Returns nil if the graph has no source files.
     package init?(_ definition: Pb_Definition, steps: BuildSteps) throws(ProvenanceError) {
         guard !definition.source.infos.isEmpty else { return nil }
         for info in definition.source.infos {

@@ -1,19 +1,19 @@
 internal import FoundationEssentials
 internal import GoFormats
 
-/// What the operator of a node adds to the provenance of all builds, such as the name of the site.
+/// Fields that a node's operator adds to the provenance of all builds, such as a site name.
 package struct CustomProvenanceFields: Sendable, Hashable {
-    /// Longest file with such fields.
+    /// The maximum size of one file of fields.
     package static let bytesMax = 1 << 20
 
-    /// Names that mean something already, in one of the two forms.
+    /// Names that SLSA v1 or v0.2 predicates already use.
     private static let reservedNames: Set<String> = ["buildConfig", "builderPlatform", "dockerfileVersion", "platform"]
 
     private(set) var members: [String: JSONValue] = [:]
 
     package init() {}
 
-    /// Adds the members of a JSON object; those of a later file replace those of the same name.
+    /// Adds the members of a JSON object, replacing earlier ones with the same name.
     ///
     /// - Throws: `ProvenanceError.fields` with the file's name.
     package mutating func add(_ text: [UInt8], from file: String) throws(ProvenanceError) {
@@ -28,7 +28,7 @@ package struct CustomProvenanceFields: Sendable, Hashable {
     }
 }
 
-/// The name of any JSON member.
+/// A coding key for an arbitrary member name.
 struct FieldName: CodingKey {
     var stringValue: String
     var intValue: Int? { nil }

@@ -3,15 +3,16 @@ internal import GoFormats
 internal import LLB
 internal import SwiftProtobuf
 
-/// LLB messages in the JSON that BuildKit's readers take: numbers for enums and long integers, and the cases of a choice
-/// one level deeper than protobuf's own JSON has them.
+/// Converts LLB messages to the JSON that BuildKit writes.
+///
+/// Unlike protobuf's JSON, it has numbers for enums and 64-bit integers, and nests each `oneof` in its own object.
 enum OperationJSON {
-    /// Attributes that name a client's session, which is over when somebody reads this.
+    /// Attributes that identify a client session, which is meaningless after the build.
     private static let sessionAttributes: Set<String> = ["local.session", "local.unique", "oci.session"]
     private static let operations: Set<String> = ["exec", "source", "file", "build", "merge", "diff", "passthrough"]
     private static let actions: Set<String> = ["copy", "mkfile", "mkdir", "rm", "symlink"]
 
-    /// An op without its inputs, which a step names itself.
+    /// Converts an op without its inputs, which the step lists separately.
     static func node(_ operation: Pb_Op) throws -> JSONValue {
         var operation = operation
         operation.inputs = []
@@ -32,7 +33,7 @@ enum OperationJSON {
         }
     }
 
-    /// Any other message, as protobuf's JSON has it but for the numbers.
+    /// Converts a message to protobuf's JSON, with numbers for enums and 64-bit integers.
     static func node(of message: some Message) throws -> JSONValue {
         var options = JSONEncodingOptions()
         options.alwaysPrintEnumsAsInts = true
@@ -55,7 +56,7 @@ enum OperationJSON {
         }
     }
 
-    /// A user is a name or a number.
+    /// Nests the `oneof` of each user and group, which is a name or an ID.
     private static func owner(of action: JSONValue) -> JSONValue {
         action.mappingMembers { name, value in
             guard name == "owner" else { return value }

@@ -1,20 +1,20 @@
 package import LLB
 package import OCI
 
-/// What is known of how one platform's result was made.
+/// The provenance data captured for one platform's result.
 package struct ProvenanceCapture: Sendable {
-    /// What a source turned out to be when the build read it.
+    /// The version that a source resolved to during the build.
     package enum Pin: Sendable, Hashable {
         case digest(Digest)
         case commit(String)
     }
 
     package var sources = ProvenanceSources()
-    /// What the frontend was asked for; empty when a client made the graph itself.
+    /// The frontend request; empty if the client submitted LLB directly.
     package var request = RequestDescription()
-    /// Whether steps had a network: what they took from it is not known.
+    /// Whether any step had network access, and so may have untracked inputs.
     package var usesNetwork = false
-    /// Whether it had sources that nothing here can name.
+    /// Whether the build read sources that cannot be identified.
     package var hasUnknownSources = false
 
     private var secrets: [String: Bool] = [:]
@@ -22,7 +22,9 @@ package struct ProvenanceCapture: Sendable {
 
     package init() {}
 
-    /// Adds everything that a graph reads; `pins` has what its sources were, by vertex.
+    /// Adds the sources, secrets and SSH agents of a graph.
+    ///
+    /// `pins` has the resolved sources by vertex digest.
     package mutating func add(_ graph: DefinitionGraph, pins: [Digest: Pin]) {
         for vertex in graph.vertices {
             switch vertex.operation.op {
@@ -51,7 +53,7 @@ package struct ProvenanceCapture: Sendable {
             guard let reference = try? Reference(parsing: name) else { return hasUnknownSources = true }
             sources.add(ProvenanceSources.Blob(reference: reference, isLocal: scheme == "oci-layout+blob"))
         case "http", "https":
-            // What a client uploads is a directory of its own in another form.
+            // A context that the client uploaded counts as a local directory.
             if name.hasPrefix("buildkit-session/") { return sources.addDirectory("context") }
             guard let digest else { return hasUnknownSources = true }
             sources.addFile(source.identifier, digest: digest)
@@ -75,7 +77,7 @@ package struct ProvenanceCapture: Sendable {
         if let id = source.attrs["git.mountsshsock"] { Self.record(id, isOptional: true, in: &sshAgents) }
     }
 
-    /// `text` names the blob that was read in place of the repository.
+    /// Adds the Git bundle that `text` names, which was read instead of the repository.
     private mutating func addBundle(_ text: String, of address: String) {
         let parts = text.split(separator: "://", maxSplits: 1)
         guard parts.count == 2, let reference = try? Reference(parsing: String(parts[1])) else {
@@ -98,12 +100,14 @@ package struct ProvenanceCapture: Sendable {
         if exec.network != .none { usesNetwork = true }
     }
 
-    /// One that a step cannot do without is not optional.
+    /// Records a secret or SSH agent.
+    ///
+    /// It is optional only if it is optional for every step.
     private static func record(_ id: String, isOptional: Bool, in list: inout [String: Bool]) {
         list[id] = (list[id] ?? true) && isOptional
     }
 
-    /// Adds what other parts of the same build read.
+    /// Adds the sources of another part of the same build.
     package mutating func merge(_ other: ProvenanceCapture) {
         sources.merge(other.sources)
         for (id, isOptional) in other.secrets { Self.record(id, isOptional: isOptional, in: &secrets) }
@@ -112,7 +116,7 @@ package struct ProvenanceCapture: Sendable {
         hasUnknownSources = hasUnknownSources || other.hasUnknownSources
     }
 
-    /// The request with everything that the graph showed of it.
+    /// The request, completed with the secrets, SSH agents and local directories that the graph uses.
     var fullRequest: RequestDescription {
         func list(_ credentials: [String: Bool]) -> [RequestDescription.Credential]? {
             guard !credentials.isEmpty else { return nil }
@@ -126,6 +130,8 @@ package struct ProvenanceCapture: Sendable {
         return request
     }
 
-    /// Whether others could fetch all that the build read; what steps took from a network does not count.
+    /// Whether a third party could fetch every source.
+    ///
+    /// Network access by steps is not considered.
     var hasCompleteMaterials: Bool { !hasUnknownSources && sources.directories.isEmpty }
 }

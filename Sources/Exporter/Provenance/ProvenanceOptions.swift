@@ -1,45 +1,45 @@
 internal import GoFormats
 
-/// What a client wants its provenance to be (`attest:provenance=…`).
+/// The provenance options of a build (`attest:provenance=…`).
 package struct ProvenanceOptions: Sendable, Hashable {
-    /// The form of the predicate.
+    /// The SLSA version of the predicate.
     package enum Version: String, Sendable {
         case v1
         case v02 = "v0.2"
 
-        /// In-toto's name of the form.
+        /// The in-toto predicate type.
         package var predicateType: String { "https://slsa.dev/provenance/" + rawValue }
     }
 
-    /// How much is told.
+    /// The level of detail.
     package enum Mode: String, Sendable {
         /// Sources and options, without build arguments, labels and names of secrets.
         case min
-        /// Everything, with the steps and the source files.
+        /// Everything, including the steps and source files.
         case max
     }
 
     package var version = Version.v1
     package var mode = Mode.max
     package var builderID = ""
-    /// The file's name where the result goes to a directory.
+    /// The file name in a local export.
     package var filename = "provenance.json"
-    /// The client's own word that a second build gives the same.
+    /// The client's claim that the build is reproducible.
     package var isReproducible = false
-    /// Whether it belongs in images only, not in directories and archives.
+    /// Whether the provenance is attached only to images, and not to local or tar exports.
     package var isInlineOnly = false
-    /// Whether the build has to fail when a source cannot be named.
+    /// Whether the build fails if a source cannot be identified.
     package var requiresCompleteMaterials = false
-    /// Options that were given and mean nothing here.
+    /// The names of unrecognized options.
     package var unknown: [String] = []
 
     package init() {}
 
     private static let names = ["attest:provenance", "build-arg:BUILDKIT_ATTEST_PROVENANCE"]
 
-    /// Reads the attributes of a request.
+    /// Parses the attributes of a request.
     ///
-    /// - Returns: nil when no provenance is asked for, or it is disabled.
+    /// Returns nil if provenance is not requested or is disabled.
     package static func of(_ attributes: [String: String]) throws(ProvenanceError) -> ProvenanceOptions? {
         guard let text = names.lazy.compactMap({ attributes[$0] }).first else { return nil }
         var options = ProvenanceOptions()
@@ -70,7 +70,7 @@ package struct ProvenanceOptions: Sendable, Hashable {
         case "reproducible": isReproducible = try Self.flag(key, value)
         case "inline-only": isInlineOnly = try Self.flag(key, value)
         case "complete-materials": requiresCompleteMaterials = try Self.flag(key, value)
-        case "type": break  // Clients repeat it here.
+        case "type": break  // Clients repeat the type.
         default: unknown.append(key)
         }
     }
@@ -81,16 +81,16 @@ package struct ProvenanceOptions: Sendable, Hashable {
     }
 }
 
-/// Why there can be no provenance.
+/// A failure to generate provenance.
 package enum ProvenanceError: Error, Hashable, Sendable, CustomStringConvertible {
     case version(String)
     case mode(String)
     case flag(String, String)
     case filename(String)
-    /// Sources that cannot be named exactly, where all have to be.
+    /// Complete materials are required, but these sources cannot be identified.
     case incomplete([String])
     case unreadable(String)
-    /// A file of `OperatorFields` that cannot be used, and why.
+    /// An invalid file of `CustomProvenanceFields`, and the reason.
     case fields(String, String)
 
     package var description: String {

@@ -3,10 +3,10 @@ internal import GoFormats
 package import LLB
 package import OCI
 
-/// SLSA provenance v1 of one platform's result, with BuildKit's names for what SLSA leaves open.
+/// The SLSA v1 provenance of one platform's result, with BuildKit's extensions.
 package struct ProvenancePredicate: Sendable, Encodable {
     package struct BuildDefinition: Sendable, Encodable {
-        /// Says how readers are to take all that is not SLSA's.
+        /// The URI that defines the BuildKit-specific fields.
         package var buildType = "https://github.com/moby/buildkit/blob/master/docs/attestations/slsa-definitions.md"
         package var externalParameters: RequestDescription
         package var internalParameters: InternalParameters
@@ -17,7 +17,7 @@ package struct ProvenancePredicate: Sendable, Encodable {
         package var buildConfig: BuildSteps?
         package var builderPlatform: String
         package var dockerfileVersion: String?
-        /// On the same level as the others.
+        /// Encoded at the same level as the other fields.
         package var customFields = CustomProvenanceFields()
 
         package func encode(to encoder: any Encoder) throws {
@@ -43,7 +43,9 @@ package struct ProvenancePredicate: Sendable, Encodable {
         package var startedOn: String
         package var finishedOn: String
         package var details: Details
-        /// Whether others could run the build without a network; left out unless true, as the last one.
+        /// Whether the build could run without network access.
+        ///
+        /// Like `isReproducible`, omitted unless true.
         package var isHermetic: Bool?
         package var completeness: Completeness
         package var isReproducible: Bool?
@@ -62,14 +64,14 @@ package struct ProvenancePredicate: Sendable, Encodable {
         package var resolvedDependencies: Bool
     }
 
-    /// What belongs to the result more than to the request.
+    /// BuildKit's metadata about the result.
     package struct Details: Sendable, Encodable {
-        /// Version of the source as the client says it.
+        /// Version control information, as supplied by the client.
         package var vcs: [String: String]?
         package var source: SourceMap?
-        /// Blobs of what each step's output consists of, by `STEP:OUTPUT`; several where it had several forms.
+        /// The layer blobs of each `STEP:OUTPUT`, with one list per compression variant.
         package var layers: [String: [[Descriptor]]]?
-        /// The names of the same layers in the cluster: equal trees have equal names, however they are packed.
+        /// The cluster's IDs of the same layers, which do not depend on compression.
         package var layerNames: [String: [Digest]]?
 
         private enum CodingKeys: String, CodingKey {
@@ -81,12 +83,12 @@ package struct ProvenancePredicate: Sendable, Encodable {
     package var buildDefinition: BuildDefinition
     package var runDetails: RunDetails
 
-    /// The name of the built-in frontend, whose version is told.
+    /// The built-in frontend, whose version is recorded.
     private static let dockerfileFrontend = "dockerfile.v0"
 
-    /// Makes the predicate of a result; `definition` is told only with `mode=max`.
+    /// Creates the predicate of a result; `definition` is included only with `mode=max`.
     ///
-    /// - Throws: `ProvenanceError.incomplete` when all sources have to be named and some cannot be.
+    /// - Throws: `ProvenanceError.incomplete` if complete materials are required and a source cannot be identified.
     package init(
         _ facts: ProvenanceCapture, of definition: Pb_Definition, in run: BuildInvocation, as options: ProvenanceOptions
     ) throws(ProvenanceError) {
@@ -140,7 +142,7 @@ package struct ProvenancePredicate: Sendable, Encodable {
         runDetails.metadata.details.layerNames = names.isEmpty ? nil : names
     }
 
-    /// The predicate as JSON, in the form that the options ask for.
+    /// Encodes the predicate in the given SLSA version.
     package func json(_ version: ProvenanceOptions.Version) throws(ProvenanceError) -> [UInt8] {
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.prettyPrinted, .sortedKeys, .withoutEscapingSlashes]

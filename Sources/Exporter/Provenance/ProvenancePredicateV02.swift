@@ -1,6 +1,6 @@
 internal import GoFormats
 
-/// SLSA provenance v0.2, which older verifiers read: the same facts in other places.
+/// SLSA provenance v0.2 for older verifiers: the same data as v1 in a different structure.
 package struct ProvenancePredicateV02: Sendable, Encodable {
     package struct Invocation: Sendable, Encodable {
         package var configSource: ConfigSource

@@ -1,13 +1,13 @@
 package import OCI
 
-/// What a build was made from, each source once, with the digest that it had.
+/// The distinct sources of a build, with their digests.
 package struct ProvenanceSources: Sendable, Hashable {
-    /// An image, or one of the client's layouts.
+    /// An image from a registry or from an OCI layout on the client.
     package struct Image: Sendable, Hashable {
         package var reference: Reference
         package var platform: Platform?
         package var digest: Digest?
-        /// Whether it came from a layout of the client's.
+        /// Whether it came from an OCI layout on the client.
         package var isLocal: Bool
 
         package init(reference: Reference, platform: Platform?, digest: Digest?, isLocal: Bool = false) {
@@ -18,17 +18,17 @@ package struct ProvenanceSources: Sendable, Hashable {
         }
     }
 
-    /// One blob of an image, as a file.
+    /// One blob of an image, used as a file.
     struct Blob: Sendable, Hashable {
         var reference: Reference
         var isLocal: Bool
     }
 
-    /// A file with a part of a repository, which was read in place of the repository.
+    /// A Git bundle that was read instead of a repository.
     struct Bundle: Sendable, Hashable {
         var reference: Reference
         var isLocal: Bool
-        /// Address of the repository with `#REF`.
+        /// The repository's URL with `#REF`.
         var address: String
 
         init(reference: Reference, isLocal: Bool, address: String) {
@@ -40,10 +40,10 @@ package struct ProvenanceSources: Sendable, Hashable {
 
     package private(set) var images: [Image] = []
     private(set) var blobs: [Blob] = []
-    /// Address with `#REF` → commit.
+    /// Commits by URL with `#REF`.
     package private(set) var repositories: [String: String] = [:]
     private(set) var bundles: Set<Bundle> = []
-    /// Address → digest of the file.
+    /// Digests of downloaded files by URL.
     package private(set) var files: [String: Digest] = [:]
     /// Names of the client's directories.
     package private(set) var directories: Set<String> = []
@@ -80,14 +80,16 @@ package struct ProvenanceSources: Sendable, Hashable {
         directories.formUnion(other.directories)
     }
 
-    /// Leaves out an image by digest where the same one is there by its tag: a frontend pins what it has looked up.
+    /// Removes digest references to images that are also listed by tag.
+    ///
+    /// Frontends pin every image that they resolve.
     package mutating func removePinnedDuplicates() {
         func name(_ image: Image) -> String { image.reference.name + ":" + (image.reference.tag ?? "latest") }
         let tagged = Set(images.filter { $0.reference.digest == nil }.map(name))
         images.removeAll { $0.reference.digest != nil && tagged.contains(name($0)) }
     }
 
-    /// Keeps of images that were looked up for each of `platforms` only those for `platform`.
+    /// Keeps only the `platform` variant of images that were resolved for all of `platforms`.
     package mutating func keepImages(for platform: Platform, of platforms: [Platform]) {
         func isFor(_ wanted: Platform, _ image: Image) -> Bool {
             image.platform.map { $0.os == wanted.os && $0.architecture == wanted.architecture } ?? false
@@ -104,9 +106,9 @@ package struct ProvenanceSources: Sendable, Hashable {
         (image.reference.description, image.platform?.description ?? "")
     }
 
-    /// The file, with the repository that it stands for.
+    /// Returns the material for a bundle, which names the repository that it replaces.
     private static func material(_ bundle: Bundle) -> Material {
-        // The digest says which one it is, and belongs to no name that others could look up.
+        // The digest is listed separately; it is not part of a name that others could resolve.
         var reference = bundle.reference
         reference.digest = nil
         return Material(
@@ -114,7 +116,7 @@ package struct ProvenanceSources: Sendable, Hashable {
             digest: bundle.reference.digest.map { ["sha256": $0.hex] })
     }
 
-    /// Everything that others can fetch and check, in a stable order: images, blobs, repositories, bundles, files.
+    /// The sources that others can fetch and verify, in a stable order: images, blobs, repositories, bundles, files.
     var materials: [Material] {
         func digests(_ digest: Digest?) -> [String: String]? { digest.map { ["sha256": $0.hex] } }
         return images.sorted { Self.sortKey($0) < Self.sortKey($1) }
@@ -144,7 +146,7 @@ package struct Material: Sendable, Hashable, Codable {
         self.digest = digest
     }
 
-    /// Repositories name commits by SHA-1 or SHA-256.
+    /// Creates the material for a SHA-1 or SHA-256 commit.
     init(uri: String, commit: String) {
         self.init(uri: uri, digest: [commit.count == 64 ? "sha256" : "sha1": commit])
     }

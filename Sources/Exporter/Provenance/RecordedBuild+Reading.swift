@@ -2,7 +2,7 @@ internal import FoundationEssentials
 internal import GoFormats
 
 extension RecordedBuild {
-    /// The parts of both versions of a predicate that say how to build again.
+    /// The fields that a replay needs, from either predicate version.
     private struct Parts {
         var request: RequestDescription
         var steps: [StepJSON]?
@@ -87,9 +87,9 @@ extension RecordedBuild {
     private struct Head: Decodable { var predicateType: String }
     private struct Statement<Body: Decodable>: Decodable { var predicate: Body }
 
-    /// Reads an in-toto statement with a predicate of either version.
+    /// Parses an in-toto statement with a v1 or v0.2 predicate.
     ///
-    /// - Throws: `RecordedBuildError` when it does not say enough to build again.
+    /// - Throws: `RecordedBuildError` if the statement is not sufficient for a replay.
     package init(statement text: [UInt8]) throws(RecordedBuildError) {
         let parts: Parts
         do {
@@ -109,9 +109,9 @@ extension RecordedBuild {
         try self.init(parts)
     }
 
-    /// Whether an option is up to the one who builds again: whether steps run, and whose caches are believed.
+    /// Returns whether the user who replays chooses this option, such as whether to use caches and which ones.
     ///
-    /// Anybody can have written the provenance. A cache that it names could fill the cluster's with wrong results.
+    /// The provenance is untrusted. A remote cache that it names could poison the cluster's cache.
     private static func isChosenByCaller(_ option: String) -> Bool {
         ["no-cache", "cache-from"].contains(option) || RequestDescription.omits(option)
     }
@@ -119,7 +119,7 @@ extension RecordedBuild {
     private init(_ parts: Parts) throws(RecordedBuildError) {
         guard let steps = parts.steps, !steps.isEmpty else { throw .minMode }
         var request = parts.request
-        // What the client asked for, where a frontend has passed it on to another one.
+        // If one frontend forwarded the request to another, use the client's original request.
         if case .request(let root)? = request.request.root, root.request.frontend != nil { request = root }
         if let inputs = request.request.inputs, !inputs.isEmpty { throw .hasFrontendInputs(inputs.keys.sorted()) }
         frontend = request.request.frontend ?? "dockerfile.v0"

@@ -1,46 +1,48 @@
-/// What a provenance with `mode=max` says of a build: enough to run it again, and to tell which step made which layer.
+/// A build as recorded by `mode=max` provenance: enough to replay it and to attribute layers to steps.
 package struct RecordedBuild: Sendable {
     package struct Step: Sendable, Hashable {
         package var id: String
-        /// What it runs; empty unless it is a container.
+        /// The command of an exec op; otherwise empty.
         package var command: [String]
-        /// The identifier of a source; nil for steps of other kinds.
+        /// The identifier of a source op; otherwise nil.
         package var source: String?
-        /// The node that answered for it; only nodes of PeerBuild say so.
+        /// The node that provided the result; only PeerBuild records this.
         package var node: String?
     }
 
-    /// Such as `dockerfile.v0`.
+    /// The frontend, such as `dockerfile.v0`.
     package var frontend: String
-    /// The frontend's options, those of the context and the Dockerfile's name aside.
+    /// The frontend's options, except for the context and the Dockerfile's name.
     package var options: [String: String]
-    /// The address of the context; nil when it came from the client.
+    /// The URL of the context; nil if it came from the client.
     package var context: String?
     /// The path of the Dockerfile.
     package var filename: String
-    /// The Dockerfile's text; nil where the provenance has none.
+    /// The Dockerfile's content, if the provenance includes it.
     package var dockerfile: [UInt8]?
-    /// Names of the secrets and agents that steps cannot do without.
+    /// The IDs of the required secrets and SSH agents.
     package var secrets: [String]
     package var sshAgents: [String]
-    /// Whose defaults the build had, as BuildKit numbers them; 0 where that is not told.
+    /// The BuildKit compatibility version; 0 if not recorded.
     package var compatibilityVersion: Int
     package var materials: [Material]
-    /// Inputs first; the last one only says what the result is.
+    /// The steps in topological order.
+    ///
+    /// The last one only points to the result.
     package var steps: [Step]
-    /// The step and output that the result is.
+    /// The result as `STEP:OUTPUT`.
     var result: String?
-    /// The names of layers by `STEP:OUTPUT`, lowest first.
+    /// The layer IDs by `STEP:OUTPUT`, lowest first.
     var layers: [String: [String]]
 
-    /// Names of contexts that only the client had: directories, layouts and uploaded archives.
+    /// The names of contexts that only the client had: directories, OCI layouts and uploaded archives.
     package var clientContexts: [String] {
         var names: Set<String> = []
         for source in steps.compactMap(\.source) {
             if source.hasPrefix(Self.directory) { names.insert(String(source.dropFirst(Self.directory.count))) }
             if source.hasPrefix(Self.upload) { names.insert("context") }
         }
-        // The provenance has the Dockerfile itself.
+        // The provenance contains the Dockerfile itself.
         names.remove("dockerfile")
         let named = "context:"
         for (key, value) in options where key.hasPrefix(named) && value.hasPrefix("oci-layout://") {
@@ -52,7 +54,7 @@ package struct RecordedBuild: Sendable {
     static let directory = "local://"
     static let upload = "http://buildkit-session/"
 
-    /// Where the commands ran, for a build that runs them elsewhere.
+    /// The nodes that ran each command, for a replay that avoids them.
     package var placements: StepAntiAffinity {
         var placements = StepAntiAffinity()
         for step in steps where !step.command.isEmpty {
@@ -61,18 +63,18 @@ package struct RecordedBuild: Sendable {
         return placements
     }
 
-    /// The node that answered for the step which made a layer of the result; nil where that is not told.
+    /// Returns the node that produced a layer of the result, or nil if that is not recorded.
     package func node(ofLayer index: Int, of count: Int) -> String? {
         guard let result, let chain = layers[result], chain.count == count, chain.indices.contains(index) else {
             return nil
         }
         let wanted = chain.prefix(index + 1)
         let makers = Set(layers.filter { $0.value.elementsEqual(wanted) }.keys.map { $0.prefix { $0 != ":" } })
-        // Steps behind it that change no file have the same layers.
+        // Later steps that change no file have the same layers, so take the first.
         return steps.first { makers.contains($0.id[...]) }?.node
     }
 
-    /// Sources that were not the same in another build of the same thing, in words.
+    /// Describes the sources that differ from those of the `first` build.
     package func changedSources(since first: RecordedBuild) -> [String] {
         let now = SourcePin.digests(of: materials, readBy: steps)
         let then = SourcePin.digests(of: first.materials, readBy: first.steps)
@@ -86,13 +88,13 @@ package struct RecordedBuild: Sendable {
     }
 }
 
-/// Why a provenance does not say how to build again.
+/// The reason why a build cannot be replayed from its provenance.
 package enum RecordedBuildError: Error, Hashable, CustomStringConvertible {
     case malformed(String)
     case unknownType(String)
-    /// It has neither build arguments nor steps.
+    /// The provenance has neither build arguments nor steps.
     case minMode
-    /// Its frontend worked on results of other builds.
+    /// The frontend's inputs were the results of other builds.
     case hasFrontendInputs([String])
 
     package var description: String {

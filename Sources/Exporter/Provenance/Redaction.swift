@@ -1,10 +1,12 @@
-/// Takes names and passwords out of addresses.
+/// Removes credentials from URLs.
 package enum Redaction {
     private static let mask = "xxxxx"
-    /// What is before an `@` there is an image's name.
+    /// In these schemes, `@` precedes a digest instead of following credentials.
     private static let imageSchemes: Set<Substring> = ["docker-image", "oci-layout"]
 
-    /// `https://user:secret@host/x` as `https://xxxxx:xxxxx@host/x`; other texts stay as they are.
+    /// Rewrites `https://user:secret@host/x` as `https://xxxxx:xxxxx@host/x`.
+    ///
+    /// Other text is unchanged.
     package static func address(_ text: String) -> String {
         guard let scheme = text.firstRange(of: "://"), !imageSchemes.contains(text[..<scheme.lowerBound]) else {
             return text

@@ -1,19 +1,19 @@
 internal import OCI
 
-/// A request to a frontend as a predicate has it: what it read first, and its options.
+/// A frontend request as recorded in a predicate: its config source and its options.
 package struct RequestDescription: Sendable, Hashable, Codable {
-    /// The context and the file in it that the build began with.
+    /// The context, and the path of the build definition in it.
     package struct ConfigSource: Sendable, Hashable, Codable {
-        /// Empty for a client's directory.
+        /// Nil for a directory on the client.
         package var uri: String?
         package var digest: [String: String]?
         package var path: String?
     }
 
-    /// A secret or an SSH agent, by the name that steps use.
+    /// A secret or an SSH agent, by the ID that steps use.
     package struct Credential: Sendable, Hashable, Codable {
         package var id: String
-        /// Left out unless true.
+        /// Omitted unless true.
         package var optional: Bool?
 
         package init(id: String, isOptional: Bool) {
@@ -26,7 +26,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         package var name: String
     }
 
-    /// The options, and requests that inputs came from.
+    /// The options, and the requests that produced the frontend's inputs.
     package struct Parameters: Sendable, Hashable, Codable {
         package var frontend: String?
         package var args: [String: String]?
@@ -35,7 +35,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         package var locals: [Directory]?
         package var inputs: [String: RequestDescription]?
         package var root: RootRequest?
-        /// Whose defaults the whole build used; only the outermost request has it.
+        /// The BuildKit compatibility version; set only on the outermost request.
         package var compatibilityVersion: Int?
     }
 
@@ -44,18 +44,18 @@ package struct RequestDescription: Sendable, Hashable, Codable {
 
     package init() {}
 
-    /// Options that belong to one machine, or say only how the result is to be described.
+    /// Options that are specific to one machine or invocation.
     private static let omittedOptions: Set<String> = [
         "cgroup-parent", "image-resolve-mode", "platform", "cache-imports", "peerbuild.priority",
         "peerbuild.max-parallelism", "peerbuild.constraint", "peerbuild.timeout", "peerbuild.refuse-policy",
     ]
 
-    /// Whether an option is no part of a description: it belongs to one machine, or to the build and not to its result.
+    /// Returns whether an option is omitted, because it concerns the machine or the invocation and not the result.
     static func omits(_ option: String) -> Bool {
         omittedOptions.contains(option) || option.hasPrefix("attest:") || option.hasPrefix(StepAntiAffinity.optionPrefix)
     }
 
-    /// Describes a request; `sources` give the context its digest.
+    /// Describes a request; `sources` supplies the digest of the context.
     package init(frontend: String, attributes: [String: String], sources: ProvenanceSources) {
         let named = attributes["contextkey"].flatMap { $0.isEmpty ? nil : $0 }
         let hasInput = attributes["input:context"]?.isEmpty == false
@@ -68,7 +68,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         if let context = options.removeValue(forKey: contextKey), !context.isEmpty {
             configSource = Self.source(context, in: sources)
         }
-        // As the name of an image it means the built-in frontend, which the request names already.
+        // This source selects the built-in frontend, which the request already names.
         if options["source"] == frontend { options["source"] = nil }
         if let file = options.removeValue(forKey: "filename"), !file.isEmpty { configSource.path = file }
         request.frontend = frontend.isEmpty ? nil : frontend
@@ -76,7 +76,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
     }
 
     private static func source(_ context: String, in sources: ProvenanceSources) -> ConfigSource {
-        // The address of a repository may name a directory in it, which its record does not.
+        // A Git URL may name a subdirectory, which `sources` does not record.
         let parts = context.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
         let revision = parts.count > 1 ? parts[1].prefix { $0 != ":" } : ""
         let repository = parts[0] + (revision.isEmpty ? "" : "#" + revision)
@@ -86,22 +86,24 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         return ConfigSource(uri: context, digest: sources.files[context].map { ["sha256": $0.hex] })
     }
 
-    /// What all requests that one's inputs came from may take together.
+    /// The maximum total size of the requests that produced a request's inputs.
     package static let bytesMax = 1_000_000
-    /// What a request counts at least, so that no more than 100 are in each other.
+    /// The minimum size charged per request, which limits nesting to 100 levels.
     private static let bytesMin = 10_000
 
-    /// About what it takes with the requests of its inputs; counting ends at `limit`.
+    /// Estimates the size including the requests of the inputs, and stops counting at `limit`.
     package func size(upTo limit: Int) -> Int {
         var size = (request.args ?? [:]).reduce(Self.bytesMin) { $0 + $1.key.utf8.count + $1.value.utf8.count }
         for input in (request.inputs ?? [:]).values where size < limit { size += input.size(upTo: limit - size) }
         return size
     }
 
-    /// Nothing that is worth telling: no frontend, option or input.
+    /// Whether the request has no frontend, option or input.
     package var isEmpty: Bool { request == Parameters() && configSource == ConfigSource() }
 
-    /// Takes out what only `mode=max` tells; whether there was any.
+    /// Removes the data that only `mode=max` includes.
+    ///
+    /// Returns whether any options were removed.
     mutating func reduce() -> Bool {
         let all = request.args ?? [:]
         let kept = all.filter { !$0.key.hasPrefix("build-arg:") && !$0.key.hasPrefix("label:") }
@@ -119,7 +121,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         return isReduced
     }
 
-    /// Takes the labels of the source's version out of the options.
+    /// Removes and returns the `vcs:` options.
     mutating func removeVCSLabels() -> [String: String] {
         let prefix = "vcs:"
         var labels: [String: String] = [:]
@@ -132,7 +134,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
     }
 }
 
-/// The request that the client itself made, where a frontend made the one that is described.
+/// The client's original request, if a frontend made the described one.
 package indirect enum RootRequest: Sendable, Hashable, Codable {
     case request(RequestDescription)
 

@@ -1,15 +1,15 @@
 internal import OCI
 
-/// A rule that has a build read a source as it was when it was read before.
+/// A source policy rule that pins a source to the version that an earlier build used.
 package struct SourcePin: Sendable, Hashable {
-    /// The identifier of the source, with `*` for any text when `isPattern`.
+    /// The source identifier; with `isPattern`, `*` matches any text.
     package var identifier: String
     package var isPattern = false
-    /// What is read in its place; `${1}` is the text of the first `*`.
+    /// The identifier to use instead; `${1}` is the text that the first `*` matched.
     package var replacement: String
     package var attributes: [String: String] = [:]
 
-    /// The rules that a material gives; none for what has no digest or came from the client.
+    /// Returns the rules for a material; none if it has no digest or came from the client.
     package static func pins(for material: Material) -> [SourcePin] {
         if let image = PackageURL.image(named: material.uri) {
             guard let digest = image.digest ?? material.digest?["sha256"].flatMap({ Digest(hex: $0) }), image.tag != nil
@@ -30,14 +30,16 @@ package struct SourcePin: Sendable, Hashable {
         ]
     }
 
-    /// Repositories have commits by SHA-1, or by SHA-256 at an address that ends as repositories do.
+    /// Returns the commit of a Git material.
+    ///
+    /// A SHA-256 digest is a commit only if the URL ends in `.git`.
     private static func commit(of material: Material) -> String? {
         if let commit = material.digest?["sha1"] { return commit }
         let location = material.uri.prefix { $0 != "#" }
         return location.hasSuffix(".git") ? material.digest?["sha256"] : nil
     }
 
-    /// One rule for the whole tree, and one for its directories.
+    /// Returns one rule for the whole repository and one for its subdirectories.
     private static func pins(repository address: String, commit: String) -> [SourcePin] {
         let parts = address.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
         var location = parts[0]
@@ -51,16 +53,16 @@ package struct SourcePin: Sendable, Hashable {
         }
         let (name, ref) = ("git://" + location, parts.count > 1 ? String(parts[1]) : "")
         let whole = SourcePin(identifier: name + (ref.isEmpty ? "" : "#" + ref), replacement: name + "#" + commit)
-        // Patterns have no way to say these characters.
+        // Patterns and templates cannot escape these characters.
         guard !(name + ref).contains(where: { "*$".contains($0) }) else { return [whole] }
         let part = SourcePin(
             identifier: name + "#" + ref + ":*", isPattern: true, replacement: name + "#" + commit + ":${1}")
         return [whole, part]
     }
 
-    /// An address without the mask that provenance has in place of a login.
+    /// Removes the redacted credentials from a URL.
     ///
-    /// SSH needs a user, and that of repositories is `git` everywhere.
+    /// SSH needs a user name, so the conventional `git` is used.
     static func withoutMask(_ address: String) -> String {
         let mask = "xxxxx"
         guard let scheme = address.firstRange(of: "://") else { return address }
@@ -71,9 +73,9 @@ package struct SourcePin: Sendable, Hashable {
         return address[..<scheme.upperBound] + user + rest[rest.index(after: at)...]
     }
 
-    /// What each source was that `steps` read, by a name that is the same whether or not it was pinned.
+    /// Returns the digests of the sources that `steps` read, by a name that pinning does not change.
     ///
-    /// Images of frontends and scanners are materials too, and nothing of them is in the result.
+    /// Frontend and scanner images are skipped: they are materials, but contribute nothing to the result.
     static func digests(of materials: [Material], readBy steps: [RecordedBuild.Step]) -> [String: Set<String>] {
         let scheme = "docker-image://"
         let images = Set(
@@ -83,7 +85,7 @@ package struct SourcePin: Sendable, Hashable {
         var digests: [String: Set<String>] = [:]
         for material in materials {
             var name = String(material.uri.prefix { $0 != "#" })
-            // A client's layouts have another name in each build.
+            // The name of a client's OCI layout differs in every build.
             if name.hasPrefix("pkg:oci/") { name = "OCI layouts of the client" }
             if let image = PackageURL.image(named: material.uri) {
                 name = self.name(of: image)

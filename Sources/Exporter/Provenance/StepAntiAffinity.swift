@@ -1,22 +1,22 @@
 internal import OCI
 
-/// Where commands of an earlier build ran, as the request of a build says that shall run them at other nodes.
+/// The nodes that ran the commands of an earlier build, which a replay should avoid.
 ///
-/// Steps are known by their command alone: their digests change with each source that is pinned before them.
+/// Steps are identified by command, because pinning a source changes the digests of all steps after it.
 package struct StepAntiAffinity: Sendable, Hashable {
-    /// Most commands that one request names.
+    /// The maximum number of commands in one request.
     static let commandsMax = 10_000
-    /// Frontend options of this name, with a node's name behind it, list its commands.
+    /// The prefix of the frontend options; a node's name follows, and the value lists its command hashes.
     static let optionPrefix = "peerbuild.elsewhere:"
     private static let hashDigits = 16
 
-    /// Names of nodes by the marks of commands.
+    /// Node names by command hash.
     private var nodes: [String: Set<String>] = [:]
 
-    /// No places: every node may run everything.
+    /// Creates an empty set, which lets any node run any step.
     package init() {}
 
-    /// Reads the places from a request's options.
+    /// Parses the frontend options of a request.
     package init(options: [String: String]) {
         for (key, hashes) in options where key.hasPrefix(Self.optionPrefix) {
             for hash in hashes.split(separator: ",").prefix(Self.commandsMax) {
@@ -25,7 +25,9 @@ package struct StepAntiAffinity: Sendable, Hashable {
         }
     }
 
-    /// Notes that a node ran a command; what is too much is left out, and may run anywhere.
+    /// Records that a node ran a command.
+    ///
+    /// Commands beyond the limit are dropped and may run anywhere.
     package mutating func add(command: [String], node: String) { add(Self.hash(of: command), node) }
 
     private mutating func add(_ hash: String, _ node: String) {
@@ -33,12 +35,12 @@ package struct StepAntiAffinity: Sendable, Hashable {
         nodes[hash, default: []].insert(node)
     }
 
-    /// The names of the nodes that ran a command.
+    /// Returns the names of the nodes that ran a command.
     package func nodes(of command: [String]) -> Set<String> {
         nodes.isEmpty ? [] : nodes[Self.hash(of: command)] ?? []
     }
 
-    /// The places as options of a request.
+    /// The set as frontend options.
     package var options: [String: String] {
         var hashes: [String: [String]] = [:]
         for (hash, names) in nodes { for name in names { hashes[Self.optionPrefix + name, default: []].append(hash) } }

@@ -1,23 +1,23 @@
 package import LLB
 internal import OCI
 
-/// The built-in frontend `dockerfile.v0`: from a build's attributes to LLB and image configs.
+/// The built-in frontend `dockerfile.v0`, which converts a build's attributes to LLB and image configs.
 package struct DockerfileBuild {
-    /// The release of `docker/dockerfile` whose instructions it knows, as clients and provenance are told.
+    /// The supported release of `docker/dockerfile`, as reported to clients and in provenance.
     package static let version = "1.26"
 
     private let options: DockerfileOptions
     private let environment: any FrontendEnvironment
     private let inputs: [String: Pb_Definition]
 
-    /// Makes a graph for each platform that the request names; no step runs.
+    /// Creates an LLB definition for each requested platform, without running any step.
     ///
     /// - Parameters:
     ///   - attributes: `FrontendAttrs` of the request.
     ///   - environment: Reads files and resolves images.
-    ///   - inputs: Graphs that contexts `input:NAME` mean.
-    /// - Returns: One definition a platform, lazy: nothing but the Dockerfile was read.
-    /// - Throws: `DockerfileError` for everything that the user can mend; else what `environment` throws.
+    ///   - inputs: The definitions that `input:NAME` contexts refer to.
+    /// - Returns: One unevaluated definition per platform.
+    /// - Throws: `DockerfileError` for errors that the user can fix; otherwise what `environment` throws.
     package static func run(
         attributes: [String: String], environment: any FrontendEnvironment, inputs: [String: Pb_Definition]
     ) async throws -> FrontendOutput {
@@ -26,7 +26,9 @@ package struct DockerfileBuild {
         return try await build.run()
     }
 
-    /// What is wrong with the attributes of a request, whatever its Dockerfile says; nil if nothing is.
+    /// Validates the attributes of a request without its Dockerfile.
+    ///
+    /// Returns the error message, if any.
     package static func problem(in attributes: [String: String]) -> String? {
         do throws(DockerfileError) { _ = try DockerfileOptions(attributes) } catch { return error.message }
         return nil
@@ -37,7 +39,7 @@ package struct DockerfileBuild {
         let loaded = try await loader.load()
         do {
             try await rejectPolicy(beside: loaded.dockerfile)
-            // Another frontend answers all requests for its files, also those that this one does not know.
+            // Check this first: another frontend may support subrequests and capabilities that this one lacks.
             try checkSyntax(loaded.dockerfile.bytes)
             try DockerfileOptions.checkCapabilities(options.attributes, includingForwarded: true)
             let request = try Subrequest.of(options)
@@ -54,7 +56,7 @@ package struct DockerfileBuild {
         guard request != .targets else {
             return try Subrequest.targets(try ParsedDockerfile(loaded.dockerfile.bytes), loaded.dockerfile)
         }
-        // The check of a file covers all that is in it, unless a target is named.
+        // A check covers all stages unless a target is set.
         let isCheck = request == .lint
         var linter = try linter(loaded, coversAllStages: isCheck && options.target.isEmpty)
         do {
@@ -76,7 +78,7 @@ package struct DockerfileBuild {
         }
     }
 
-    /// Fails if the client cannot evaluate build policies and could not look for one itself, as in a Git context.
+    /// Throws if the context has a Rego policy that the client can neither evaluate nor detect, as in a Git context.
     private func rejectPolicy(beside source: DockerfileSource) async throws {
         let name = source.filename + ".rego"
         guard options.attributes["peerbuild.refuse-policy"] != nil,
@@ -89,7 +91,7 @@ package struct DockerfileBuild {
     }
 
     private func checkSyntax(_ bytes: [UInt8]) throws(DockerfileError) {
-        // Whoever gives this has chosen the frontend by its name.
+        // `cmdline` means that this frontend was selected explicitly.
         guard options.attributes["cmdline"] == nil else { return }
         let written = SyntaxDirective(in: bytes)
         let named = options.buildArguments["BUILDKIT_SYNTAX"] ?? written?.value
@@ -117,7 +119,9 @@ package struct DockerfileBuild {
         }
     }
 
-    /// Converts for each platform; `linter` keeps what it found also when this throws.
+    /// Converts the Dockerfile for each platform.
+    ///
+    /// `linter` keeps its violations even if this throws.
     private func convert(
         _ loader: ContextLoader, _ loaded: ContextLoader.Loaded, _ wanted: [Platform], _ linter: inout Linter
     ) async throws -> (output: FrontendOutput, last: PlatformConversion) {

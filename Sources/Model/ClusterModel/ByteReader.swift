@@ -1,18 +1,20 @@
-/// Why a message of the peer plane could not be read.
+/// A failure to decode a peer message.
 package enum CodecError: Error, Hashable, Sendable {
     /// The message ends inside a field.
     case truncated
-    /// The message goes on behind its last field.
+    /// The message has data after its last field.
     case trailingBytes
-    /// A length, count or number is beyond what the field allows.
+    /// A length, count or number exceeds the field's limit.
     case outOfRange(field: String)
-    /// A field has a value that no sender writes.
+    /// A field has an invalid value.
     case invalid(field: String)
 }
 
-/// Takes a message of the peer plane apart; every read checks its bounds, nothing is allocated by a length alone.
+/// Decodes a peer message.
+///
+/// Every read is bounds-checked, and a declared length alone never causes an allocation.
 package struct ByteReader: Sendable {
-    /// Longest host of an address, in bytes: an IPv6 address in text form with a zone.
+    /// The maximum length of a host: an IPv6 address with a zone.
     package static let hostBytesMax = 63
 
     private let bytes: [UInt8]
@@ -33,28 +35,28 @@ package struct ByteReader: Sendable {
 
     package var remaining: Int { end - position }
 
-    // One function a width, not a generic one: unspecialized arithmetic costs more than all else of a datagram.
+    // There is one function per width, because unspecialized generic arithmetic would dominate the cost of a datagram.
 
-    /// Takes the next byte; throws `.truncated` when there is none.
+    /// Reads one byte.
     package mutating func read(_ type: UInt8.Type = UInt8.self) throws(CodecError) -> UInt8 {
         guard remaining >= 1 else { throw .truncated }
         defer { position += 1 }
         return bytes[position]
     }
 
-    /// Takes two bytes, the highest first.
+    /// Reads two bytes, big-endian.
     package mutating func read(_ type: UInt16.Type = UInt16.self) throws(CodecError) -> UInt16 {
         guard remaining >= 2 else { throw .truncated }
         defer { position += 2 }
         return UInt16(bytes[position]) << 8 | UInt16(bytes[position + 1])
     }
 
-    /// Takes four bytes, the highest first.
+    /// Reads four bytes, big-endian.
     package mutating func read(_ type: UInt32.Type = UInt32.self) throws(CodecError) -> UInt32 {
         UInt32(truncatingIfNeeded: try readWord(width: 4))
     }
 
-    /// Takes eight bytes, the highest first.
+    /// Reads eight bytes, big-endian.
     package mutating func read(_ type: UInt64.Type = UInt64.self) throws(CodecError) -> UInt64 {
         try readWord(width: 8)
     }
@@ -67,14 +69,14 @@ package struct ByteReader: Sendable {
         return value
     }
 
-    /// Takes exactly `count` bytes, or none and throws `.truncated`.
+    /// Reads exactly `count` bytes, or throws `.truncated` without consuming any.
     package mutating func read(count: Int) throws(CodecError) -> [UInt8] {
         guard count >= 0, remaining >= count else { throw .truncated }
         defer { position += count }
         return [UInt8](bytes[position..<position + count])
     }
 
-    /// A LEB128 number of at most `limit`, in its shortest form.
+    /// Reads a LEB128 number of at most `limit`, which must be in its shortest form.
     package mutating func readVarint(_ field: String, limit: Int) throws(CodecError) -> Int {
         var value = 0
         var shift = 0
@@ -92,12 +94,12 @@ package struct ByteReader: Sendable {
         return value
     }
 
-    /// A block with its length in front, of at most `limit` bytes.
+    /// Reads a length-prefixed block of at most `limit` bytes.
     package mutating func readBlock(_ field: String, limit: Int) throws(CodecError) -> [UInt8] {
         try read(count: readVarint(field, limit: limit))
     }
 
-    /// A reader of the next block alone; this one goes on behind it.
+    /// Skips the next length-prefixed block and returns a reader for it.
     package mutating func readNested(_ field: String, limit: Int) throws(CodecError) -> ByteReader {
         let count = try readVarint(field, limit: limit)
         guard remaining >= count else { throw .truncated }
@@ -105,7 +107,7 @@ package struct ByteReader: Sendable {
         return ByteReader(bytes, from: position, to: position + count)
     }
 
-    /// UTF-8 text of at most `limit` bytes without control characters.
+    /// Reads UTF-8 text of at most `limit` bytes, without control characters.
     package mutating func readText(_ field: String, limit: Int) throws(CodecError) -> String {
         let block = try readBlock(field, limit: limit)
         guard !block.contains(where: { $0 < 0x20 || $0 == 0x7F }), let text = String(validating: block, as: UTF8.self)
@@ -113,14 +115,16 @@ package struct ByteReader: Sendable {
         return text
     }
 
-    /// Takes a host and a port; refuses hosts with characters that neither names nor IP addresses have.
+    /// Reads a host and a port.
+    ///
+    /// Rejects characters that occur in neither host names nor IP addresses.
     package mutating func readAddress() throws(CodecError) -> PeerAddress {
         let host = try readText("host", limit: Self.hostBytesMax)
         guard !host.isEmpty, host.utf8.allSatisfy(Self.isHostByte) else { throw .invalid(field: "host") }
         return PeerAddress(host: host, port: try read())
     }
 
-    /// Fails unless everything has been read.
+    /// Throws unless all bytes have been read.
     package func finish() throws(CodecError) {
         guard remaining == 0 else { throw .trailingBytes }
     }

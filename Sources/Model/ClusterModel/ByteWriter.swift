@@ -1,34 +1,34 @@
-/// Builds a message of the peer plane: big-endian integers, varint lengths, bounded text.
+/// Encodes a peer message with big-endian integers and varint lengths.
 package struct ByteWriter: Sendable {
     package private(set) var bytes: [UInt8] = []
 
     package init(capacity: Int = 64) { bytes.reserveCapacity(capacity) }
 
-    // One function a width, for the reason that `ByteReader` gives.
+    // There is one function per width, for the same reason as in `ByteReader`.
 
-    /// Adds one byte, as it is.
+    /// Appends one byte.
     package mutating func append(_ value: UInt8) { bytes.append(value) }
 
-    /// Adds two bytes, the highest first.
+    /// Appends two bytes, big-endian.
     package mutating func append(_ value: UInt16) { append(UInt64(value), width: 2) }
 
-    /// Adds four bytes, the highest first.
+    /// Appends four bytes, big-endian.
     package mutating func append(_ value: UInt32) { append(UInt64(value), width: 4) }
 
-    /// Adds eight bytes, the highest first.
+    /// Appends eight bytes, big-endian.
     package mutating func append(_ value: UInt64) { append(value, width: 8) }
 
     private mutating func append(_ value: UInt64, width: Int) {
         for index in 1...width { bytes.append(UInt8(truncatingIfNeeded: value >> UInt64(8 * (width - index)))) }
     }
 
-    /// Adds bytes without their count, which the reader has to know.
+    /// Appends bytes without a length prefix.
     package mutating func append(contentsOf more: [UInt8]) { bytes.append(contentsOf: more) }
 
-    /// Adds bytes without their count, for what is no array.
+    /// Appends any sequence of bytes without a length prefix.
     package mutating func append(contentsOf more: some Sequence<UInt8>) { bytes.append(contentsOf: more) }
 
-    /// Seven bits a byte, lowest first, high bit set on all but the last (LEB128).
+    /// Appends a LEB128 number: seven bits per byte, least significant first.
     package mutating func appendVarint(_ value: Int) {
         var rest = UInt64(max(0, value))
         while rest >= 0x80 {
@@ -38,22 +38,22 @@ package struct ByteWriter: Sendable {
         bytes.append(UInt8(rest))
     }
 
-    /// A varint length and the bytes.
+    /// Appends bytes with a varint length prefix.
     package mutating func appendBlock(_ block: [UInt8]) {
         appendVarint(block.count)
         bytes.append(contentsOf: block)
     }
 
-    /// A varint length and the bytes, for what is no array.
+    /// Appends any collection of bytes with a varint length prefix.
     package mutating func appendBlock(_ block: some Collection<UInt8>) {
         appendVarint(block.count)
         bytes.append(contentsOf: block)
     }
 
-    /// Adds UTF-8 with its length in bytes in front.
+    /// Appends UTF-8 text with a varint length prefix.
     package mutating func append(text: String) { appendBlock(text.utf8) }
 
-    /// Adds the host as text, then the port in two bytes.
+    /// Appends the host as text, then the port in two bytes.
     package mutating func append(_ address: PeerAddress) {
         append(text: address.host)
         append(address.port)

@@ -1,26 +1,25 @@
 package import OCI
 
-/// One layer of a snapshot: a diff over its parent, named by the digest of its canonical manifest.
+/// One layer of a snapshot: a diff over its parent, identified by the digest of its canonical manifest.
 package struct LayerDescriptor: Hashable, Sendable, Codable {
-    /// Most bytes that a layer may be said to have, 1 PiB: as many as its manifest may name (Transfer).
+    /// The maximum size of a layer, 1 PiB, which equals `LayerManifest.contentBytesMax`.
     package static let bytesMax: Int64 = 1 << 50
 
-    /// The layer's name in the cluster: digest of the encoded `LayerManifest` (Transfer).
+    /// The layer's ID in the cluster: the digest of its encoded `LayerManifest`.
     ///
-    /// Equal trees, equal names.
+    /// Equal content has equal IDs.
     package var id: Digest
-    /// Bytes of file content in the layer: what a node without it has to pull, at most.
+    /// The size of the layer's file content, which is an upper bound for a pull.
     ///
-    /// 0...`bytesMax` wherever it comes from a peer or from the disk.
+    /// Values from peers and from disk are within 0...`bytesMax`.
     package var bytes: Int64
     /// Digest of the layer as an uncompressed OCI tar, once known.
     package var diffID: Digest?
-    /// The compressed blob that the layer came from, or was last exported as.
+    /// The compressed blob that the layer was imported from or last exported as.
     package var blob: Descriptor?
-    /// When the build step that made the layer ended, in nanoseconds since 1970; nil when no step made it, as that of an
-    /// image or of a client's directory.
+    /// The time at which the step that produced the layer ended, in nanoseconds since 1970.
     ///
-    /// It is the step's and not the layer's: equal layers of two steps have two times.
+    /// Nil for layers of images and local directories. Equal layers from two steps have different times.
     package var created: Int64?
 
     package init(id: Digest, bytes: Int64, diffID: Digest? = nil, blob: Descriptor? = nil) {
@@ -30,12 +29,10 @@ package struct LayerDescriptor: Hashable, Sendable, Codable {
         self.blob = blob
     }
 
-    /// Reads a stored layer.
+    /// Decodes a stored layer.
     ///
-    /// A number of bytes out of range is taken as the nearest one that is in it: it is only what a pull may cost, and a
-    /// record that cannot be read could be neither listed nor pruned.
-    ///
-    /// - Throws: `DecodingError` when a field is missing or of another type.
+    /// An out-of-range size is clamped: it only estimates the cost of a pull, and an undecodable record could be
+    /// neither listed nor pruned.
     package init(from decoder: any Decoder) throws {
         let fields = try decoder.container(keyedBy: CodingKeys.self)
         id = try fields.decode(Digest.self, forKey: .id)
@@ -47,9 +44,9 @@ package struct LayerDescriptor: Hashable, Sendable, Codable {
 }
 
 extension Sequence<LayerDescriptor> {
-    /// Bytes of all these layers together; `Int64.max` when they are more.
+    /// The total size of the layers, saturating at `Int64.max`.
     ///
-    /// How many layers there are, and how large they are said to be, may be a peer's word: it must not end the process.
+    /// The sizes may come from a peer, so an overflow must not crash the process.
     package var totalBytes: Int64 {
         reduce(0) { sum, layer in
             let (next, overflow) = sum.addingReportingOverflow(layer.bytes)
@@ -58,7 +55,9 @@ extension Sequence<LayerDescriptor> {
     }
 }
 
-/// A file tree as its layers, lowest first; no layers is scratch.
+/// A snapshot as its layers, lowest first.
+///
+/// An empty chain is scratch.
 package struct LayerChain: Hashable, Sendable, Codable {
     package var layers: [LayerDescriptor]
 
@@ -66,13 +65,13 @@ package struct LayerChain: Hashable, Sendable, Codable {
 
     package static let scratch = LayerChain()
 
-    /// Bytes of all layers together; `Int64.max` when they are more.
+    /// The total size of the layers, saturating at `Int64.max`.
     package var bytes: Int64 { layers.totalBytes }
 
-    /// Names the tree: equal for equal layer sequences, on every node.
+    /// The chain's ID, which is the same for equal layer sequences on every node.
     package var id: Digest { Digest.of(layers.flatMap(\.id.bytes)) }
 
-    /// The lowest layers if their diff ids are these; nil when one is another or unknown.
+    /// Returns the lowest layers if they have these diff IDs; nil if one differs or is unknown.
     package func beginning(with diffIDs: [Digest?]) -> LayerChain? {
         guard diffIDs.count <= layers.count, zip(layers, diffIDs).allSatisfy({ $1 != nil && $0.diffID == $1 }) else {
             return nil
@@ -80,7 +79,7 @@ package struct LayerChain: Hashable, Sendable, Codable {
         return LayerChain(Array(layers.prefix(diffIDs.count)))
     }
 
-    /// The tree with one more layer on top; this one stays as it is.
+    /// Returns the chain with one more layer on top.
     package func appending(_ layer: LayerDescriptor) -> LayerChain { LayerChain(layers + [layer]) }
 }
 

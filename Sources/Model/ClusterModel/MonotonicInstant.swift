@@ -29,9 +29,9 @@ extension Duration {
         return product &+ attoseconds / 1_000_000_000
     }
 
-    /// A share or multiple of this duration, to the nanosecond.
+    /// Multiplies the duration, with nanosecond precision.
     ///
-    /// The standard library's product with a floating-point number goes by way of 128-bit integers.
+    /// This avoids the 128-bit arithmetic of the standard library's operator.
     package func scaled(by factor: Double) -> Duration { .nanoseconds(Int64(Double(nanoseconds) * factor)) }
 
     /// Seconds as a floating-point number, for scores and display.

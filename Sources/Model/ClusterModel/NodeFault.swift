@@ -1,26 +1,26 @@
-/// What keeps a node from running steps, whatever the steps are.
+/// A condition that prevents a node from running steps.
 ///
-/// The raw values travel in load records, in three bits; 0 there says that nothing does.
+/// Load records carry the raw value in three bits, with 0 for a healthy node.
 package enum NodeFault: UInt8, Hashable, Sendable, CaseIterable {
-    /// There is no OCI runtime, or the one that is there starts no container.
+    /// The OCI runtime is missing or cannot start containers.
     case runtime = 1
-    /// No control groups can be made.
+    /// Cgroups cannot be created.
     case cgroups = 2
-    /// The file system of the root directory takes nothing: it is full, read-only or damaged.
+    /// The file system of the root directory is full, read-only or damaged.
     case disk = 3
-    /// Layers cannot be mounted over each other.
+    /// Overlayfs cannot be mounted.
     case overlay = 4
-    /// It has no device of the name that a step asks for; other steps run.
+    /// The node lacks a device that a step requests; other steps can run.
     case device = 5
-    /// It is rootless, and the work needs more; other steps run.
+    /// The node is rootless and a step needs more privileges; other steps can run.
     case privileges = 6
-    /// Something that this version has no word for.
+    /// A fault that this version does not know.
     case other = 7
 
-    /// The fault behind a number that a peer sent; nil for 0, which is none.
+    /// Decodes a peer's value; returns nil for 0, which means no fault.
     package static func of(code: UInt8) -> NodeFault? { code == 0 ? nil : NodeFault(rawValue: code) ?? .other }
 
-    /// How `status` lists it among a member's conditions.
+    /// The name that `status` shows among a member's conditions.
     package var condition: String {
         switch self {
         case .runtime: "no-runtime"
@@ -35,7 +35,7 @@ package enum NodeFault: UInt8, Hashable, Sendable, CaseIterable {
 }
 
 extension NodeFault: CustomStringConvertible {
-    /// What is missing, and the remedy.
+    /// The problem and its remedy.
     package var description: String {
         switch self {
         case .runtime:
@@ -54,23 +54,23 @@ extension NodeFault: CustomStringConvertible {
     }
 }
 
-/// Whose fault it is that a piece of work has no result.
+/// The cause of a step's failure, which decides whether it is retried on another node.
 package enum FailureCause: Hashable, Sendable {
-    /// The work's own: it would fail on every node.
+    /// The step itself, which would fail on every node.
     case work
-    /// The node's that had it: another one can do it.
+    /// The node that ran the step; another node can run it.
     case node(NodeFault)
-    /// Nobody can tell: it may go better elsewhere.
+    /// An unknown cause; the step may succeed on another node.
     case unknown
 }
 
 extension FailureCause {
     private static let unknownCode: UInt32 = 255
 
-    /// Whether the node works, and only lacks something that this piece of work needs.
+    /// Whether the node is healthy, but lacks something that this step needs.
     package var isMissingCapability: Bool { self == .node(.device) || self == .node(.privileges) }
 
-    /// As peers send it: 0 the work's own, 1 to 7 the node's, 255 unclear.
+    /// The value on the wire: 0 for the step, 1 to 7 for a node fault, 255 for unknown.
     package var code: UInt32 {
         switch self {
         case .work: 0
@@ -79,7 +79,7 @@ extension FailureCause {
         }
     }
 
-    /// Reads what a peer sent; a number that this version does not know is unclear.
+    /// Decodes a peer's value; an unrecognized number maps to `unknown`.
     package init(code: UInt32) {
         switch code {
         case 0: self = .work

@@ -1,4 +1,4 @@
-/// Where a node is reached: an IP address in text form and a port, for UDP and TCP alike.
+/// The network address of a node: an IP address and a port, for both UDP and TCP.
 package struct PeerAddress: Hashable, Sendable, Comparable, Codable {
     /// An IPv4 or IPv6 address in text form without brackets; never a DNS name once it is on the wire.
     package var host: String
@@ -9,7 +9,9 @@ package struct PeerAddress: Hashable, Sendable, Comparable, Codable {
         self.port = port
     }
 
-    /// Parses `host:port` or `[v6]:port`; nil when a part is missing or the port is no number from 0 to 65535.
+    /// Parses `host:port` or `[v6]:port`.
+    ///
+    /// Returns nil if a part is missing or the port is invalid.
     package init?(_ text: String) {
         guard let colon = text.lastIndex(of: ":"), let port = UInt16(text[text.index(after: colon)...]) else {
             return nil

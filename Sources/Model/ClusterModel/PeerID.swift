@@ -1,4 +1,4 @@
-/// The stable identity of a node: the first 8 bytes of a hash of its public key, so that nobody can choose another's.
+/// The stable identity of a node: the first 8 bytes of a hash of its public key, which prevents impersonation.
 package struct PeerID: Hashable, Sendable, Comparable, Codable {
     package let rawValue: UInt64
 

@@ -1,17 +1,22 @@
-/// One ordered, two-way stream of messages to a peer, multiplexed with others over the peer link.
+/// An ordered, bidirectional stream of messages to a peer, multiplexed over the peer link.
 ///
-/// A port: Wire implements it over TCP; tests connect two ends in memory.
+/// Wire implements it over TCP; tests connect two ends in memory.
 package protocol PeerStream: AnyObject, Sendable {
     /// Sends one message of at most `PeerStreamLimits.messageBytesMax`; waits while the peer's window is full.
     func send(_ message: [UInt8]) async throws
-    /// The next message; nil when the peer has finished sending. Throws when the link broke or the stream was reset.
+    /// Returns the next message, or nil when the peer has finished sending.
+    ///
+    /// Throws if the link broke or the stream was reset.
     func receive() async throws -> [UInt8]?
-    /// Says that no more messages follow. The other direction stays open.
+    /// Closes the sending direction.
+    ///
+    /// The other direction stays open.
     func finish() async
-    /// Ends both directions at once; the peer's next `receive` throws. Harmless after the end.
+    /// Aborts both directions, so that the peer's next `receive` throws.
+    ///
+    /// Has no effect on a finished stream.
     func reset()
-    /// What the connection below carries towards the peer when it is busy, however slow the peer reads; nil while that is
-    /// not known.
+    /// Returns the connection's capacity towards the peer, independent of how fast the peer reads; nil if unknown.
     func linkRate() async -> LinkRate?
     /// The protocol version that both nodes agreed on. Send only what this version defines.
     var protocolVersion: UInt8 { get }
@@ -19,16 +24,18 @@ package protocol PeerStream: AnyObject, Sendable {
     var traceparent: String { get }
 }
 
-/// Why a stream gives nothing more, as far as its user has to tell two cases apart.
+/// An error that ended a stream.
 package protocol PeerStreamFailure: Error {
-    /// The link broke: the peer may be gone; otherwise it lives and has ended this stream.
+    /// Whether the link broke, so that the peer may be down.
+    ///
+    /// Otherwise the peer is alive and has reset this stream.
     var isLinkLost: Bool { get }
 }
 
-/// What a connection is able to carry in one direction.
+/// The capacity of a connection in one direction.
 package struct LinkRate: Sendable, Hashable {
     package let bytesPerSecond: Double
-    /// The sender had too little to send to find out more.
+    /// Whether the sender had too little data to saturate the connection.
     package let isLowerBound: Bool
 
     package init(bytesPerSecond: Double, isLowerBound: Bool) {
@@ -38,14 +45,14 @@ package struct LinkRate: Sendable, Hashable {
 }
 
 extension PeerStream {
-    /// Nil, for streams that measure nothing.
+    /// Returns nil, for streams that do not measure their rate.
     package func linkRate() async -> LinkRate? { nil }
     package var protocolVersion: UInt8 { ProtocolVersions.supported.newest }
     package var traceparent: String { "" }
 }
 
-/// Bounds that both ends of a stream keep to.
+/// Limits that both ends of a stream observe.
 package enum PeerStreamLimits {
-    /// Longest message of a stream: bounds what one side makes the other allocate.
+    /// The maximum message size, which bounds what a peer can make a node allocate.
     package static let messageBytesMax = 1 << 20
 }

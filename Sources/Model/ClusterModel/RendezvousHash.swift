@@ -2,16 +2,18 @@ package import OCI
 
 /// Highest-random-weight choice of nodes for a key (Thaler and Ravishankar 1998).
 ///
-/// Every node with the same view picks the same node, and a member's coming or going moves only its own keys.
+/// Nodes with the same membership view pick the same node. When a member joins or leaves, only its own keys move.
 package enum RendezvousHash {
-    /// A number that all nodes compute alike; the peer with the largest one owns `key`.
+    /// Returns a weight that is the same on all nodes.
+    ///
+    /// The peer with the largest weight owns `key`.
     package static func weight(of peer: PeerID, for key: Digest) -> UInt64 {
         var folded: UInt64 = 0
         for byte in key.bytes.prefix(8) { folded = folded << 8 | UInt64(byte) }
         return SplitMix64.mix(folded ^ SplitMix64.mix(peer.rawValue))
     }
 
-    /// The node with the largest weight for `key`; nil when there is no node.
+    /// Returns the peer with the largest weight for `key`, or nil if there are no peers.
     package static func owner(of key: Digest, among peers: some Sequence<PeerID>) -> PeerID? {
         peers.max { (weight(of: $0, for: key), $0) < (weight(of: $1, for: key), $1) }
     }

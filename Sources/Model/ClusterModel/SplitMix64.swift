@@ -4,7 +4,7 @@ package struct SplitMix64: RandomNumberGenerator, Sendable {
 
     package init(seed: UInt64) { state = seed }
 
-    /// The next of 2⁶⁴ numbers, each of which comes once before they repeat.
+    /// Returns the next number; the period is 2⁶⁴.
     package mutating func next() -> UInt64 {
         state &+= 0x9E37_79B9_7F4A_7C15
         return Self.mix(state)

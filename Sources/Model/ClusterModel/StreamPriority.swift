@@ -1,14 +1,14 @@
-/// Whose turn it is when streams share a link; the lower number goes first.
+/// The priority of a stream on a shared link; lower numbers go first.
 ///
-/// The numbers are on the wire.
+/// The raw values are part of the wire format.
 package enum StreamPriority: UInt8, Sendable, CaseIterable {
-    /// Questions, claims, orders, logs: short, and somebody waits.
+    /// Short, latency-sensitive messages: queries, claims, commands and logs.
     case control = 0
     /// Content that a step waits for.
     case pull = 1
-    /// Content that will be wanted later.
+    /// Content that a later step will need.
     case prefetch = 2
 
-    /// Whether streams of this priority move much, so that rate limits and the cap of served streams count them.
+    /// Whether the stream carries bulk data, which counts towards rate limits and the limit on served streams.
     package var isBulk: Bool { self != .control }
 }

@@ -1,10 +1,12 @@
-/// How an archive is compressed, seen from its first bytes; the raw value is the program that decompresses it.
+/// The compression of an archive, detected from its first bytes.
+///
+/// The raw value names the decompression program.
 package enum ArchiveCompression: String, Sendable {
     case gzip, bzip2, xz, zstd
 
-    /// Nil for bytes that begin like none of them, as a plain tar does.
+    /// Detects the compression from at least six bytes.
     ///
-    /// Six bytes are enough for each.
+    /// Returns nil for other data, such as a plain tar file.
     package init?(startOf bytes: some Collection<UInt8>) {
         if bytes.starts(with: [0x1F, 0x8B]) {
             self = .gzip
@@ -19,7 +21,9 @@ package enum ArchiveCompression: String, Sendable {
         }
     }
 
-    /// Frames without content, any of 16 kinds (RFC 8878 §3.1.2): pzstd begins every file with one.
+    /// Detects zstd's 16 kinds of skippable frames (RFC 8878 §3.1.2).
+    ///
+    /// pzstd starts every file with one.
     private static func startsWithSkippableFrame(_ bytes: some Collection<UInt8>) -> Bool {
         guard let first = bytes.first, first & 0xF0 == 0x50 else { return false }
         return bytes.dropFirst().starts(with: [0x2A, 0x4D, 0x18])

@@ -1,4 +1,4 @@
-/// A pointer to content: what it is, its digest and its length (OCI image-spec, "Content Descriptors").
+/// A reference to content: its media type, digest and size (OCI image-spec, "Content Descriptors").
 package struct Descriptor: Hashable, Sendable, Codable {
     package var mediaType: String
     package var digest: Digest
@@ -7,7 +7,7 @@ package struct Descriptor: Hashable, Sendable, Codable {
     package var annotations: [String: String]?
     package var platform: Platform?
     package var artifactType: String?
-    /// Where else the content can be had, as that of layers which registries may not distribute.
+    /// Alternative download locations, as used by non-distributable layers.
     package var urls: [String]?
 
     package init(
@@ -21,7 +21,7 @@ package struct Descriptor: Hashable, Sendable, Codable {
     }
 }
 
-/// Media types of images, of the OCI image-spec and of Docker's schema 2.
+/// The media types of the OCI image-spec and of Docker's schema 2.
 package enum MediaType {
     package static let ociIndex = "application/vnd.oci.image.index.v1+json"
     package static let ociManifest = "application/vnd.oci.image.manifest.v1+json"

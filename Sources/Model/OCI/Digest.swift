@@ -36,14 +36,16 @@ package struct Digest: Hashable, Sendable, Comparable {
         bytes = raw
     }
 
-    /// Hashes content that is here as a whole; `DigestHasher` takes it in pieces.
+    /// Hashes content in one call.
+    ///
+    /// Use `DigestHasher` for streams.
     package static func of(_ content: some Sequence<UInt8>) -> Digest {
         var hasher = DigestHasher()
         hasher.update(content)
         return hasher.finish()
     }
 
-    /// Hashes bytes where they are, without a copy.
+    /// Hashes bytes in place, without a copy.
     package static func of(_ content: UnsafeRawBufferPointer) -> Digest {
         var hasher = DigestHasher()
         hasher.update(content)
@@ -61,7 +63,7 @@ package struct Digest: Hashable, Sendable, Comparable {
         return String(decoding: text, as: UTF8.self)
     }
 
-    /// Feeds the bytes at once: an array would feed them one by one.
+    /// Hashes all bytes in one call; `Array` would hash them one by one.
     package func hash(into hasher: inout Hasher) { bytes.withUnsafeBytes { hasher.combine(bytes: $0) } }
 
     package static func < (left: Digest, right: Digest) -> Bool {
@@ -78,7 +80,7 @@ package struct Digest: Hashable, Sendable, Comparable {
         }
     }
 
-    /// The digest of what went into `hasher`.
+    /// Finalizes a copy of `hasher`.
     fileprivate init(finishing hasher: SHA256_CTX) {
         var hasher = hasher
         bytes = [UInt8](unsafeUninitializedCapacity: Self.byteCount) { buffer, count in
@@ -109,15 +111,15 @@ extension Digest: Codable {
     }
 }
 
-/// Computes a `Digest` over bytes that arrive in pieces.
+/// Computes a `Digest` incrementally.
 ///
-/// The state is libcrypto's plain struct: a copy goes on by itself.
+/// The state is libcrypto's plain struct, so copies are independent.
 package struct DigestHasher: Sendable {
     private var hasher = SHA256_CTX()
 
     package init() { SHA256_Init(&hasher) }
 
-    /// Takes the next piece; where the pieces are cut does not matter.
+    /// Adds content to the hash.
     package mutating func update(_ content: some Sequence<UInt8>) {
         let done: Void? = content.withContiguousStorageIfAvailable {
             update(UnsafeRawBufferPointer($0))
@@ -125,11 +127,15 @@ package struct DigestHasher: Sendable {
         if done == nil { [UInt8](content).withUnsafeBytes { update($0) } }
     }
 
-    /// Takes the next piece, which is only read during the call.
+    /// Adds content to the hash.
+    ///
+    /// The buffer is read only during the call.
     package mutating func update(_ content: UnsafeRawBufferPointer) {
         SHA256_Update(&hasher, content.baseAddress, content.count)
     }
 
-    /// The digest of everything so far; the hasher may be updated further.
+    /// Returns the digest of the content so far.
+    ///
+    /// The hasher can still be updated.
     package func finish() -> Digest { Digest(finishing: hasher) }
 }

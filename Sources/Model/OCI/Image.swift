@@ -18,7 +18,7 @@ package struct ImageManifest: Hashable, Sendable, Codable {
     }
 }
 
-/// An image index, or manifest list: one manifest a platform (OCI image-spec, "Image Index").
+/// An image index or manifest list, with one manifest per platform (OCI image-spec, "Image Index").
 package struct ImageIndex: Hashable, Sendable, Codable {
     package var schemaVersion: Int
     package var mediaType: String?

@@ -41,7 +41,7 @@ package struct ImageConfig: Hashable, Sendable, Codable {
         history = try values.decodeIfPresent([History].self, forKey: .history)
     }
 
-    /// The platform that the image is made for.
+    /// The image's platform.
     package var platform: Platform {
         var platform = Platform(os: os.isEmpty ? "linux" : os, architecture: architecture, variant: variant)
         platform.osVersion = osVersion
@@ -49,7 +49,7 @@ package struct ImageConfig: Hashable, Sendable, Codable {
         return platform
     }
 
-    /// How a container of the image is run; the key names are Docker's.
+    /// The default settings of the image's containers, with Docker's key names.
     package struct RunConfig: Hashable, Sendable, Codable {
         package var user: String?
         package var exposedPorts: [String: Empty]?
@@ -60,7 +60,7 @@ package struct ImageConfig: Hashable, Sendable, Codable {
         package var workingDir: String?
         package var labels: [String: String]?
         package var stopSignal: String?
-        /// Seconds that a container has to stop by itself.
+        /// The seconds that a container gets to stop before it is killed.
         package var stopTimeout: Int?
         package var argsEscaped: Bool?
         package var healthcheck: Healthcheck?
@@ -108,7 +108,7 @@ package struct ImageConfig: Hashable, Sendable, Codable {
         package init(test: [String]) { self.test = test }
     }
 
-    /// The layers' digests when uncompressed, lowest first.
+    /// The uncompressed digests of the layers, lowest first.
     package struct RootFilesystem: Hashable, Sendable, Codable {
         package var type: String
         package var diffIDs: [Digest]
@@ -130,7 +130,7 @@ package struct ImageConfig: Hashable, Sendable, Codable {
         }
     }
 
-    /// One instruction of an image's past.
+    /// One entry of the image history.
     package struct History: Hashable, Sendable, Codable {
         package var created: String?
         package var createdBy: String?

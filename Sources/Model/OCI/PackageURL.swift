@@ -1,21 +1,22 @@
 internal import GoFormats
 
-/// The name of an image as provenance, in-toto statements and scanners write it (purl-spec):
-/// `pkg:docker/NAMESPACE/NAME@TAG?platform=OS%2FARCHITECTURE`.
+/// The package URL of an image, as used by provenance, in-toto statements and scanners (purl-spec).
+///
+/// The form is `pkg:docker/NAMESPACE/NAME@TAG?platform=OS%2FARCHITECTURE`.
 package struct PackageURL: Hashable, Sendable, CustomStringConvertible {
-    /// What a name stands for when that is no image.
+    /// The kinds of artifacts other than images.
     package enum File: Hashable, Sendable {
         /// A single blob of the repository.
         case blob
-        /// A bundle that took the place of a git repository, whose address is given.
+        /// A Git bundle that replaced the repository at this URL.
         case bundle(of: String)
     }
 
     package let description: String
 
-    /// Names an image, with its digest if the reference has one.
+    /// Creates the URL of an image, including its digest if the reference has one.
     ///
-    /// One of a client's OCI layout begins with `pkg:oci`.
+    /// An image from a client's OCI layout starts with `pkg:oci`.
     package init(of reference: Reference, platform: Platform? = nil, isLayout: Bool = false, file: File? = nil) {
         var plain = reference
         (plain.tag, plain.digest) = (nil, nil)
@@ -38,7 +39,7 @@ package struct PackageURL: Hashable, Sendable, CustomStringConvertible {
             + (query.isEmpty ? "" : "?" + query)
     }
 
-    /// The image of a registry that a URL names; nil for layouts, blobs, bundles and URLs of other kinds.
+    /// Returns the registry image that a URL names; nil for OCI layouts, blobs, bundles and other URLs.
     package static func image(named url: String) -> Reference? {
         let scheme = "pkg:docker/"
         guard url.hasPrefix(scheme) else { return nil }

@@ -1,8 +1,8 @@
 extension Platform {
     /// The platforms whose images run on this one, best first.
     ///
-    /// Older variants of the same architecture follow newer ones (amd64 `v3` runs `v2` and plain amd64, arm `v7` runs
-    /// `v6` and `v5`); 64-bit processors run the 32-bit images of their family last.
+    /// Older variants follow newer ones: amd64 `v3` runs `v2` and plain amd64, and arm `v7` runs `v6` and `v5`. The
+    /// 32-bit platforms of a 64-bit CPU come last.
     package var runnable: [Platform] {
         switch architecture {
         case "amd64":
@@ -15,7 +15,7 @@ extension Platform {
         }
     }
 
-    /// How well an image for `other` suits this platform: 0 is best, nil is not at all.
+    /// Ranks an image for `other` on this platform: 0 is best, and nil means that it cannot run.
     package func rank(of other: Platform) -> Int? {
         guard runsVersion(of: other), hasFeatures(of: other) else { return nil }
         let normal = Platform(os: other.os, architecture: other.architecture, variant: other.variant)
@@ -24,7 +24,7 @@ extension Platform {
         }
     }
 
-    /// Versions count for Windows only, and where both sides name one.
+    /// Compares OS versions, which matter only on Windows and only if both sides have one.
     private func runsVersion(of other: Platform) -> Bool {
         guard os == "windows", let own = osVersion.flatMap(WindowsVersion.init), let text = other.osVersion,
             !text.isEmpty
@@ -32,7 +32,9 @@ extension Platform {
         return WindowsVersion(text).map(own.runs) ?? false
     }
 
-    /// Whether this platform names all features that an image for `other` needs; every Windows has `win32k`.
+    /// Returns whether this platform has all OS features of `other`.
+    ///
+    /// Every Windows has `win32k`.
     private func hasFeatures(of other: Platform) -> Bool {
         let own = osFeatures ?? []
         return (other.osFeatures ?? []).allSatisfy { own.contains($0) || os == "windows" && $0 == "win32k" }
@@ -54,9 +56,9 @@ extension Platform {
 }
 
 extension ImageIndex {
-    /// The manifest that suits `platform` best; entries for no platform (such as attestations) never do.
+    /// Returns the best manifest for `platform`, ignoring attestations.
     ///
-    /// An entry that names no platform counts as the last choice. Of equal ones that with most features is taken.
+    /// An entry without a platform is the last choice. Among equal matches, the one with the most OS features wins.
     package func manifest(for platform: Platform) -> Descriptor? {
         var best: (rank: Int, features: Int, descriptor: Descriptor)?
         for descriptor in manifests where descriptor.annotations?["vnd.docker.reference.type"] == nil {
@@ -74,6 +76,6 @@ extension ImageIndex {
         return best?.descriptor
     }
 
-    /// The platforms on offer, for messages.
+    /// The available platforms, for error messages.
     package var platforms: [Platform] { manifests.compactMap(\.platform).filter { $0.os != "unknown" } }
 }

@@ -1,4 +1,4 @@
-/// Operating system and processor that an image is made for (OCI image-index spec, `platform`).
+/// The operating system and CPU architecture of an image (OCI image-index spec, `platform`).
 package struct Platform: Hashable, Sendable, Codable {
     package var os: String
     package var architecture: String
@@ -12,7 +12,7 @@ package struct Platform: Hashable, Sendable, Codable {
         case osFeatures = "os.features"
     }
 
-    /// Makes a platform in its normal form: `arm64/v8` has no variant, `arm` without one is `v7`.
+    /// Creates a normalized platform: `arm64/v8` has no variant, and `arm` without a variant is `v7`.
     package init(os: String, architecture: String, variant: String? = nil) {
         self.os = os.lowercased()
         let normal = Self.normalize(architecture: architecture.lowercased(), variant: variant?.lowercased())
@@ -20,10 +20,10 @@ package struct Platform: Hashable, Sendable, Codable {
         self.variant = normal.variant
     }
 
-    /// Parses `os[(version)]/arch[/variant]`, or a lone architecture, as `docker build --platform` takes it.
+    /// Parses `os[(version)]/arch[/variant]`, or a single OS or architecture, like `docker build --platform`.
     package init?(_ text: String) {
         if let open = text.firstIndex(of: "("), let close = text.firstIndex(of: ")"), open < close {
-            // The version may hold features, `10.0.1+win32k`.
+            // The version may include features, as in `10.0.1+win32k`.
             let inner = text[text.index(after: open)..<close].split(separator: "+", omittingEmptySubsequences: false)
             let isName = inner.allSatisfy { part in
                 part.allSatisfy { $0.isASCII && ($0.isLetter || $0.isNumber || "._-".contains($0)) }
@@ -49,7 +49,7 @@ package struct Platform: Hashable, Sendable, Codable {
         }
     }
 
-    /// Words that mean an operating system when they stand alone, and those that mean a processor.
+    /// The operating systems and architectures that are recognized without a slash.
     private static let systems: Set<String> = [
         "aix", "android", "darwin", "dragonfly", "freebsd", "illumos", "linux", "netbsd", "openbsd", "plan9", "solaris",
         "windows",
@@ -85,7 +85,7 @@ package struct Platform: Hashable, Sendable, Codable {
 }
 
 extension Platform: CustomStringConvertible {
-    /// `os[(version)]/arch[/variant]`: the id that BuildKit uses for a platform of a result.
+    /// `os[(version)]/arch[/variant]`, which BuildKit uses as the platform ID of a result.
     package var description: String {
         let details = ([osVersion ?? ""] + (osFeatures ?? [])).joined(separator: "+")
         return [os + (details.isEmpty ? "" : "(\(details))"), architecture, variant].compactMap(\.self)

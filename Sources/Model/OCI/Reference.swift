@@ -1,9 +1,9 @@
-/// The name of an image in a registry, in its full form (distribution/reference grammar).
+/// A fully qualified image reference (distribution/reference grammar).
 ///
-/// `alpine` is `docker.io/library/alpine:latest`; a part before the first `/` is a host when it has a `.`, a `:` or
+/// `alpine` is `docker.io/library/alpine:latest`. The part before the first `/` is a host if it contains `.` or `:`, or
 /// is `localhost`.
 package struct Reference: Hashable, Sendable {
-    /// Longest allowed repository name (distribution-spec, "Pulling manifests").
+    /// The maximum length of a repository name (distribution-spec, "Pulling manifests").
     package static let nameBytesMax = 255
 
     /// Registry host with optional port, such as `docker.io`.
@@ -51,7 +51,7 @@ package struct Reference: Hashable, Sendable {
             repository = String(rest)
         }
         if host == "index.docker.io" { host = "docker.io" }
-        // Docker Hub knows official images by their long path only.
+        // Docker Hub serves official images only under `library/`.
         if host == "docker.io" || host == "registry-1.docker.io", !repository.contains("/") {
             repository = "library/" + repository
         }
@@ -111,7 +111,7 @@ extension Reference: CustomStringConvertible {
     package var description: String { name + suffix }
 }
 
-/// Why a text is no image reference.
+/// An invalid image reference.
 package enum ReferenceError: Error, Hashable, CustomStringConvertible {
     case invalid(String, String)
 

@@ -1,12 +1,12 @@
 internal import COpenSSL
 
-/// A hash of content with some bytes behind it, which is what an OpenPGP signature is made over.
+/// A hash of content followed by a suffix, which is what an OpenPGP signature covers.
 ///
-/// Content itself is named by `Digest` alone.
+/// Content itself is always identified by `Digest`.
 package struct SuffixedHash: Sendable, Hashable {
     package enum Algorithm: String, Sendable, Hashable { case sha256, sha384, sha512 }
 
-    /// What is to be hashed how.
+    /// The algorithm and suffix of a hash.
     package struct Request: Sendable, Hashable {
         package var algorithm: Algorithm
         package var suffix: [UInt8]
@@ -17,7 +17,7 @@ package struct SuffixedHash: Sendable, Hashable {
         }
     }
 
-    /// `sha512:` and hex digits, or one of the others.
+    /// The hash as `ALGORITHM:HEX`.
     package var text: String
     package var suffix: [UInt8]
 
@@ -27,11 +27,11 @@ package struct SuffixedHash: Sendable, Hashable {
     }
 }
 
-/// Computes a `SuffixedHash` over content that arrives in pieces.
+/// Computes a `SuffixedHash` incrementally.
 package struct SuffixedHasher: Sendable {
     private let request: SuffixedHash.Request
     private var short = DigestHasher()
-    /// SHA-384 is SHA-512 with another beginning, cut off.
+    /// Also used for SHA-384, which is truncated SHA-512 with another initial state.
     private var long = SHA512_CTX()
 
     package init(_ request: SuffixedHash.Request) {
@@ -43,7 +43,9 @@ package struct SuffixedHasher: Sendable {
         }
     }
 
-    /// Takes the next piece, which is only read during the call.
+    /// Adds content to the hash.
+    ///
+    /// The buffer is read only during the call.
     package mutating func update(_ content: UnsafeRawBufferPointer) {
         switch request.algorithm {
         case .sha256: short.update(content)
@@ -51,14 +53,14 @@ package struct SuffixedHasher: Sendable {
         }
     }
 
-    /// The hash of everything so far and the suffix.
+    /// Returns the hash of the content and the suffix.
     package consuming func finish() -> SuffixedHash {
         let suffix = request.suffix
         suffix.withUnsafeBytes { update($0) }
         guard request.algorithm != .sha256 else {
             return SuffixedHash(text: short.finish().description, suffix: suffix)
         }
-        // The context knows which of the two it computes.
+        // The context records which of the two algorithms it computes.
         let count = request.algorithm == .sha384 ? 48 : 64
         let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
             SHA512_Final(buffer.baseAddress, &long)

@@ -1,24 +1,26 @@
-/// Include and exclude patterns together, for paths below the one that is copied: included, or no includes, and not
-/// excluded.
+/// The include and exclude patterns of a copy, relative to the copied path.
 ///
-/// Who copies, who digests and who decides what has to be pulled ask the same filter, so that they mean the same entries.
+/// A path is selected if it is not excluded, and is included or there are no include patterns. Copying, content digests
+/// and partial pulls share this filter, so that they agree on the selected entries.
 package struct CopyFilter: Sendable {
     private let includes: PatternMatcher?
     private let excludes: PatternMatcher?
 
-    /// Nil when there are no patterns: everything is wanted.
+    /// Returns nil if there are no patterns, which selects everything.
     package init?(includes: [String], excludes: [String]) throws(PatternError) {
         guard !includes.isEmpty || !excludes.isEmpty else { return nil }
         self.includes = includes.isEmpty ? nil : try PatternMatcher(includes)
         self.excludes = excludes.isEmpty ? nil : try PatternMatcher(excludes)
     }
 
-    /// Whether the entry itself is wanted; the path is relative, `/` between components.
+    /// Returns whether an entry is selected.
+    ///
+    /// The path is relative and slash-separated.
     package func selects(_ path: String) -> Bool {
         (includes?.matches(path) ?? true) && !(excludes?.matches(path) ?? false)
     }
 
-    /// Whether a directory is looked into: it is wanted, or something below it may be.
+    /// Returns whether a directory must be traversed, because it or something below it may be selected.
     package func entersDirectory(_ path: String) -> Bool {
         if selects(path) { return true }
         if let includes, !includes.matches(path), !includes.mayMatchBelow(path) { return false }

@@ -1,6 +1,6 @@
-/// Shell patterns as Go's `path/filepath.Match` reads them, which COPY sources use.
+/// A shell pattern with the semantics of Go's `filepath.Match`, as used by COPY sources.
 ///
-/// `*` and `?` never match `/`; `[a-z]` and `[^a-z]` are classes; `\` takes the next character as it is.
+/// `*` and `?` never match `/`. `[a-z]` and `[^a-z]` are classes, and `\` escapes the next character.
 package struct GoPattern: Sendable, Hashable {
     private enum Token: Hashable, Sendable {
         case literal(UInt8)
@@ -11,7 +11,7 @@ package struct GoPattern: Sendable, Hashable {
 
     private let tokens: [Token]
 
-    /// Whether `text` has any character with a meaning, so that it has to be matched rather than looked up.
+    /// Returns whether `text` contains a metacharacter, so that it must be matched instead of looked up.
     package static func hasWildcards(_ text: String) -> Bool {
         text.utf8.contains { "*?[\\".utf8.contains($0) }
     }
@@ -71,7 +71,7 @@ package struct GoPattern: Sendable, Hashable {
     /// Whether the pattern matches the whole of `name`.
     package func matches(_ name: String) -> Bool {
         let bytes = Array(name.utf8)
-        // Greedy matching with one point of return: linear in practice, quadratic at worst.
+        // Greedy matching with one backtracking point: linear in practice, quadratic at worst.
         var token = 0
         var position = 0
         var retry: (token: Int, position: Int)?
@@ -98,7 +98,7 @@ package struct GoPattern: Sendable, Hashable {
         return true
     }
 
-    /// Bytes of `bytes` that `token` takes at `position`; nil when it does not match there.
+    /// Returns the number of bytes that `token` matches at `position`, or nil if it does not match.
     private func matchLength(_ token: Token, _ bytes: [UInt8], at position: Int) -> Int? {
         guard position < bytes.count else { return nil }
         switch token {
@@ -124,7 +124,7 @@ package struct GoPattern: Sendable, Hashable {
     }
 }
 
-/// Why a text is no pattern.
+/// An invalid pattern.
 package enum PatternError: Error, Hashable, CustomStringConvertible {
     case malformed(String, String)
 

@@ -1,7 +1,7 @@
-/// An ordered list of include or exclude patterns with `.dockerignore` semantics: the last pattern that matches decides.
+/// An ordered list of include or exclude patterns with `.dockerignore` semantics: the last matching pattern decides.
 ///
-/// A pattern is rooted at the directory; `**` crosses directories; `!` takes back; a pattern that matches a directory
-/// holds for all below it. Source: Docker's documentation of `.dockerignore`.
+/// Patterns are anchored at the directory, `**` crosses directories and `!` negates. A pattern that matches a directory
+/// applies to everything below it. See Docker's documentation of `.dockerignore`.
 package struct PatternMatcher: Sendable {
     private struct Rule: Sendable {
         let isNegated: Bool
@@ -9,14 +9,14 @@ package struct PatternMatcher: Sendable {
     }
 
     private enum Part: Sendable {
-        /// `**`: any number of whole path components, none too.
+        /// `**`: zero or more whole path components.
         case anyComponents
         case component(GoPattern)
     }
 
     private let rules: [Rule]
 
-    /// Whether a `!` pattern is among them, so that an excluded directory may still have wanted entries.
+    /// Whether there is a `!` pattern, so that an excluded directory may still contain selected entries.
     package let hasNegations: Bool
 
     /// Parses patterns; empty lines are skipped and paths cleaned as `filepath.Clean` does.
@@ -42,11 +42,11 @@ package struct PatternMatcher: Sendable {
     package var isEmpty: Bool { rules.isEmpty }
 
     private static func part(_ component: String) throws(PatternError) -> Part {
-        // `a**b` inside a component is as good as `a*b` there.
+        // Within a component, `a**b` is equivalent to `a*b`.
         component == "**" ? .anyComponents : .component(try GoPattern(component))
     }
 
-    /// Whether `path` (relative, `/` between components) is matched by the last pattern that concerns it or a parent.
+    /// Returns whether the last pattern that matches the relative `path` or one of its parents is not negated.
     package func matches(_ path: String) -> Bool {
         let components = path.split(separator: "/").map(String.init)
         var isMatched = false
@@ -104,7 +104,7 @@ package struct PatternMatcher: Sendable {
         return String(text.drop(while: isSpace).reversed().drop(while: isSpace).reversed())
     }
 
-    /// The path's components without `.`, empty ones and what `..` takes back.
+    /// Returns the path's components after resolving `.` and `..`.
     private static func cleaned(_ text: String) -> [String] {
         var components: [String] = []
         for component in text.split(separator: "/").map(String.init) where component != "." {

@@ -1,14 +1,14 @@
-/// Rules for the sources of a build, as its client states them (BuildKit's `Policy`).
+/// A client's rules for the sources of a build (BuildKit's `Policy`).
 package struct SourcePolicy: Sendable, Hashable {
     package var rules: [Rule]
 
     package init(rules: [Rule]) { self.rules = rules }
 
-    /// What is done with the sources that a selector names.
+    /// An action for the sources that a selector matches.
     package struct Rule: Sendable, Hashable {
         package var action: Action
         package var selector: Selector
-        /// What a conversion makes of a source.
+        /// The changes of a `convert` action.
         package var update: Update?
 
         package init(_ action: Action, _ selector: Selector, update: Update? = nil) {
@@ -20,11 +20,15 @@ package struct SourcePolicy: Sendable, Hashable {
 
     package enum Action: Sendable, Hashable {
         case allow, deny, convert
-        /// One that this version does not know; a source that it is for is refused.
+        /// An action that this version does not know.
+        ///
+        /// Matching sources are rejected.
         case unknown(Int)
     }
 
-    /// Names sources by identifier and attributes; all constraints have to hold.
+    /// Matches sources by identifier and attributes.
+    ///
+    /// All constraints must hold.
     package struct Selector: Sendable, Hashable {
         package var identifier: String
         package var match: Match
@@ -37,7 +41,9 @@ package struct SourcePolicy: Sendable, Hashable {
         }
     }
 
-    /// How an identifier is compared; equal ones always match.
+    /// The way in which an identifier is compared.
+    ///
+    /// Equal identifiers always match.
     package enum Match: Sendable, Hashable {
         case wildcard, exact, regex
         case unknown(Int)
@@ -61,9 +67,11 @@ package struct SourcePolicy: Sendable, Hashable {
     }
 
     package struct Update: Sendable, Hashable {
-        /// The new identifier, with `$1` for what the first `*` or group matched; empty for the selector's.
+        /// The new identifier, in which `$1` is the text of the first `*` or group.
+        ///
+        /// If empty, the selector's is used.
         package var identifier: String
-        /// Attributes that are set; others stay.
+        /// The attributes to set; others are kept.
         package var attributes: [String: String]
 
         package init(identifier: String, attributes: [String: String] = [:]) {
@@ -73,7 +81,7 @@ package struct SourcePolicy: Sendable, Hashable {
     }
 }
 
-/// Why a policy lets a source not pass, in the words that BuildKit's clients know.
+/// The reason why a policy rejects a source, with BuildKit's messages.
 package enum SourcePolicyError: Error, Hashable, Sendable, CustomStringConvertible {
     case denied(String)
     case convertedTooOften(String)

@@ -1,12 +1,12 @@
 internal import GoFormats
 package import LLB
 
-/// Several policies, ready to be asked about sources: each has to let a source pass.
+/// Evaluates several source policies, all of which must allow a source.
 ///
-/// Within a policy the last rule that matches decides between allow and deny. A conversion ends the round, and all
-/// policies see the new source.
+/// Within a policy, the last matching rule decides between allow and deny. After a conversion, all policies are
+/// evaluated again for the new source.
 package struct SourcePolicyEngine: Sendable {
-    /// Most conversions of one source; rules may convert in a circle.
+    /// The maximum number of conversions per source, because rules can form a cycle.
     static let conversionsMax = 20
 
     /// An invalid pattern fails only the sources that are checked against it.
@@ -42,12 +42,14 @@ package struct SourcePolicyEngine: Sendable {
 
     private let policies: [[Rule]]
 
-    /// Whether there is nothing to ask.
+    /// Whether there are no rules.
     package var isEmpty: Bool { policies.allSatisfy(\.isEmpty) }
 
     package init(_ policies: [SourcePolicy]) { self.policies = policies.map { $0.rules.map(Rule.init) } }
 
-    /// What becomes of a source: itself, or what the rules convert it to.
+    /// Returns the source after all conversions.
+    ///
+    /// Throws if a policy denies it.
     package func apply(to source: Pb_SourceOp) throws(SourcePolicyError) -> Pb_SourceOp {
         var current = source
         for _ in 0...Self.conversionsMax {
@@ -64,7 +66,7 @@ package struct SourcePolicyEngine: Sendable {
         return nil
     }
 
-    /// The converted source; nil when the policy lets it pass as it is.
+    /// Returns the converted source, or nil if the policy allows it unchanged.
     private static func apply(_ rules: [Rule], to source: Pb_SourceOp) throws(SourcePolicyError) -> Pb_SourceOp? {
         var isDenied = false
         for rule in rules where try matches(rule, source) {
@@ -98,7 +100,7 @@ package struct SourcePolicyEngine: Sendable {
         return try rule.pattern?.get().matches(source.identifier) ?? false
     }
 
-    /// Nil when the source is already what the rule makes of it.
+    /// Returns nil if the conversion changes nothing.
     private static func convert(_ source: Pb_SourceOp, by rule: Rule) throws(SourcePolicyError) -> Pb_SourceOp? {
         guard let update = rule.rule.update else { throw .withoutDestination }
         let template = update.identifier.isEmpty ? rule.rule.selector.identifier : update.identifier

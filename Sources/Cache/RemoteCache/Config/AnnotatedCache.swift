@@ -1,8 +1,8 @@
 internal import OCI
 
-/// Caches whose config describes its layers itself, as no manifest is beside it: S3 and GitHub's.
+/// Caches without a manifest, whose config describes the layers itself: `s3` and `gha`.
 enum AnnotatedCache {
-    /// The cache of a config that was read.
+    /// Parses a config and derives the layer descriptors from its annotations.
     static func read(_ json: [UInt8], backend: String) throws -> ImportedCache {
         let config = try CacheConfig(json: json)
         var blobs: [Digest: Descriptor] = [:]
@@ -20,7 +20,7 @@ enum AnnotatedCache {
         return ImportedCache(config: config, blobs: blobs)
     }
 
-    /// The config with its layers described.
+    /// Encodes a config with its layers annotated from `blobs`.
     static func text(of config: CacheConfig, blobs: [Digest: Descriptor]) throws -> [UInt8] {
         var config = config
         for index in config.layers.indices {

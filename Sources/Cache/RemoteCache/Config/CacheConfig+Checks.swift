@@ -1,7 +1,7 @@
 internal import OCI
 
 extension CacheConfig {
-    /// Throws when an index leads nowhere or in a circle, or when there is too much of something.
+    /// Throws if an index is out of range, references form a cycle, or a limit is exceeded.
     package func check() throws(CacheConfigError) {
         guard layers.count <= Self.layersMax else { throw .tooMany("layers", layers.count, max: Self.layersMax) }
         guard records.count <= Self.recordsMax else { throw .tooMany("records", records.count, max: Self.recordsMax) }
@@ -23,7 +23,7 @@ extension CacheConfig {
         for case let parent? in layers.map(\.parent) where !layers.indices.contains(parent) {
             throw .layerIndex(parent)
         }
-        /// Layers up to and with each one; 0 while unknown.
+        /// The chain length at each layer; 0 while unknown.
         var heights = [Int](repeating: 0, count: layers.count)
         for start in layers.indices where heights[start] == 0 {
             var path: [Int] = []
@@ -42,7 +42,7 @@ extension CacheConfig {
         }
     }
 
-    /// The records' indices in an order in which each comes after those of its inputs.
+    /// Returns the record indices in topological order.
     package func inputsFirst() throws(CacheConfigError) -> [Int] {
         enum Mark { case new, open, done }
         var marks = [Mark](repeating: .new, count: records.count)
@@ -69,7 +69,9 @@ extension CacheConfig {
     }
 }
 
-/// Why a cache config cannot be used; the words are BuildKit's where it has some.
+/// An invalid cache config.
+///
+/// The messages match BuildKit's where it has one.
 package enum CacheConfigError: Error, Sendable, Hashable, CustomStringConvertible {
     case json(String)
     case tooLong(Int)

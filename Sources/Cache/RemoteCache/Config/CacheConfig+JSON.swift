@@ -4,20 +4,22 @@ internal import GoFormats
 package import OCI
 
 extension CacheConfig {
-    /// Reads and checks a config.
+    /// Parses and validates a config.
     package init(json: [UInt8]) throws(CacheConfigError) {
         self = try Self.decoded(json)
         try check()
     }
 
-    /// Reads the records of an image's inline cache, whose layers are those of the image.
+    /// Parses the records of an image's inline cache, which refer to the image's layers.
     package init(inlineRecords json: [UInt8], layers: [Digest]) throws(CacheConfigError) {
         records = try Self.decoded(json)
         self.layers = layers.enumerated().map { Layer(blob: $1, parent: $0 == 0 ? nil : $0 - 1) }
         try check()
     }
 
-    /// The config as BuildKit reads it; equal configs have equal bytes.
+    /// The config in BuildKit's format.
+    ///
+    /// Equal configs have equal bytes.
     package var json: [UInt8] { JSONValue(omittingEmpty: ["layers": layers.map(Self.json), "records": records.map(Self.json)]).compact }
 
     /// Only the records, for an image's inline cache.
@@ -63,7 +65,7 @@ extension CacheConfig {
     }
 }
 
-/// Times as Go writes them: RFC 3339, and the year 1 for none.
+/// Times as Go writes them: RFC 3339, with the year 1 for an unknown time.
 enum CacheTime {
     private static let none = "0001-01-01T00:00:00Z"
 
@@ -71,7 +73,7 @@ enum CacheTime {
         nanoseconds.map { Timestamp(unixNanoseconds: $0).rfc3339 } ?? none
     }
 
-    /// Nil for the year 1, for what is no time, and for times that 64 bits do not hold.
+    /// Returns nil for the year 1, for invalid text and for times that overflow 64 bits.
     static func nanoseconds(_ text: String?) -> Int64? {
         text.flatMap(Timestamp.init(rfc3339:))?.unixNanoseconds
     }

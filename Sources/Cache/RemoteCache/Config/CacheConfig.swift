@@ -1,28 +1,27 @@
 package import OCI
 
-/// What a cache in a registry, a directory or a bucket says of itself: which keys have which layers.
+/// The index of a remote cache, which maps cache keys to layers.
 ///
-/// BuildKit's format `application/vnd.buildkit.cacheconfig.v0`. Layers and records refer to each other by index. A
-/// value that was decoded by `init(json:)` is checked: all indices are in range, and neither layers nor records go in
-/// circles.
+/// This is BuildKit's format `application/vnd.buildkit.cacheconfig.v0`. Layers and records refer to each other by
+/// index. `init(json:)` guarantees that all indices are in range and that there are no cycles.
 package struct CacheConfig: Sendable, Hashable {
     package static let mediaType = "application/vnd.buildkit.cacheconfig.v0"
 
-    /// Largest config that is read, in bytes.
+    /// The maximum size of a config in bytes.
     ///
-    /// BuildKit reads at most 1 MiB of a registry or directory.
+    /// BuildKit reads at most 1 MiB from a registry or directory.
     package static let bytesMax = 8 << 20
     package static let recordsMax = 100_000
     package static let layersMax = 50_000
-    /// Most layers below one result.
+    /// The maximum number of layers in one result.
     package static let chainMax = 4096
 
-    /// A blob on top of those below it.
+    /// A layer blob and its parent.
     package struct Layer: Sendable, Hashable {
         package var blob: Digest
-        /// The layer right below, by index; nil for the lowest.
+        /// The index of the parent layer; nil for a base layer.
         package var parent: Int?
-        /// Told by stores that keep no manifest beside the config: S3 and GitHub's.
+        /// Set by the backends without a manifest: `s3` and `gha`.
         package var annotations: Annotations?
 
         package init(blob: Digest, parent: Int?, annotations: Annotations? = nil) {
@@ -32,7 +31,7 @@ package struct CacheConfig: Sendable, Hashable {
         }
     }
 
-    /// What a descriptor says of a layer's blob.
+    /// The descriptor fields of a layer's blob.
     package struct Annotations: Sendable, Hashable {
         package var mediaType: String
         package var diffID: Digest
@@ -51,10 +50,10 @@ package struct CacheConfig: Sendable, Hashable {
     /// One cache key and its results.
     package struct Record: Sendable, Hashable {
         package var digest: Digest
-        /// For each input of the operation, the keys that it may have; all are equally good.
+        /// The alternative keys of each input of the operation; any of them may match.
         package var inputs: [[Input]]
         package var results: [Result]
-        /// Results whose layers are no chain of `layers`.
+        /// Results whose layers do not form a parent chain in `layers`.
         package var chains: [Chain]
 
         package init(digest: Digest, inputs: [[Input]] = [], results: [Result] = [], chains: [Chain] = []) {
@@ -67,9 +66,9 @@ package struct CacheConfig: Sendable, Hashable {
 
     /// A key of an input.
     package struct Input: Sendable, Hashable {
-        /// Which part of the input counts; empty for all.
+        /// The selected part of the input; empty for all of it.
         package var selector: String
-        /// The key's record, by index.
+        /// The index of the key's record.
         package var link: Int
 
         package init(selector: String = "", link: Int) {
@@ -78,7 +77,7 @@ package struct CacheConfig: Sendable, Hashable {
         }
     }
 
-    /// A tree by its highest layer.
+    /// A snapshot, identified by its top layer.
     package struct Result: Sendable, Hashable {
         package var layer: Int
         /// Nanoseconds since 1970; nil if unknown.
@@ -90,7 +89,7 @@ package struct CacheConfig: Sendable, Hashable {
         }
     }
 
-    /// A tree by all its layers, the lowest first.
+    /// A snapshot, identified by all its layers, lowest first.
     package struct Chain: Sendable, Hashable {
         package var layers: [Int]
         /// Nanoseconds since 1970; nil if unknown.
@@ -110,7 +109,7 @@ package struct CacheConfig: Sendable, Hashable {
         self.records = records
     }
 
-    /// The layers of a chain by index, the lowest first.
+    /// Returns the indices of a layer's ancestors and of the layer itself, lowest first.
     package func chain(to layer: Int) -> [Int] {
         var indices: [Int] = []
         var next: Int? = layer

@@ -2,12 +2,12 @@ internal import HTTP
 internal import OCI
 internal import Registry
 
-/// A cache in GitHub's cache service: an entry for each blob, and a numbered one for each version of the config.
+/// The `gha` backend: one entry per blob, and a numbered entry per version of the config.
 struct GitHubCache: CacheReader, CacheWriter {
-    /// How long another writer of the same config is waited for before its number is passed over.
+    /// The time to wait for a concurrent writer of the same config before skipping its number.
     private static let writerTimeout: Duration = .seconds(15)
     private static let writerPollInterval: Duration = .seconds(2)
-    /// Numbers that are passed over.
+    /// The maximum number of attempts to write the config.
     private static let attemptsMax = 100
 
     private let service: GitHubService
@@ -23,7 +23,7 @@ struct GitHubCache: CacheReader, CacheWriter {
 
     // MARK: Reading
 
-    /// One cache for each scope of the job that has one.
+    /// Returns one cache for each of the job's scopes that has one.
     func caches() async throws -> [ImportedCache] {
         var found: [ImportedCache] = []
         for scope in token.scopes {
@@ -47,7 +47,7 @@ struct GitHubCache: CacheReader, CacheWriter {
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
         try await service.requests.download(size: descriptor.size, piece) { offset in
-            // Asked anew for each try: the address expires.
+            // Signed URLs expire, so each attempt requests a new one.
             var request = HTTPRequest(url: try await address(of: descriptor))
             if offset > 0 { request.set("Range", "bytes=\(offset)-") }
             return request
@@ -67,9 +67,9 @@ struct GitHubCache: CacheReader, CacheWriter {
 
     func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> BlobSource) async throws {
         guard try await !has(blob) else { return }
-        // A key that was taken for bytes which are not there would stay taken.
+        // Open the source first: a key that is reserved without an upload stays reserved.
         let bytes = try await source()
-        // Taken in the meantime: another job writes the same bytes.
+        // If the key is reserved by now, another job is uploading the same blob.
         _ = try await service.save(Self.key(of: blob)) { bytes }
     }
 
@@ -86,18 +86,20 @@ struct GitHubCache: CacheReader, CacheWriter {
             if ContinuousClock.now < deadline {
                 try await Task.sleep(for: Self.writerPollInterval)
             } else {
-                // Its writer has crashed.
+                // Assume that the writer of this number has crashed.
                 number += 1
             }
         }
         throw RemoteCacheError.malformed("too many unfinished entries \(key)", backend: name)
     }
 
-    // MARK: Keys, as BuildKit has them
+    // MARK: BuildKit's entry keys
 
     private static func key(of blob: Descriptor) -> String { "buildkit-blob-1-\(blob.digest)" }
 
-    /// Entries are never written twice: a number follows the key.
+    /// Returns the prefix of a config's keys.
+    ///
+    /// Entries are immutable, so each version appends a number.
     static func configKey(_ scope: String, branch: String) -> String {
         "index-\(scope)-1-\(Digest.of(branch.utf8).hex.prefix(8))#"
     }

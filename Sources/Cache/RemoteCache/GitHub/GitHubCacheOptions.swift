@@ -1,15 +1,15 @@
-/// Where GitHub's cache service is, and who asks it (cache type `gha`).
+/// The options of the cache type `gha`, GitHub Actions' cache service.
 package struct GitHubCacheOptions: Sendable, Hashable {
     static let attributes: Set<String> = [
         "scope", "token", "url", "url_v2", "version", "timeout", "repository", "ghtoken",
     ]
 
-    /// What separates the caches of one repository.
+    /// The name that separates caches within one repository.
     package var scope: String
-    /// Address of the service, second version.
+    /// The URL of version 2 of the service.
     package var url: String
     package var token: String
-    /// How long a busy service is asked again.
+    /// The time for which requests to a busy service are retried.
     package var timeout: Duration
 
     init(_ attributes: RemoteCacheAttributes) throws(CacheOptionError) {

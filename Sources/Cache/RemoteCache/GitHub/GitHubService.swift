@@ -4,10 +4,8 @@ internal import HTTP
 internal import OCI
 internal import Registry
 
-/// GitHub's cache service: entries that are written once under a key, their bytes at signed addresses of Azure's blob
-/// storage.
+/// A client of GitHub's cache service, whose write-once entries are stored at signed URLs of Azure Blob Storage.
 struct GitHubService: Sendable {
-    /// An entry that exists.
     struct Entry: Sendable, Hashable {
         var key: String
         var url: String
@@ -18,7 +16,9 @@ struct GitHubService: Sendable {
 
     let backend: GitHubCacheOptions
     let requests: BackendClient
-    /// What an upload's parts have at most, as each is sent again when it fails.
+    /// The maximum size of an upload part.
+    ///
+    /// A failed part is sent again in full.
     var partBytes: Int64 = 64 << 20
 
     init(_ backend: GitHubCacheOptions, limits: HTTPLimits = HTTPLimits()) {
@@ -42,7 +42,7 @@ struct GitHubService: Sendable {
         var sizeBytes: Int64?
     }
 
-    /// The newest entry whose key begins so.
+    /// Returns the newest entry whose key has this prefix.
     func entry(_ key: String) async throws -> Entry? {
         let response = try await call("GetCacheEntryDownloadURL", Request(key: key, restoreKeys: [key]))
         guard let response, response.ok == true, let url = response.signedDownloadUrl else { return nil }
@@ -51,7 +51,7 @@ struct GitHubService: Sendable {
 
     /// Writes an entry.
     ///
-    /// - Returns: false when the key is taken: by an entry, or by somebody who writes it now.
+    /// Returns false if the key exists or another job has reserved it.
     func save(_ key: String, _ source: () async throws -> BlobSource) async throws -> Bool {
         guard let reserved = try await call("CreateCacheEntry", Request(key: key)) else { return false }
         guard reserved.ok == true, let url = reserved.signedUploadUrl else {
@@ -66,7 +66,9 @@ struct GitHubService: Sendable {
         return true
     }
 
-    /// Nil when the service says that there is such an entry already.
+    /// Calls a method of the service.
+    ///
+    /// Returns nil if the entry already exists.
     private func call(_ method: String, _ payload: Request) async throws -> Response? {
         let encoder = JSONEncoder()
         encoder.keyEncodingStrategy = .convertToSnakeCase
@@ -95,9 +97,11 @@ struct GitHubService: Sendable {
         return decoded
     }
 
-    // MARK: Bytes (Azure's "Put Blob", "Put Block" and "Put Block List")
+    // MARK: Uploads (Azure's "Put Blob", "Put Block" and "Put Block List")
 
-    /// Requests for the bytes of an entry carry no token: their address is the permission.
+    /// Uploads an entry's data.
+    ///
+    /// The signed URL authorizes the requests, so they carry no token.
     func upload(_ source: BlobSource, to url: String) async throws {
         guard source.size > partBytes else {
             return try await put(url, HTTPBody(size: source.size) { try source.read($0, $1) }, isBlob: true)
@@ -105,7 +109,7 @@ struct GitHubService: Sendable {
         let query = url + (url.contains("?") ? "&" : "?")
         var list = "<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>"
         for start in stride(from: 0, to: source.size, by: Int(partBytes)) {
-            // All ids of a blob have the same length.
+            // Azure requires all block IDs of a blob to have the same length.
             let number = String(start / partBytes + 1_000_000)
             let id = Data(number.utf8).base64EncodedString()
             let size = min(partBytes, source.size - start)

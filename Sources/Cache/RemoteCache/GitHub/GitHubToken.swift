@@ -1,8 +1,8 @@
 internal import Foundation
 
-/// What the runtime's token of GitHub Actions says of the caches that a job may use.
+/// The cache scopes that a GitHub Actions runtime token grants to its job.
 ///
-/// The service checks the token; here it is only read.
+/// The token is only parsed here; the service verifies it.
 struct GitHubToken: Sendable, Hashable {
     /// A branch whose caches the job may read, and perhaps write.
     struct Scope: Sendable, Hashable, Decodable {
@@ -33,12 +33,12 @@ struct GitHubToken: Sendable, Hashable {
         var ac: String?
     }
 
-    /// Scopes that are read of one token.
+    /// The maximum number of scopes used from one token.
     private static let scopesMax = 16
 
     var scopes: [Scope]
 
-    /// Reads the second part of a JSON web token.
+    /// Parses the payload of a JSON Web Token.
     init(_ text: String) throws(CacheOptionError) {
         let parts = text.split(separator: ".", omittingEmptySubsequences: false)
         guard parts.count == 3, let payload = Self.decoded(parts[1]),
@@ -51,14 +51,14 @@ struct GitHubToken: Sendable, Hashable {
         self.scopes = Array(scopes.prefix(Self.scopesMax))
     }
 
-    /// The last scope that the job may write; empty if there is none, as BuildKit has it.
+    /// The last writable scope; as in BuildKit, empty if there is none.
     var writableScope: String { scopes.last(where: \.isWritable)?.name ?? "" }
 
     private static func invalidToken(_ reason: String) -> CacheOptionError {
         .missing("unusable token for github actions cache: \(reason)", remedy: "pass ACTIONS_RUNTIME_TOKEN unchanged")
     }
 
-    /// Base64 of URLs, without padding (RFC 7515 §2).
+    /// Decodes base64url without padding (RFC 7515 §2).
     private static func decoded(_ text: Substring) -> Data? {
         let plain = String(text).replacing("-", with: "+").replacing("_", with: "/")
         return Data(base64Encoded: plain + String(repeating: "=", count: (4 - plain.count % 4) % 4))

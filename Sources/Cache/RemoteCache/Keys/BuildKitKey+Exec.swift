@@ -10,7 +10,7 @@ extension BuildKitKey {
         self.init(digest: Digest.of((key + JSONValue(keyOf: platform)).compact), inputs: inputs)
     }
 
-    /// The operation without what changes no result.
+    /// Returns the operation without the fields that do not affect its result.
     private static func normalized(_ exec: Pb_ExecOp, _ inputs: [Input]) -> Pb_ExecOp {
         let ambiguous = Set(inputs.indices.filter { inputs[$0].content != nil && !isUnambiguous($0, of: exec) }.map(Int64.init))
         var exec = exec
@@ -24,7 +24,7 @@ extension BuildKitKey {
                 exec.mounts[index].cacheOpt.sharing = .shared
             }
         }
-        // Old versions left out all mounts; the keys of the plainest steps stayed as they were.
+        // Old BuildKit versions omitted all mounts, and steps with only a plain root mount kept those keys.
         if exec.mounts.count == 1, isPlainRoot(exec.mounts[0]) { exec.mounts = [] }
         return exec
     }
@@ -34,7 +34,7 @@ extension BuildKitKey {
             && !mount.hasSecretOpt && mount.resultID.isEmpty
     }
 
-    /// Whether the mount has no cache volume, or one whose name a Dockerfile gives by default: that one counts.
+    /// Returns whether the mount is not a cache mount, or has a Dockerfile's default ID, which is part of the key.
     private static func isDefaultCacheMount(_ mount: Pb_Mount) -> Bool {
         guard mount.hasCacheOpt else { return true }
         guard mount.cacheOpt.sharing == .shared else { return false }
@@ -43,10 +43,12 @@ extension BuildKitKey {
             || id.firstIndex(of: "/").map { id[id.index(after: $0)...] == mount.dest } ?? false
     }
 
-    /// Whether the places of the mounts tell which content is whose, so that the operation can do without their selectors.
+    /// Returns whether the mount destinations alone identify which content goes where, so that the key can omit the
+    /// selectors.
     ///
-    /// They do when parts of one input lie to each other as they do there. A buildkitd leaves selectors out always, and may
-    /// take the result of other files: what is unclear is not exchanged with it.
+    /// That holds if the selected paths of an input have the same relative layout as their destinations. buildkitd
+    /// always omits selectors and can therefore match a result built from other files. Ambiguous steps get a different
+    /// key here, so their results are not shared with buildkitd.
     private static func isUnambiguous(_ index: Int, of exec: Pb_ExecOp) -> Bool {
         let mounts = mounts(of: index, in: exec)
         let parts = mounts.map { names(in: $0.selector) }
@@ -64,14 +66,16 @@ extension BuildKitKey {
         exec.mounts.filter { $0.input == Int64(index) && ![.secret, .ssh, .tmpfs].contains($0.mountType) }
     }
 
-    /// Content is a key of its own for what the result does not grow from, or grows from as a whole; never for the root,
-    /// which would take too long to read.
+    /// Returns how an input contributes to the key.
+    ///
+    /// Content-based keys apply to mounts that have no output or that select the whole input. They are not used for the
+    /// root by default, which would take too long to hash.
     private static func input(_ index: Int, of exec: Pb_ExecOp) -> Input {
         let mounts = mounts(of: index, in: exec)
         guard let last = mounts.last else { return Input() }
         let paths = mounts.map { GoPath.rooted($0.selector) }
         let selector = Digest.of(paths.map { Array($0.utf8) }.joined(separator: [0]))
-        // The last mount decides whether content counts; it must be a key for each of them.
+        // The last mount decides whether a content-based key is wanted, and every mount must allow one.
         let isKey = zip(mounts, paths).allSatisfy { $0.output == -1 || $0.readonly || $1 == "/" }
         let isWanted = last.contentCache == .on || last.contentCache != .off && last.dest != "/"
         guard isKey, isWanted else { return Input(selector: selector) }
@@ -82,10 +86,10 @@ extension BuildKitKey {
                 ? [ContentSelection(path: "/", followsSymlinks: false)] : read.map { ContentSelection(path: $0) })
     }
 
-    /// Sorted paths without those that lie in others.
+    /// Returns the sorted paths without those that are inside another.
     static func withoutNested(_ paths: [String]) -> [String] {
         guard paths.count > 1 else { return paths }
-        // Names that are equal to Unicode are those of different files.
+        // Compare bytes: canonically equivalent Unicode names are different files.
         let (all, slash) = (Set(paths.map { Array($0.utf8) }), UInt8(ascii: "/"))
         return all.filter { path in
             !all.contains { $0 != path && path.starts(with: $0.last == slash ? $0 : $0 + [slash]) }

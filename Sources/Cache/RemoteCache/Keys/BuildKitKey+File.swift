@@ -15,12 +15,12 @@ extension BuildKitKey {
         self.init(digest: Digest.of(key.compact), inputs: reads.map(Self.input))
     }
 
-    /// `reads` has what the operation reads of each input.
+    /// Returns an action's JSON; `reads` lists the content that the operation reads from each input.
     private static func text(of action: Pb_FileAction, _ reads: [[ContentSelection]]) -> [UInt8] {
         switch action.action {
         case .copy(var copy):
-            // The path counts by what is there, and only its last name by itself, if that tells which content is whose.
-            // Else the whole path counts, though a buildkitd leaves it out and may take the wrong result.
+            // The content has its own key, so the base name suffices if it identifies the content unambiguously.
+            // Otherwise keep the whole path, although buildkitd omits it and can match a wrong result.
             let source = Int(action.secondaryInput)
             if reads.indices.contains(source), isUnambiguous(reads[source]) {
                 copy.src = GoPath.base(copy.src)
@@ -36,19 +36,22 @@ extension BuildKitKey {
         }
     }
 
-    /// Whether the last names of what is read tell which content is whose; nothing is read of a tree that is changed.
+    /// Returns whether the base names identify the contents unambiguously.
+    ///
+    /// False for a modified input, which has no reads.
     private static func isUnambiguous(_ read: [ContentSelection]) -> Bool {
         guard read.count > 1 else { return !read.isEmpty }
         let parts = withoutNested(read)
-        // Contents are in the order of their paths: it has to be that of the names.
+        // Contents are sorted by path, which must also be the order of their base names.
         return parts.count == read.count
             && zip(parts, parts.dropFirst()).allSatisfy {
                 $0.path == $1.path || GoPath.base($0.path).utf8.lexicographicallyPrecedes(GoPath.base($1.path).utf8)
             }
     }
 
-    /// Whether each action changes the result of the one before, and copies come from the second input: such keys are
-    /// older than the places in them, and stayed as they were.
+    /// Returns whether each action modifies the previous result and copies come from the second input.
+    ///
+    /// BuildKit omits the indexes in this case, to keep the keys of its older versions.
     private static func hasDefaultIndexes(_ actionIndexes: [[Int64]]) -> Bool {
         guard !actionIndexes.isEmpty else { return false }
         return actionIndexes.enumerated().allSatisfy { index, indexes in
@@ -67,7 +70,7 @@ extension BuildKitKey {
     private static func reads(_ index: Int, of file: Pb_FileOp) -> [ContentSelection] {
         var read: [ContentSelection] = []
         for action in file.actions {
-            // What is changed counts by its own key alone.
+            // A modified input is identified only by its own key.
             if action.input == Int64(index) { return [] }
             read += userDatabaseReads(of: action, inInput: index)
             guard case .copy(let copy) = action.action, action.secondaryInput == Int64(index) else { continue }
@@ -80,7 +83,7 @@ extension BuildKitKey {
         return read
     }
 
-    /// Files in which the action looks up names of users and groups.
+    /// Returns the files in which the action looks up user and group names.
     private static func userDatabaseReads(of action: Pb_FileAction, inInput index: Int) -> [ContentSelection] {
         let owner: Pb_ChownOpt
         switch action.action {
@@ -95,7 +98,7 @@ extension BuildKitKey {
         }
     }
 
-    /// Plain paths that lie in others are read with those.
+    /// Removes plain paths that are inside another, and sorts the rest.
     private static func withoutNested(_ read: [ContentSelection]) -> [ContentSelection] {
         let isPlain = { (part: ContentSelection) in
             !part.allowsWildcards && part.includePatterns.isEmpty && part.excludePatterns.isEmpty

@@ -1,11 +1,11 @@
 extension BuildKitKey {
-    /// Which files of a commit a git source gives, and in which form.
+    /// The files of a commit that a Git source provides, and their form.
     package struct Checkout: Hashable, Sendable {
-        /// The whole name of the ref, or the commit that is asked for by its own name.
+        /// The full ref name, or the commit if it was requested by its hash.
         package var ref: String
-        /// What the ref points at, as far as it counts: a commit, or an annotated tag that is part of the result.
+        /// The object that identifies the result: a commit, or an annotated tag that is part of the result.
         package var object: String
-        /// The directory that becomes the root; empty is the repository's own.
+        /// The subdirectory that becomes the root; empty for the whole repository.
         package var directory = ""
         package var keepsGitDirectory = false
         package var skipsSubmodules = false
@@ -18,7 +18,9 @@ extension BuildKitKey {
         }
     }
 
-    /// The key of a git source, which counts where its content does not: a `.git` never has the same bytes again.
+    /// Returns the key of a Git source.
+    ///
+    /// Its content cannot serve as a key, because `.git` differs in every clone.
     package static func git(_ checkout: Checkout) -> BuildKitKey {
         var name = checkout.object
         if checkout.keepsGitDirectory { name += ".git" + (checkout.ref.isEmpty ? "" : "#" + checkout.ref) }

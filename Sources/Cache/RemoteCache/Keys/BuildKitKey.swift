@@ -3,16 +3,16 @@ package import LLB
 package import OCI
 package import Solver
 
-/// What BuildKit knows an operation by: the part of its cache key that does not come from the inputs.
+/// BuildKit's identity of an operation: the part of its cache key that does not come from the inputs.
 ///
-/// A buildkitd and this cluster find each other's results by these keys (facts: `solver/llbsolver/ops` and
-/// `solver/cachemanager.go` of BuildKit; tests compare with keys that buildkitd v0.33 wrote).
+/// These keys let buildkitd and PeerBuild share a remote cache. They follow BuildKit's `solver/llbsolver/ops` and
+/// `solver/cachemanager.go`; tests compare them with keys from buildkitd v0.33.
 package struct BuildKitKey: Hashable, Sendable {
-    /// What an operation takes of one input.
+    /// The contribution of one input to the key.
     package struct Input: Hashable, Sendable {
-        /// Goes with the input's own key; nil when all of the input counts.
+        /// Qualifies the input's own key; nil if the whole input is used.
         package var selector: Digest?
-        /// What is read of it, if its content is as good a key; nil when it is not.
+        /// The content that is read, if it can serve as an alternative key.
         package var content: [ContentSelection]?
 
         package init(selector: Digest? = nil, content: [ContentSelection]? = nil) {
@@ -29,7 +29,9 @@ package struct BuildKitKey: Hashable, Sendable {
         self.inputs = inputs
     }
 
-    /// The key of an operation that is no source; nil for a source, whose key comes from what it is now.
+    /// Computes the key of an operation.
+    ///
+    /// Returns nil for a source, whose key depends on its resolved content.
     package init?(of vertex: Vertex) {
         let count = vertex.inputs.count
         let plain = [Input](repeating: Input(), count: count)
@@ -55,24 +57,24 @@ package struct BuildKitKey: Hashable, Sendable {
 
     // MARK: Records
 
-    /// The digest of the record of an operation's output.
+    /// Returns the record digest of an operation's output.
     package func record(output: Int) -> Digest { Self.record(digest, output: output) }
 
-    /// The record that stands for content, whatever made it.
+    /// Returns the record digest of content, independent of the operation that produced it.
     package static func record(ofContent content: Digest) -> Digest { record(content, output: -1) }
 
     private static func record(_ digest: Digest, output: Int) -> Digest { Digest.of("\(digest)@\(output)".utf8) }
 
     // MARK: Sources
 
-    /// The key of a source by what it is called there.
+    /// Returns the key of a source from BuildKit's name for its content.
     static func source(_ name: String) -> BuildKitKey {
         BuildKitKey(digest: Digest.of("buildkit.source.v0:\(name)".utf8))
     }
 
-    /// The keys of an image: by the manifest or index that its name leads to, and by its layers.
+    /// Returns the keys of an image: one from its manifest or index, and one from its layers.
     ///
-    /// `diffIDs` are those of its config, at most `limit`.
+    /// `diffIDs` come from the image config; at most `limit` of them are used.
     package static func image(
         _ manifest: Digest, platform: Platform, diffIDs: [Digest], limit: Int?
     ) -> [BuildKitKey] {

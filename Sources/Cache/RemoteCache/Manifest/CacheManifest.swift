@@ -3,7 +3,7 @@ internal import ContentStore
 internal import ImageSource
 internal import OCI
 
-/// The document beside a cache's blobs: an image manifest whose config is the cache's, or an index that lists blobs.
+/// The document that lists a cache's blobs: an image manifest with the cache config, or an index of blobs.
 struct CacheManifest {
     /// The cache's config; nil when the document belongs to an image.
     var config: Descriptor?
@@ -17,7 +17,9 @@ struct CacheManifest {
         var layers: [Descriptor]?
     }
 
-    /// Reads a manifest or index of any kind; its media type is often unknown.
+    /// Parses a manifest or an index.
+    ///
+    /// The kind is inferred, because the media type is often unknown.
     init(json: [UInt8], backend: String) throws(RemoteCacheError) {
         guard let document = try? JSONDecoder().decode(Document.self, from: Data(json)),
             document.manifests != nil || document.config != nil
@@ -33,7 +35,7 @@ struct CacheManifest {
         }
     }
 
-    /// A document that is to be written, with its descriptor.
+    /// A document to upload, with its descriptor.
     struct EncodedDocument {
         var descriptor: Descriptor
         var bytes: [UInt8]
@@ -43,13 +45,15 @@ struct CacheManifest {
             descriptor = Descriptor(mediaType: mediaType, digest: Digest.of(bytes), size: Int64(bytes.count))
         }
 
-        /// What the exporter response says of the manifest: a client writes its directory's `index.json` from it.
+        /// The exporter response for a manifest.
+        ///
+        /// For a `local` cache, the client writes `index.json` from it.
         var response: [String: String] {
             get throws { ["cache.manifest": String(decoding: try CacheManifest.text(descriptor), as: UTF8.self)] }
         }
     }
 
-    /// The config and the manifest of a cache whose blobs are written.
+    /// Encodes the config and the manifest of a cache whose blobs are uploaded.
     static func documents(
         _ config: CacheConfig, blobs: [Digest: Descriptor], layout: CacheTarget.Layout
     ) throws -> (config: EncodedDocument, manifest: EncodedDocument) {
@@ -69,7 +73,7 @@ struct CacheManifest {
         return (written, EncodedDocument(try text(index), mediaType: type))
     }
 
-    /// A layer's descriptor with the type of the manifest's kind, and without what is only known here.
+    /// Returns a layer's descriptor with an OCI or Docker media type, and without internal annotations.
     private static func entry(_ blob: Descriptor, oci: Bool) -> Descriptor {
         let type = LayerCompression.algorithm(ofMediaType: blob.mediaType).map {
             LayerCompression($0).mediaType(oci: oci)

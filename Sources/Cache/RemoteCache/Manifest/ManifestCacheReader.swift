@@ -2,14 +2,14 @@ internal import Foundation
 internal import ImageSource
 package import OCI
 
-/// A cache behind a manifest, in a registry or in a directory of the client's; also the inline caches of an image.
+/// Reads a `registry` or `local` cache through its manifest, including the inline caches of an image.
 struct ManifestCacheReader: CacheReader {
-    /// Documents that are read of one image: its indexes, manifests and configs.
+    /// The maximum number of indexes and manifests read for one cache reference.
     private static let documentsMax = 200
     private static let documentBytesMax = 4 << 20
 
     let blobs: any BlobProvider
-    /// Finds out which manifest it is now.
+    /// Resolves the current root manifest.
     let root: @Sendable () async throws -> Descriptor
 
     var name: String { blobs.name }
@@ -27,9 +27,9 @@ struct ManifestCacheReader: CacheReader {
         try await blobs.read(descriptor, piece)
     }
 
-    /// The caches at and below the root: manifests of caches, and those that the configs of images carry.
+    /// Returns the caches at and below the root: cache manifests, and the inline caches of images.
     ///
-    /// `docker buildx imagetools create` (0.34) puts an index around the manifest of a cache that it gives another tag.
+    /// `docker buildx imagetools create` (0.34) wraps a cache manifest in an index when it adds a tag.
     func caches() async throws -> [ImportedCache] {
         let root = try await self.root()
         var seen: Set<Digest> = [root.digest]
@@ -63,7 +63,7 @@ struct ManifestCacheReader: CacheReader {
     }
 }
 
-/// The cache that the config of an image carries in `moby.buildkit.cache.v0`.
+/// The cache stored in an image config under `moby.buildkit.cache.v0`.
 package enum InlineCache {
     private struct Config: Decodable {
         struct RootFilesystem: Decodable {
@@ -84,7 +84,7 @@ package enum InlineCache {
 
         var rootfs: RootFilesystem?
         var history: [Step]?
-        /// Base64 in the text.
+        /// Encoded as base64.
         var records: Data?
 
         enum CodingKeys: String, CodingKey {
@@ -93,9 +93,11 @@ package enum InlineCache {
         }
     }
 
-    /// The cache of an image with that config and those layers, the lowest first; nil when it carries none.
+    /// Returns the inline cache of an image, or nil if it has none.
+    ///
+    /// `layers` are lowest first.
     package static func read(_ config: [UInt8], layers: [Descriptor]) throws(CacheConfigError) -> ImportedCache? {
-        // Attestations have configs too, and not always an image's.
+        // The config of an attestation manifest is not always an image config.
         guard let image = try? JSONDecoder().decode(Config.self, from: Data(config)), let records = image.records,
             let diffIDs = image.rootfs?.diffIDs, diffIDs.count == layers.count
         else { return nil }

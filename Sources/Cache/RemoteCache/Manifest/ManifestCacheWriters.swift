@@ -3,7 +3,7 @@ internal import OCI
 internal import Interfaces
 internal import Registry
 
-/// Writes a cache into a repository of a registry.
+/// Exports a cache to a registry repository.
 struct RegistryCacheWriter: CacheWriter {
     let repository: Repository
     let layout: CacheTarget.Layout
@@ -25,7 +25,7 @@ struct RegistryCacheWriter: CacheWriter {
     }
 }
 
-/// Writes a cache into a directory of the client's, which writes its `index.json` from the response.
+/// Exports a cache to a directory on the client, which writes `index.json` from the response.
 struct DirectoryCacheWriter: CacheWriter {
     private static let pieceBytes = 1 << 20
 

@@ -1,6 +1,6 @@
 internal import Foundation
 
-/// Where a node's own AWS credentials come from, chosen in the order of the AWS SDKs' default credential chain.
+/// The source of a node's own AWS credentials, chosen in the order of the AWS SDKs' default credential chain.
 enum AWSCredentialSource: Sendable, Hashable {
     case keys(S3Options.Keys)
     /// An OpenID Connect token in a file, exchanged at STS: IAM roles for service accounts on EKS, and CI systems.
@@ -72,7 +72,7 @@ enum AWSCredentialSource: Sendable, Hashable {
     }
 }
 
-/// Why a node has no AWS credentials.
+/// The reason why a node has no AWS credentials.
 struct AWSCredentialError: Error, Hashable, CustomStringConvertible {
     let cause: String
 

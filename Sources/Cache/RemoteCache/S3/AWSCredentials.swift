@@ -5,13 +5,13 @@ internal import Exporters
 
 /// The keys that sign the requests of one S3 cache: those of the client's request, or else the node's own.
 ///
-/// Nothing that the client sends decides where the node's identity token goes.
+/// No client input controls where the node's identity token is sent.
 actor AWSCredentials {
     private typealias Lease = (keys: S3Options.Keys, expires: Date?)
 
     /// Temporary keys are renewed this many seconds before they expire.
     private static let renewalSeconds = 300.0
-    /// Metadata services are on the machine or its link; outside a cloud nothing responds there.
+    /// Metadata services are link-local, and outside a cloud nothing responds, so the timeouts are short.
     private static let metadataLimits = HTTPLimits(connectTimeout: .seconds(2), responseTimeout: .seconds(5))
 
     private let environment: [String: String]
@@ -24,7 +24,7 @@ actor AWSCredentials {
         current = given.map { ($0, nil) }
     }
 
-    /// Keys that are valid now.
+    /// Returns valid keys, renewing them if necessary.
     func keys() async throws -> S3Options.Keys {
         if let current, (current.expires?.timeIntervalSinceNow ?? .infinity) > Self.renewalSeconds {
             return current.keys
@@ -85,7 +85,7 @@ actor AWSCredentials {
         return try Self.lease(json: await Self.text(of: request, from: service), from: service.backend)
     }
 
-    /// Without a proxy, which would return the credentials of its own machine.
+    /// Creates a client that bypasses proxies, which would return the credentials of their own machine.
     private static func metadataService(_ name: String) -> BackendClient {
         BackendClient(backend: name, limits: metadataLimits, attemptsMax: 2, environment: HTTPEnvironment([:]))
     }

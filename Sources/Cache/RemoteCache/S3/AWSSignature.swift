@@ -9,9 +9,9 @@ struct AWSSignature: Sendable {
     /// The part of a request that is signed.
     struct Request: Sendable {
         var method: String
-        /// Escaped, from the first `/` on.
+        /// The escaped path, starting with `/`.
         var path: String
-        /// Names in lower case; `host` has to be among them.
+        /// Headers with lower-case names, including `host`.
         var headers: [String: String]
         /// Digest of the body.
         var payload: Digest
@@ -19,7 +19,7 @@ struct AWSSignature: Sendable {
         var time: String
     }
 
-    /// All headers that have to be sent, with the signature.
+    /// Returns all headers to send, including the signature.
     func headers(for request: Request) -> [String: String] {
         var headers = request.headers
         headers["x-amz-date"] = request.time
@@ -51,6 +51,6 @@ struct AWSSignature: Sendable {
         return Digest.of(block.map { $0 ^ 0x5c } + inner.bytes)
     }
 
-    /// A key of an object as a path: everything escaped but unreserved characters and `/`.
+    /// Escapes an object key for use as a URL path.
     static func escaped(_ key: String) -> String { PercentEncoding.encode(key, keeping: "/") }
 }

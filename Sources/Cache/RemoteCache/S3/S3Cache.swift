@@ -6,9 +6,9 @@ internal import ImageSource
 internal import OCI
 internal import Registry
 
-/// A cache in a bucket of S3: blobs by digest, configs by name.
+/// The `s3` backend: blobs are stored by digest, configs by name.
 struct S3Cache: CacheReader, CacheWriter {
-    /// What S3 takes in one request, and copies in one.
+    /// S3's size limit for a single upload or copy.
     private static let objectBytesMax: Int64 = 5 << 30
 
     private let backend: S3Options
@@ -69,7 +69,7 @@ struct S3Cache: CacheReader, CacheWriter {
         return true
     }
 
-    /// Makes an object young again by a copy onto itself, which needs new metadata.
+    /// Resets an object's age by copying it onto itself, which S3 allows only with new metadata.
     private func refresh(_ key: String) async throws {
         let headers = [
             "x-amz-copy-source": AWSSignature.escaped(backend.bucket + "/" + key), "x-amz-metadata-directive": "REPLACE",
@@ -109,7 +109,7 @@ struct S3Cache: CacheReader, CacheWriter {
         _ method: String, _ key: String, headers: [String: String] = [:], body: HTTPBody? = nil,
         digest: Digest = Digest.of([])
     ) async throws -> HTTPResponse {
-        // The signature has the time, and counts for a quarter of an hour.
+        // A signature includes the time and expires after 15 minutes, so each attempt is signed again.
         try await requests.send { try await request(method, key, headers: headers, body: body, digest: digest) }
     }
 
@@ -130,7 +130,7 @@ struct S3Cache: CacheReader, CacheWriter {
         return request
     }
 
-    /// The time as signatures have it: `20130524T000000Z`.
+    /// Returns the current time in the format of signatures: `20130524T000000Z`.
     private static func now() -> String {
         Timestamp(seconds: Int64(Date().timeIntervalSince1970)).rfc3339.filter { $0 != "-" && $0 != ":" }
     }

@@ -1,4 +1,4 @@
-/// A bucket of S3 or of a service that speaks its protocol (cache type `s3`).
+/// The options of the cache type `s3`, for Amazon S3 and compatible services.
 package struct S3Options: Sendable, Hashable {
     static let attributes: Set<String> = [
         "bucket", "region", "prefix", "manifests_prefix", "blobs_prefix", "name", "touch_refresh", "endpoint_url",
@@ -8,24 +8,26 @@ package struct S3Options: Sendable, Hashable {
 
     package var bucket: String
     package var region: String
-    /// Keys of configs begin so; a name follows.
+    /// The key prefix of configs, followed by a name.
     package var manifestsPrefix: String
-    /// Keys of blobs begin so; a digest follows.
+    /// The key prefix of blobs, followed by a digest.
     package var blobsPrefix: String
-    /// Names of the cache: all are written, the first is read.
+    /// The names of the cache.
+    ///
+    /// An export writes all of them; an import reads the first.
     package var names: [String]
-    /// Age from which a blob that is there is copied onto itself, so that no rule of the bucket deletes it.
+    /// The age at which an existing blob is copied onto itself, so that lifecycle rules do not delete it.
     package var refresh: Duration
     /// Scheme and host of the service; nil for Amazon's.
     package var endpoint: String?
-    /// The bucket stands in the path and not in the host.
+    /// Whether the bucket name goes in the path instead of the host name.
     package var usesPathStyle: Bool
     /// Nil when the request has none: the node uses its own credentials.
     package var keys: Keys?
-    /// Attempts of one request, within the retry timeout.
+    /// The maximum number of attempts per request, within the retry timeout.
     package var attemptsMax: Int
 
-    /// Who asks.
+    /// AWS access keys.
     package struct Keys: Sendable, Hashable {
         package var id: String
         package var secret: String
@@ -69,10 +71,10 @@ package struct S3Options: Sendable, Hashable {
         self.endpoint = endpoint
     }
 
-    /// Scheme, host and, if it stands there, the path of the bucket.
+    /// The scheme, host and path prefix of the bucket's URLs.
     package var origin: (scheme: String, host: String, path: String) {
         guard let endpoint, let start = endpoint.firstRange(of: "://") else {
-            // A certificate for all buckets does not count for names with dots.
+            // Amazon's wildcard certificate does not cover bucket names with dots.
             return bucket.contains(".")
                 ? ("https://", "s3.\(region).amazonaws.com", "/" + bucket)
                 : ("https://", "\(bucket).s3.\(region).amazonaws.com", "")

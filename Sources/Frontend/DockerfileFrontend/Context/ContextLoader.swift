@@ -2,16 +2,16 @@ internal import GoFormats
 internal import LLB
 internal import OCI
 
-/// Finds and reads the Dockerfile, its ignore file and the kind of the context.
+/// Loads the Dockerfile and its ignore file, and determines the kind of the build context.
 struct ContextLoader {
-    /// What was found.
+    /// The loaded Dockerfile and context.
     struct Loaded: Sendable {
         var dockerfile: DockerfileSource
-        /// Vertex that read the Dockerfile: warnings belong to it.
+        /// The vertex that read the Dockerfile, to which warnings are attached.
         var vertex: Digest
         var context: ContextSource
         var excludes: [String]
-        /// Why the context's ignore file can't be read; matters only when something is copied from the context.
+        /// The error from reading the ignore file; reported only if the build uses the context.
         var ignoreFileError: DockerfileError?
     }
 
@@ -30,14 +30,14 @@ struct ContextLoader {
                 loaded.excludes = try await readIgnoreFile(
                     local: name, label: "[internal] load .dockerignore", hint: name)
             } catch let error where !(error is CancellationError) {
-                // Many a build has no context at all.
+                // Defer the error, because many builds have no context.
                 loaded.ignoreFileError = error as? DockerfileError ?? DockerfileError(.fileNotFound, "\(error)")
             }
         }
         return loaded
     }
 
-    /// Patterns of a local directory's own `.dockerignore`; none when it has no such file.
+    /// Returns the patterns of a local directory's `.dockerignore`; empty if it has none.
     func readIgnoreFile(local name: String, label: String, hint: String) async throws -> [String] {
         var builder = DefinitionBuilder()
         let edge = builder.addLocal(
@@ -67,7 +67,7 @@ struct ContextLoader {
             "unknown context \(GoText.quoted(text)): expected a git or http(s) URL or input:NAME")
     }
 
-    /// Reads the value of a context attribute that is no image.
+    /// Parses the value of a context attribute that is not an image.
     func source(_ text: String, name: String) async throws -> ContextSource {
         if text.hasPrefix("local:") { return .local(String(text.dropFirst("local:".count))) }
         if text.hasPrefix("input:") {
@@ -81,7 +81,7 @@ struct ContextLoader {
             guard name == "context" else { return .git(reference) }
             let keeps = options.buildArguments["BUILDKIT_CONTEXT_KEEP_GIT_DIR"]
             if keeps.flatMap(GoBool.parse) == true { reference.keepsGitDirectory = true }
-            // Who asks for a reproducible image gets files of one time.
+            // For a reproducible build, date all files to the commit.
             let hasEpoch = options.buildArguments[SourceDateEpoch.argument]?.isEmpty == false
             if hasEpoch, reference.fileTimes.isEmpty { reference.fileTimes = "commit" }
             return .git(reference)
@@ -89,7 +89,7 @@ struct ContextLoader {
         guard Self.isURL(text) else {
             throw DockerfileError(.invalidAttribute, "unsupported context source \(text) for \(name)")
         }
-        // Only the main context is unpacked; a named one is the file itself.
+        // Only the main context is unpacked; a named context is the file itself.
         guard name == "context" else { return .file(text) }
         var builder = DefinitionBuilder()
         let edge = ContextSource.addFile(text, to: &builder)
@@ -103,7 +103,7 @@ struct ContextLoader {
         return Self.isArchive(start) ? .archive(text) : .file(text)
     }
 
-    /// Throws for an input that a client announced and did not fill.
+    /// Throws for an input that the client declared but left empty.
     private static func checked(_ definition: Pb_Definition) throws(DockerfileError) -> Pb_Definition {
         guard !definition.metadata.isEmpty else {
             throw DockerfileError(.invalidAttribute, "invalid nil input definition to definition op")
@@ -113,10 +113,10 @@ struct ContextLoader {
 
     static func isURL(_ text: String) -> Bool { text.hasPrefix("http://") || text.hasPrefix("https://") }
 
-    /// Bytes at the beginning of a file that tell whether it is an archive.
+    /// The number of leading bytes needed to detect an archive.
     static let archiveHeaderBytes = 1024
 
-    /// Whether the bytes begin as a tar file, plain or compressed (gzip, bzip2, xz, zstd).
+    /// Returns whether the bytes start a tar file, plain or compressed with gzip, bzip2, xz or zstd.
     static func isArchive(_ bytes: [UInt8]) -> Bool {
         if ArchiveCompression(startOf: bytes) != nil { return true }
         let ustar = 257
@@ -178,7 +178,7 @@ struct ContextLoader {
 extension ContextSource {
     var isLocal: Bool { if case .local = self { true } else { false } }
 
-    /// Whether it came by URL, and so may bring its own Dockerfile.
+    /// Whether the context is a URL, and so may contain its own Dockerfile.
     var isRemote: Bool {
         switch self {
         case .local, .definition: false

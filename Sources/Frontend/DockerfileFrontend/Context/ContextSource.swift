@@ -3,22 +3,24 @@ internal import GoFormats
 internal import LLB
 internal import OCI
 
-/// Where a build context comes from.
+/// The origin of a build context.
 enum ContextSource: Sendable {
-    /// A directory of the client, by the name that its session knows.
+    /// A directory on the client, by its name in the session.
     case local(String)
     case git(GitReference)
     /// A tar file at a URL.
     case archive(String)
-    /// A URL whose content is no archive: a Dockerfile.
+    /// A URL whose content is not an archive, such as a Dockerfile.
     case file(String)
-    /// A graph that came with the request.
+    /// An LLB definition that came with the request.
     case definition(Pb_Definition)
 
-    /// Name of the one file that an HTTP context makes.
+    /// The name of the file that an HTTP context downloads.
     static let fileName = "context"
 
-    /// Adds the source to a builder; `followPaths` of a local one are set later.
+    /// Adds the source to a builder.
+    ///
+    /// The `followpaths` of a local source are set later.
     func add(
         to builder: inout DefinitionBuilder, name: String, hint: String, excludes: [String], sessionID: String
     ) throws(DockerfileError) -> DefinitionBuilder.Edge? {

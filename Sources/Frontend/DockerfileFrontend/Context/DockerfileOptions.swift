@@ -2,7 +2,7 @@ internal import GoFormats
 internal import LLB
 internal import OCI
 
-/// The attributes of a build, checked and typed.
+/// The validated frontend attributes of a build.
 struct DockerfileOptions: Sendable {
     var attributes: [String: String]
     var filename: String
@@ -11,15 +11,15 @@ struct DockerfileOptions: Sendable {
     var isMultiPlatform: Bool
     var buildArguments: [String: String]
     var labels: [String: String]
-    /// URL of the build context; empty when the client has it.
+    /// The URL of the build context; empty for a local context.
     var contextAddress: String
     var dockerfileName: String
-    /// Nil: cache is used.
+    /// The stages that ignore the cache.
     ///
-    /// Empty: nothing is taken from it. Else the stages that ignore it.
+    /// Empty means all stages; nil means none.
     var noCacheStages: [String]?
     var extraHosts: [(host: String, address: String)]
-    /// Bytes of /dev/shm; 0 is the runtime's default.
+    /// The size of /dev/shm; 0 selects the runtime's default.
     var shmBytes: Int64
     var ulimits: [Pb_Ulimit]
     var resources: Pb_LinuxResources?
@@ -73,14 +73,14 @@ struct DockerfileOptions: Sendable {
         }
     }
 
-    /// Whether steps of the stage must run even if their results are known.
+    /// Returns whether the stage's steps must run even if they are cached.
     func ignoresCache(stage names: [String]) -> Bool {
         guard let noCacheStages else { return false }
         guard !noCacheStages.isEmpty else { return true }
         return noCacheStages.contains { wanted in names.contains { $0.lowercased() == wanted.lowercased() } }
     }
 
-    /// The context that the client gives instead of a stage or image of that name; nil when it gives none.
+    /// Returns the named context that replaces a stage or image, if any.
     func context(named name: String, _ platform: Platform) -> String? {
         var names = [name]
         if let reference = try? Reference(parsing: name), reference.digest == nil {
@@ -96,7 +96,7 @@ struct DockerfileOptions: Sendable {
         return nil
     }
 
-    /// The variables that a proxy needs; nil when none is set.
+    /// The proxy variables from the build arguments; nil if none is set.
     var proxy: Pb_ProxyEnv? {
         var proxy = Pb_ProxyEnv()
         for key in buildArguments.keys.sorted() {
@@ -113,7 +113,9 @@ struct DockerfileOptions: Sendable {
         return proxy == Pb_ProxyEnv() ? nil : proxy
     }
 
-    /// Refuses capabilities that this frontend lacks; those with `+forward` may be left to the one that `# syntax=` names.
+    /// Throws for unsupported capabilities.
+    ///
+    /// Those marked `+forward` may be left to the frontend that `# syntax=` names.
     static func checkCapabilities(_ attributes: [String: String], includingForwarded: Bool) throws(DockerfileError) {
         for var name in list(attributes["frontend.caps"] ?? "") where includingForwarded || !name.hasSuffix("+forward")
         {
@@ -150,7 +152,7 @@ struct DockerfileOptions: Sendable {
         try list(text).map { (entry) throws(DockerfileError) in
             let parts = entry.split(separator: "=", maxSplits: 1).map(String.init)
             guard parts.count == 2 else { throw failure("invalid key-value pair \(entry): add-hosts expects host=address") }
-            // IPv6 addresses have colons, IPv4 ones four numbers.
+            // An IPv4 address has four numbers, and an IPv6 address has colons.
             let numbers = parts[1].split(separator: ".", omittingEmptySubsequences: false).compactMap { UInt8($0) }
             let isAddress = numbers.count == 4 && parts[1].count { $0 == "." } == 3
             guard
@@ -160,7 +162,7 @@ struct DockerfileOptions: Sendable {
         }
     }
 
-    /// Highest processor or memory node that may be named, as BuildKit has it.
+    /// The highest CPU or memory node number, as in BuildKit.
     private static let cpusetMemberMax = 8192
 
     private static let ulimitNames: Set<String> = [
@@ -180,7 +182,7 @@ struct DockerfileOptions: Sendable {
         return value
     }
 
-    /// `NAME=SOFT[:HARD]`, with -1 for no limit.
+    /// Parses a list of `NAME=SOFT[:HARD]`; -1 means unlimited.
     static func ulimits(_ text: String) throws(DockerfileError) -> [Pb_Ulimit] {
         try list(text).map { (entry) throws(DockerfileError) in
             let parts = entry.split(separator: "=", maxSplits: 1).map(String.init)
@@ -215,7 +217,9 @@ struct DockerfileOptions: Sendable {
         return resources == Pb_LinuxResources() ? nil : resources
     }
 
-    /// A limit of nothing can't be meant; 0 is the absent one.
+    /// Parses a limit that must be positive.
+    ///
+    /// Returns 0 if it is not set.
     private static func positive(
         _ attributes: [String: String], _ key: String, allowsUnlimited: Bool = false
     ) throws(DockerfileError) -> Int64 {
@@ -226,7 +230,7 @@ struct DockerfileOptions: Sendable {
         return value
     }
 
-    /// Numbers and ranges, `0-3,5`.
+    /// Validates a list of numbers and ranges, such as `0-3,5`.
     private static func cpuset(_ attributes: [String: String], _ key: String) throws(DockerfileError) -> String {
         let text = attributes[key] ?? ""
         for part in list(text) {

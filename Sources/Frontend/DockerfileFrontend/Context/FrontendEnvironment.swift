@@ -1,39 +1,43 @@
 package import LLB
 package import OCI
 
-/// What the frontend asks of the node and of the client while it works.
+/// The services that the frontend needs from the node and the client.
 package protocol FrontendEnvironment: Sendable {
-    /// Session that serves the client's local directories; put into `local.session`. Empty leaves the attribute out.
+    /// The session that serves the client's local directories.
+    ///
+    /// If it is empty, `local.session` is omitted.
     var sessionID: String { get }
-    /// Platforms that the cluster builds on, best first; not empty.
+    /// The platforms that the cluster builds on, preferred first; never empty.
     var buildPlatforms: [Platform] { get }
-    /// Reads a file of what `definition` makes, such as a local source; nil when it does not exist.
+    /// Reads a file from the result of `definition`.
     ///
-    /// With `bytesMax` only the beginning; without, the whole of a file that fits into one message.
+    /// Returns nil if the file does not exist.
+    ///
+    /// With `bytesMax` only the start is read. Otherwise the whole file must fit into one message.
     func readFile(_ path: String, bytesMax: Int?, in definition: Pb_Definition) async throws -> [UInt8]?
-    /// When an HTTP source was changed, or the commit of a git source was made, in seconds since 1970; nil when the server
-    /// does not say.
+    /// Returns the modification time of an HTTP source or the commit time of a Git source, in seconds since 1970.
     ///
-    /// `logName` is the name of the vertex that clients are shown for it.
+    /// Returns nil if the server reports none. `logName` is the step name that clients display.
     func modificationTime(of source: Pb_SourceOp, logName: String) async throws -> Int64?
-    /// The latest time of the files of what `definition` makes, in seconds since 1970; nil when there is no file.
+    /// Returns the newest modification time in the result of `definition`, in seconds since 1970; nil without files.
     func newestFileTime(in definition: Pb_Definition) async throws -> Int64?
-    /// Finds the digest and the image config of a reference. `resolveMode` is `default`, `pull` or `local`;
-    /// `logName` is the name of the vertex that clients are shown for it.
+    /// Resolves a reference to its digest and image config.
     ///
-    /// - Throws: `SourceReplaced` when the build's policies put something else in the image's place.
+    /// `resolveMode` is `default`, `pull` or `local`. `logName` is the step name that clients display.
+    ///
+    /// - Throws: `SourceReplacedError` if a source policy replaces the image with another kind of source.
     func resolveImage(
         _ reference: Reference, platform: Platform, resolveMode: String, logName: String
     ) async throws -> BaseImage
-    /// The same in an OCI layout of the client.
+    /// Resolves an image in an OCI layout on the client.
     func resolveOCILayout(
         store: String, digest: Digest, platform: Platform, logName: String
     ) async throws -> (digest: Digest, config: [UInt8])
 }
 
-/// What a build gets for an image that it names.
+/// A resolved image.
 package struct BaseImage: Sendable {
-    /// The reference that was asked for, or the one by which a policy replaced it.
+    /// The requested reference, or its replacement under a source policy.
     package var reference: Reference
     package var digest: Digest
     package var config: [UInt8]
@@ -45,10 +49,10 @@ package struct BaseImage: Sendable {
     }
 }
 
-/// A policy has replaced an image by a source that is none, such as a directory of the client.
+/// Signals that a source policy replaced an image with another kind of source, such as a local directory.
 package struct SourceReplacedError: Error, CustomStringConvertible {
     package var image: String
-    /// Identifier of the source that takes its place.
+    /// The identifier of the replacement.
     package var source: String
 
     package init(image: String, source: String) {

@@ -1,11 +1,11 @@
 package import LLB
 package import OCI
 
-/// What a Dockerfile build came to, before anything ran.
+/// The result of the Dockerfile frontend, before any step runs.
 package struct FrontendOutput: Sendable {
     /// One platform's image.
     package struct PlatformResult: Sendable {
-        /// `linux/amd64`: the key of the result.
+        /// The key of the result, such as `linux/amd64`.
         package var id: String
         package var platform: Platform
         /// An empty definition is scratch.
@@ -14,13 +14,13 @@ package struct FrontendOutput: Sendable {
         package var config: [UInt8]
         /// Config of the base image of the target stage.
         package var baseConfig: [UInt8]?
-        /// Seconds since 1970 that the image and its files are dated to (SOURCE_DATE_EPOCH); nil when none was asked for.
+        /// SOURCE_DATE_EPOCH in seconds since 1970, if set.
         package var epoch: Int64?
-        /// What an SBOM covers beside the result.
+        /// The snapshots that an SBOM covers in addition to the result.
         package var scanTargets = ScanTargets()
     }
 
-    /// In the order of the request; empty for subrequests.
+    /// The results in the order of the requested platforms; empty for subrequests.
     package var results: [PlatformResult]
     /// Whether the result has the `refs` form.
     package var isMultiPlatform: Bool
@@ -29,7 +29,7 @@ package struct FrontendOutput: Sendable {
     package var warnings: [FrontendWarning]
 }
 
-/// A lint rule that the Dockerfile violates, as BuildKit's clients show it.
+/// A lint warning in the form that BuildKit's clients display.
 package struct FrontendWarning: Hashable, Sendable {
     /// Vertex that read the Dockerfile.
     package var vertex: Digest

@@ -1,8 +1,8 @@
 internal import GoFormats
 
-/// A git repository named by URL, with what follows `#` or `?`.
+/// A Git repository URL with the options from its fragment and query.
 struct GitReference: Hashable, Sendable {
-    /// Without fragment and query.
+    /// The URL without fragment and query.
     var remote: String
     /// Branch, tag or commit; empty is the default branch.
     var ref = ""
@@ -10,14 +10,14 @@ struct GitReference: Hashable, Sendable {
     var checksum = ""
     var keepsGitDirectory: Bool?
     var includesSubmodules: Bool?
-    /// `commit` dates files to the commit; empty is the time of the checkout.
+    /// `commit` dates files to the commit; empty uses the time of the checkout.
     var fileTimes = ""
-    /// Whether `checksum` is fetched as it is, without a look at the ref.
+    /// Whether `checksum` is fetched directly, without resolving the ref.
     var fetchesByCommit = false
 
-    /// Reads `git://…`, `ssh://…`, `user@host:path`, `github.com/…` and `http(s)://….git`; nil for anything else.
+    /// Parses `git://…`, `ssh://…`, `user@host:path`, `github.com/…` and `http(s)://….git`; returns nil for other text.
     ///
-    /// Throws for a query that does not fit: whoever writes one means a repository, not a page to save.
+    /// Throws for an invalid query, so that a mistyped repository URL is not downloaded as a file.
     init?(_ text: String) throws(DockerfileError) {
         var rest = text[...]
         let isShort = rest.hasPrefix("github.com/")
@@ -51,7 +51,7 @@ struct GitReference: Hashable, Sendable {
         }
         switch key {
         case "ref": try Self.set(&ref, value, "ref")
-        // A name may be both, so the full one is asked for.
+        // Use the full ref, because a name can be both a branch and a tag.
         case "branch": try Self.set(&ref, value.hasPrefix("refs/heads/") ? value : "refs/heads/" + value, "ref")
         case "tag": try Self.set(&ref, value.hasPrefix("refs/tags/") ? value : "refs/tags/" + value, "ref")
         case "subdir": try Self.set(&directory, value, "subdir")

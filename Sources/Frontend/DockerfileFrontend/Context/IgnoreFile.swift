@@ -1,11 +1,13 @@
 internal import GoFormats
 internal import OCI
 
-/// Reads `.dockerignore` into exclude patterns.
+/// Parses `.dockerignore` into exclude patterns.
 enum IgnoreFile {
-    /// One pattern a line; `#` in the first column starts a comment; `!` takes back.
+    /// Returns one clean, relative pattern per line.
     ///
-    /// Patterns come out clean and relative. Throws for a file that is too long.
+    /// `#` in the first column starts a comment, and `!` negates.
+    ///
+    /// Throws if the file is too large.
     static func patterns(_ bytes: [UInt8]) throws(DockerfileError) -> [String] {
         guard bytes.count <= DockerfileLimits.ignoreFileBytesMax else {
             throw DockerfileError(

@@ -1,17 +1,19 @@
 internal import GoFormats
 package import OCI
 
-/// The SBOM that a build asks for by `attest:sbom`: which image makes it, and with which parameters.
+/// The SBOM that a build requests with `attest:sbom`: the generator image and its parameters.
 package struct SBOMRequest: Hashable, Sendable {
-    /// What BuildKit's clients get unless they name another one.
+    /// BuildKit's default generator.
     private static let standardGenerator = "docker/buildkit-syft-scanner:stable-1"
     private static let names = ["attest:sbom", "build-arg:BUILDKIT_ATTEST_SBOM"]
 
     package var generator: Reference
-    /// Given to the generator as `BUILDKIT_SCAN_NAME`.
+    /// Passed to the generator as `BUILDKIT_SCAN_NAME` variables.
     package var parameters: [String: String] = [:]
 
-    /// Reads the attributes of a build; nil when it asks for none.
+    /// Parses the attributes of a build.
+    ///
+    /// Returns nil if no SBOM is requested.
     package init?(_ attributes: [String: String]) throws(DockerfileError) {
         guard let text = Self.names.lazy.compactMap({ attributes[$0] }).first else { return nil }
         var generator = Self.standardGenerator
@@ -20,7 +22,7 @@ package struct SBOMRequest: Hashable, Sendable {
             let value = pair.count == 2 ? pair[1] : ""
             switch pair[0] {
             case "generator": generator = value
-            case "type": continue  // Clients repeat it here.
+            case "type": continue  // Clients repeat the type.
             case "disabled" where GoBool.parse(value) == true: return nil
             default: parameters[pair[0]] = value
             }

@@ -2,23 +2,23 @@ internal import FoundationEssentials
 internal import LLB
 internal import OCI
 
-/// Finds out what stages build on: images, and contexts by which the client replaces images and stages.
+/// Resolves the bases of stages: images, and the named contexts that replace images or stages.
 struct BaseLoader {
-    /// Most replacements of a context, one by the other.
+    /// The maximum number of times that source policies may replace one context.
     private static let replacementsMax = 10
 
     let options: DockerfileOptions
     let loader: ContextLoader
     let target: Platform
-    /// Whether the client named no platform, so that a base image may decide.
+    /// Whether the client set no platform, so that a base image may determine it.
     let isImplicitTarget: Bool
     var images: ResolvedImages
     var stages: StageGraph
     var draft: LLBDraft
 
-    /// Loads the bases of all that the target needs, and puts their triggers before the stages' instructions.
+    /// Loads the bases of all stages that the target needs, and inserts their ONBUILD triggers.
     mutating func load() async throws {
-        // Loading may uncover triggers, and those more images.
+        // A base can add triggers, which can refer to more images.
         while true {
             let pending = try stages.reachable().sorted().filter { !stages.plans[$0].isLoaded }
             guard !pending.isEmpty else { break }
@@ -29,7 +29,7 @@ struct BaseLoader {
         }
     }
 
-    /// Images are resolved at the same time.
+    /// Loads the pending plans, resolving their images concurrently.
     private mutating func load(_ pending: [Int]) async throws {
         var wanted: [(index: Int, request: ResolvedImages.Request)] = []
         var unknown: [ResolvedImages.Request] = []
@@ -88,7 +88,7 @@ struct BaseLoader {
             && !(image.history ?? []).contains { $0.emptyLayer != true }
         guard !isEmpty else { return }
         if label == nil { lintPlatform(index, image) }
-        // The first step's name tells the number of steps, which the triggers are part of.
+        // Expand the triggers first, because the step name includes the total number of steps.
         if stages.plans[index].isStage { try stages.expandTriggers(index) }
         var attributes: [String: String] = [:]
         if options.resolveMode != "default" { attributes["image.resolvemode"] = options.resolveMode }
@@ -101,7 +101,7 @@ struct BaseLoader {
             command: plan.isStage ? plan.original : "FROM \(reference)", locations: draft.locations(plan.lines))
     }
 
-    /// Warns of an image that is made for another platform than the one that was asked for.
+    /// Warns if a base image does not match the requested platform.
     private mutating func lintPlatform(_ index: Int, _ image: ImageConfig) {
         let plan = stages.plans[index]
         guard let wanted = plan.platform, (image.os, image.architecture) != (wanted.os, wanted.architecture) else {
@@ -115,13 +115,15 @@ struct BaseLoader {
                 + "\(GoText.quoted(wanted.description)) for current build", plan.lines)
     }
 
-    /// An image that is made for another platform that the cluster has decides when the client does not.
+    /// Returns the image's platform if the cluster supports it, and otherwise `wanted`.
     private func choose(_ image: ImageConfig, _ wanted: Platform) -> Platform {
         guard !image.architecture.isEmpty else { return wanted }
         return loader.environment.buildPlatforms.contains(image.platform) ? image.platform : wanted
     }
 
-    /// Replaces a stage, or the image that a stage or step names, by a context of the client's choice.
+    /// Replaces a stage, or the image that a stage or step refers to, with a named context.
+    ///
+    /// Returns false if there is none.
     private mutating func loadNamedContext(_ index: Int) async throws -> Bool {
         let plan = stages.plans[index]
         let platform = plan.platform ?? target
@@ -146,7 +148,7 @@ struct BaseLoader {
         let displayText = options.isMultiPlatform ? "\(short) \(platform)" : short
         let label = "[context \(displayText)]"
         stages.plans[index].isLoaded = true
-        // `//` after the colon is usual, and not asked for.
+        // The `//` after the colon is optional.
         if let text = value.cutPrefix("docker-image:")?.withoutSlashes {
             guard text != "scratch", !text.isEmpty else {
                 return stages.plans[index].beginEmpty(on: platform)
@@ -190,7 +192,7 @@ struct BaseLoader {
         stages.plans[index].platform = platform
         var attributes = ["oci.store": store]
         if !loader.environment.sessionID.isEmpty { attributes["oci.session"] = loader.environment.sessionID }
-        // The image is found by store and digest. Its name is for people, and the store's may be a client's random one.
+        // Store and digest identify the image. The name is only displayed, and the store's name may be random.
         let displayText = (try? Reference(parsing: name))?.name ?? String(text[..<at])
         stages.plans[index].root = draft.builder.addSource(
             "oci-layout://\(displayText)@\(resolved)", attributes, name: "\(label) OCI load from client",
@@ -226,9 +228,11 @@ extension String {
     fileprivate var withoutSlashes: String { cutPrefix("//") ?? self }
 }
 
-/// What is known of an input that another build made.
+/// The metadata of a frontend input that another build produced.
 enum InputMetadata {
-    /// The image config in a JSON object whose values are base64; empty when there is none.
+    /// Extracts the image config from a JSON object of base64 values.
+    ///
+    /// Returns no bytes if there is none.
     static func config(_ text: String?, platform: Platform) throws(DockerfileError) -> [UInt8] {
         guard let text, !text.isEmpty else { return [] }
         guard let map = try? JSONDecoder().decode([String: Data].self, from: Data(text.utf8)) else {

@@ -3,7 +3,9 @@ internal import LLB
 internal import OCI
 
 extension Instruction.Copy {
-    /// What all copies of the instruction have in common, but for the owner; `directory` is the stage's.
+    /// Returns the settings that all sources share, except for the owner.
+    ///
+    /// `directory` is the working directory.
     func action(in directory: String) throws(DockerfileError) -> Pb_FileActionCopy {
         var action = Pb_FileActionCopy()
         action.dest = GoPath.resolve(destination, in: directory)
@@ -33,7 +35,7 @@ extension Instruction.Copy {
                 + "or symbolic such as u=rwX,go=rX")
     }
 
-    /// Throws when `--checksum` stands where it has no meaning, or is none.
+    /// Throws if `--checksum` is invalid or does not apply to the sources.
     func checkChecksum() throws(DockerfileError) {
         guard !checksum.isEmpty else { return }
         guard sources.count == 1, contents.isEmpty else {
@@ -49,7 +51,9 @@ extension Instruction.Copy {
         }
     }
 
-    /// The repository of an ADD, with what its flags say; throws where they and the URL contradict each other.
+    /// Applies the flags of an ADD to its repository.
+    ///
+    /// Throws if they contradict the URL.
     func checked(_ repository: GitReference) throws(DockerfileError) -> GitReference {
         guard isAdd else { throw DockerfileError(.invalidInstruction, "source can't be a git ref for COPY") }
         if let flag = keepsGitDirectory, let inURL = repository.keepsGitDirectory, flag != inURL {
@@ -65,7 +69,7 @@ extension Instruction.Copy {
         return result
     }
 
-    /// Completes `action` so that it copies `source`, a path or pattern, of a tree.
+    /// Completes `action` so that it copies `source`, which is a path or a pattern.
     func complete(_ action: inout Pb_FileActionCopy, for source: String) {
         var path = source
         if keepsParents {
@@ -77,7 +81,7 @@ extension Instruction.Copy {
             }
             pattern = String(GoPath.rooted(pattern).dropFirst())
             action.includePatterns = [pattern]
-            // Named from the root of the tree, unlike the pattern.
+            // Unlike the pattern, the required path is absolute.
             if !source.contains(where: { "*?[\\".contains($0) }) {
                 action.requiredPaths = [GoPath.rooted(path + "/" + pattern)]
             }
@@ -90,7 +94,7 @@ extension Instruction.Copy {
         action.attemptUnpackDockerCompatibility = unpacks ?? isAdd
     }
 
-    /// The instruction as the history of an image shows it.
+    /// The instruction as it appears in the image history.
     var historyText: String {
         var text = isAdd ? "ADD" : "COPY"
         if keepsParents { text += " --parents" }

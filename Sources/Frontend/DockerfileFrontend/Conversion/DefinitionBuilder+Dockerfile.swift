@@ -3,7 +3,7 @@ internal import LLB
 internal import OCI
 
 extension Pb_OpMetadata {
-    /// Metadata with a display name, and the instruction that made the vertex.
+    /// Creates metadata with a display name and the instruction that produced the vertex.
     static func named(_ name: String, command: String? = nil, ignoresCache: Bool = false) -> Pb_OpMetadata {
         var metadata = Pb_OpMetadata()
         metadata.description_p["llb.customname"] = name
@@ -13,7 +13,7 @@ extension Pb_OpMetadata {
     }
 }
 
-/// An action of a file op that copies from another vertex, or makes something.
+/// One action of a file op.
 enum FileAction {
     case copy(Pb_FileActionCopy, source: DefinitionBuilder.Edge?)
     case makeFile(Pb_FileActionMkFile)
@@ -46,7 +46,9 @@ extension DefinitionBuilder {
         return addSource("local://" + directory, attributes, name: name)
     }
 
-    /// What is in the archive of that name in a source; a file that is no archive stays as it is.
+    /// Adds a file op that extracts `archive` from a source.
+    ///
+    /// A file that is not an archive is copied unchanged.
     mutating func addUnpacked(_ archive: String, of source: Edge, name: String) -> Edge {
         var copy = Pb_FileActionCopy()
         copy.src = "/" + archive
@@ -68,7 +70,9 @@ extension DefinitionBuilder {
         return addFile([.makeFile(file)], over: nil, metadata: .named("[internal] preparing inline document"))
     }
 
-    /// One file op of chained actions over `base`; only the last has an output.
+    /// Adds a file op that applies the actions in sequence to `base`.
+    ///
+    /// Only the last action has an output.
     mutating func addFile(
         _ steps: [FileAction], over base: Edge?, metadata: Pb_OpMetadata, locations: [Pb_Location] = []
     ) -> Edge {
@@ -77,7 +81,7 @@ extension DefinitionBuilder {
             if case .copy(_, let source?) = step, !inputs.contains(source) { inputs.append(source) }
         }
         var op = Pb_FileOp()
-        // Names are those of the tree below all actions.
+        // User and group names are looked up in the base.
         let accounts: Int64 = base == nil ? -1 : 0
         for (index, step) in steps.enumerated() {
             var action = Pb_FileAction()
@@ -104,7 +108,9 @@ extension DefinitionBuilder {
 }
 
 extension Pb_ChownOpt {
-    /// Reads `user[:group]`; numbers are ids, `root` is 0, other names are looked up in the tree that is written to.
+    /// Parses `user[:group]`.
+    ///
+    /// Numbers are IDs, `root` is 0, and other names are looked up in the destination.
     init(_ text: String) {
         self.init()
         let parts = text.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
@@ -115,7 +121,7 @@ extension Pb_ChownOpt {
     private static func option(_ name: String) -> Pb_UserOpt {
         var option = Pb_UserOpt()
         if name.isEmpty || name == "root" {
-            // What is left out is root's, `:5` and `6:` as well as two variables that nobody set.
+            // An empty part means root, as in `:5`, `6:` or two unset variables.
             option.byID = 0
         } else if let id = Int32(name) {
             option.byID = UInt32(bitPattern: id)
@@ -125,7 +131,7 @@ extension Pb_ChownOpt {
         return option
     }
 
-    /// Says which input has the passwd and group files.
+    /// Sets the input that contains /etc/passwd and /etc/group.
     mutating func setNameInput(_ input: Int64) {
         if hasUser, case .byName = user.user { user.byName.input = input }
         if hasGroup, case .byName = group.user { group.byName.input = input }

@@ -4,7 +4,7 @@ struct EnvironmentList: Sendable {
 
     subscript(key: String) -> String? { entries.last { $0.key == key }?.value }
 
-    /// A variable that is set again moves to the end.
+    /// Sets a variable, which moves it to the end.
     mutating func set(_ key: String, _ value: String) {
         entries.removeAll { $0.key == key }
         entries.append((key, value))
@@ -12,7 +12,7 @@ struct EnvironmentList: Sendable {
 
     mutating func remove(_ key: String) { entries.removeAll { $0.key == key } }
 
-    /// `key=value` texts.
+    /// The variables as `key=value`.
     var texts: [String] { entries.map { $0.key + "=" + $0.value } }
 
     var keys: [String] { entries.map(\.key) }

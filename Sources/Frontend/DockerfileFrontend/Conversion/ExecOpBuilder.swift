@@ -2,13 +2,13 @@ internal import GoFormats
 internal import LLB
 internal import OCI
 
-/// The parts of an exec op before mounts and inputs have their numbers.
+/// Collects the parts of an exec op, and numbers its mounts and inputs when the op is added.
 struct ExecOpBuilder {
     struct Mount {
         enum Kind: Hashable {
             case bind
             case cache(String, RunMount.Sharing)
-            /// Bytes; 0 is no limit.
+            /// The size in bytes; 0 means unlimited.
             case tmpfs(Int64)
         }
 
@@ -17,7 +17,7 @@ struct ExecOpBuilder {
         var source: DefinitionBuilder.Edge?
         var selector = ""
         var isReadOnly = false
-        /// The root file system: the only mount whose changes are kept.
+        /// Whether this is the root filesystem, the only mount whose changes are kept.
         var isRoot = false
     }
 
@@ -30,7 +30,7 @@ struct ExecOpBuilder {
     var security = Pb_SecurityMode.sandbox
     var devices: [Pb_CDIDevice] = []
 
-    /// Takes over the flags of RUN, and what the request says of all containers.
+    /// Applies the flags of RUN and the build's container options.
     mutating func set(_ run: Instruction.Run, _ options: DockerfileOptions) {
         meta.hostname = options.hostname
         meta.cgroupParent = options.cgroupParent
@@ -93,7 +93,7 @@ struct ExecOpBuilder {
         sshAgents.append(message)
     }
 
-    /// Numbers mounts and inputs and adds the op; gives the new root file system.
+    /// Numbers the mounts and inputs, adds the op and returns the new root filesystem.
     func add(
         to builder: inout DefinitionBuilder, root: DefinitionBuilder.Edge?, platform: Platform,
         metadata: Pb_OpMetadata, locations: [Pb_Location]

@@ -1,11 +1,11 @@
 internal import OCI
 
-/// Reads FROM instructions: what a stage builds on, and for which platform.
+/// Resolves the base and the platform of FROM instructions.
 struct FromResolver {
     let globals: GlobalArguments
     let options: DockerfileOptions
 
-    /// The plan of the stage with that number, still without instructions.
+    /// Returns the plan of a stage, without its instructions.
     func plan(_ stage: Stage, number: Int, _ linter: inout Linter) throws(DockerfileError) -> StagePlan {
         linter.comments = stage.comments
         defer { linter.comments = [] }
@@ -54,7 +54,7 @@ struct FromResolver {
             throw DockerfileError(
                 .invalidInstruction, "failed to parse platform \(stage.platform): \(reason)" + hint)
         }
-        // A stage that is named after its platform wants that one.
+        // A stage that is named after its platform uses a constant on purpose.
         let isNamed = stage.name.contains(platform.os) || stage.name.contains(platform.architecture)
         if outcome.used.isEmpty, outcome.unknown.isEmpty, !isNamed {
             linter.report(

@@ -1,16 +1,18 @@
 internal import OCI
 
-/// The variables that FROM sees, and stages that declare them: the platforms', then the ARG instructions before FROM.
+/// The global build arguments: the automatic platform arguments, then the ARG instructions before the first FROM.
+///
+/// FROM instructions see all of them; a stage sees those that it redeclares.
 struct GlobalArguments {
-    /// Build arguments of the request; they win over defaults.
+    /// The build arguments of the request, which override defaults.
     private(set) var provided: [String: String]
     private(set) var variables = EnvironmentList()
     /// The ARG instructions before the first FROM, by name.
     private(set) var declared: [String: StageOutline.Argument] = [:]
-    /// The character that escapes others in this Dockerfile.
+    /// The Dockerfile's escape character.
     let escape: Unicode.Scalar
 
-    /// Sets the variables that need no instruction, such as TARGETPLATFORM.
+    /// Sets the automatic arguments, such as TARGETPLATFORM.
     init(_ file: ParsedDockerfile, _ options: DockerfileOptions, build: Platform, target: Platform) {
         provided = options.buildArguments
         escape = file.directives.escape
@@ -43,7 +45,7 @@ struct GlobalArguments {
     ) throws(DockerfileError) {
         var needs: Set<String> = []
         if let value = provided[argument.name] {
-            // The default is not even read: it may be one that fails, `${NAME:?is needed}`.
+            // Do not expand the default, which may fail, as in `${NAME:?is needed}`.
             variables.set(argument.name, value)
         } else if let value = argument.value {
             do throws(DockerfileError) {
@@ -52,7 +54,7 @@ struct GlobalArguments {
                 needs = Set(outcome.used)
             } catch { throw error.located(at: [instruction.lines]) }
         }
-        // A default that adds to the argument itself needs what the earlier one did.
+        // A default that refers to the argument itself inherits the dependencies of the earlier declaration.
         if needs.remove(argument.name) != nil { needs.formUnion(declared[argument.name]?.needs ?? []) }
         declared[argument.name] = StageOutline.Argument(
             name: argument.name, value: variables[argument.name] ?? "",
@@ -60,14 +62,14 @@ struct GlobalArguments {
             lines: instruction.lines, needs: needs)
     }
 
-    /// Warns of base images that have no name unless build arguments are given.
+    /// Warns about base image names that are invalid with the default arguments.
     private func lintDefaults(_ file: ParsedDockerfile, _ linter: inout Linter) {
         var defaults = variables
         for instruction in file.globalArguments {
             guard case .arg(let arguments) = instruction.body else { continue }
             for argument in arguments {
                 guard let value = argument.value else { continue }
-                // The build fails for the same reason soon.
+                // The build will fail with the same error.
                 guard let expanded = try? expand(value, defaults) else { return }
                 defaults.set(argument.name, expanded.text)
             }
@@ -81,7 +83,7 @@ struct GlobalArguments {
         }
     }
 
-    /// Expands a word of FROM, with these variables unless others are given.
+    /// Expands a word of FROM, with the global arguments or with `values`.
     func expand(
         _ text: String, _ values: EnvironmentList? = nil
     ) throws(DockerfileError) -> WordExpander.Outcome {
@@ -89,14 +91,14 @@ struct GlobalArguments {
         return try WordExpander.expand(text, options: .init(escape: escape)) { values[$0] }
     }
 
-    /// Whether an ARG instruction of a stage, by its name alone, takes over a variable of these.
+    /// Returns whether a stage's ARG without a value inherits a global argument.
     func provides(_ argument: Instruction.Argument) -> Bool {
         argument.value == nil && provided[argument.name] == nil && variables[argument.name] != nil
     }
 
-    /// Replaces the value of SOURCE_DATE_EPOCH by the seconds that it came to.
+    /// Replaces the value of SOURCE_DATE_EPOCH with the resolved seconds.
     ///
-    /// Whoever declares the argument sees the number, or nothing where the source has no time.
+    /// The argument becomes unset if its source has no time.
     mutating func date(to epoch: Int64?) {
         let name = SourceDateEpoch.argument
         let seconds = epoch.map { String($0) }

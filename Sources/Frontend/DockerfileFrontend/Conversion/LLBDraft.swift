@@ -1,7 +1,7 @@
 internal import FoundationEssentials
 internal import LLB
 
-/// LLB in the making, with the Dockerfile that its vertices come from and the warnings about that file.
+/// The LLB graph under construction, with its source Dockerfile and the linter.
 struct LLBDraft {
     var builder = DefinitionBuilder()
     var linter: Linter
@@ -17,7 +17,7 @@ struct LLBDraft {
         self.linter = linter
     }
 
-    /// The vertices' place in the Dockerfile: one range a line, as BuildKit does.
+    /// Returns the source locations of an instruction, with one range per line as in BuildKit.
     func locations(_ lines: LineRange) -> [Pb_Location] {
         var location = Pb_Location()
         location.sourceIndex = sourceFile

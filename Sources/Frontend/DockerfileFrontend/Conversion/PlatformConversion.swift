@@ -3,20 +3,20 @@ internal import GoFormats
 internal import LLB
 internal import OCI
 
-/// Turns a parsed Dockerfile into the LLB of one target platform.
+/// Converts a parsed Dockerfile to the LLB of one target platform.
 ///
-/// Two phases: `BaseLoader` resolves the images of the stages that are needed, the only part that waits;
-/// `StageConversion` walks the instructions.
+/// First `BaseLoader` resolves the images of the required stages. Then `StageConversion` converts the instructions,
+/// without I/O.
 struct PlatformConversion {
     private let file: ParsedDockerfile
     private let options: DockerfileOptions
     private let loader: ContextLoader
     private let loaded: ContextLoader.Loaded
     private let target: Platform
-    /// Whether the client named no platform, so that a base image may decide.
+    /// Whether the client set no platform, so that a base image may determine it.
     private let isImplicitTarget: Bool
 
-    /// Shared by the platforms of a build, so that a tag means one thing in all of it.
+    /// Shared by all platforms of a build, so that a tag is resolved consistently.
     var images: ResolvedImages
     private(set) var draft: LLBDraft
     private(set) var stages: StageGraph
@@ -55,7 +55,7 @@ struct PlatformConversion {
         return try result(epoch)
     }
 
-    /// The parameters of the target and of all that it is made from.
+    /// Returns the parameters of the target and of the stages that it depends on.
     func outline() throws(DockerfileError) -> StageOutline {
         var result = StageOutline()
         for index in [stages.target] + (try stages.reachable().sorted().filter { $0 != stages.target }) {
@@ -107,7 +107,7 @@ struct PlatformConversion {
             image.config.labels = (image.config.labels ?? [:]).merging([key: value]) { $1 }
         }
         if !isImplicitTarget {
-            // An image for the same system keeps what the request leaves open.
+            // With the same OS and architecture, keep the image's values for what the request does not specify.
             let isSame = (image.os, image.architecture) == (target.os, target.architecture)
             image.os = target.os
             image.architecture = target.architecture
@@ -115,7 +115,7 @@ struct PlatformConversion {
             if target.osVersion != nil || !isSame { image.osVersion = target.osVersion }
             if target.osFeatures != nil { image.osFeatures = target.osFeatures }
         }
-        // Normal form: arm64 is v8 by itself.
+        // Normalize the variant: arm64 implies v8.
         image.variant = image.architecture.isEmpty ? image.variant : image.platform.variant
         image.created = epoch.map { Timestamp(seconds: $0).rfc3339 }
         image.rootfs = ImageConfig.RootFilesystem(diffIDs: image.rootfs.diffIDs)
@@ -123,7 +123,7 @@ struct PlatformConversion {
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         let id = (isImplicitTarget ? plan.platform ?? target : target).description
         var platform = isImplicitTarget ? plan.platform ?? target : target
-        // Windows images run on their own version only, so the base image's counts.
+        // Windows images depend on their OS version, so take it from the base image.
         if platform.os == "windows", platform.osVersion == nil { platform.osVersion = image.osVersion }
         return FrontendOutput.PlatformResult(
             id: id, platform: platform, definition: try draft.builder.definition(of: plan.root),
@@ -132,7 +132,7 @@ struct PlatformConversion {
     }
 }
 
-/// BuildKit's metadata of a result.
+/// Builds BuildKit's result metadata.
 enum ResultMetadata {
     static func of(
         _ results: [FrontendOutput.PlatformResult], isMultiPlatform: Bool

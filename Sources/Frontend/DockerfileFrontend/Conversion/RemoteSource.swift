@@ -1,13 +1,15 @@
 internal import GoFormats
 
-/// Sources of ADD that are neither files of the context nor of a stage.
+/// The remote sources of ADD: Git repositories and HTTP downloads.
 enum RemoteSource {
-    /// The repository that a source names; `github.com/…` is a path here, and a repository only as a build context.
+    /// Returns the repository that a source names.
+    ///
+    /// `github.com/…` is a local path here, unlike in a build context.
     static func repository(_ source: String) throws(DockerfileError) -> GitReference? {
         source.hasPrefix("github.com/") ? nil : try GitReference(source)
     }
 
-    /// Attributes of the source that `ADD URL` downloads.
+    /// Returns the attributes of the source op for `ADD URL`.
     static func attributes(ofDownload url: String, checksum: String) -> [String: String] {
         let location = url.prefix { $0 != "?" && $0 != "#" }
         let path = location.firstRange(of: "://").map { location[$0.upperBound...].drop { $0 != "/" } } ?? ""

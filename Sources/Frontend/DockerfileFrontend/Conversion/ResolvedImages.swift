@@ -1,14 +1,14 @@
 internal import OCI
 
-/// The images that a build names, each resolved once.
+/// The images of a build, each resolved once.
 struct ResolvedImages {
-    /// An image that is asked for; what tells one resolution from another is reference and platform.
+    /// A request for an image, identified by its reference and platform.
     struct Request: Sendable {
         var reference: Reference
         var platform: Platform
-        /// Name of the vertex that clients are shown.
+        /// The step name that clients display.
         var logName: String
-        /// The reference as the build has it, for errors.
+        /// The reference as written, for error messages.
         var written: String
         var lines: LineRange
     }
@@ -27,7 +27,9 @@ struct ResolvedImages {
 
     subscript(request: Request) -> BaseImage? { images[Key(request)] }
 
-    /// Resolves images at the same time, equal ones once; throws the error of the first that fails.
+    /// Resolves the distinct images concurrently.
+    ///
+    /// Throws the error of the first failed request.
     mutating func resolve(
         _ requests: [Request], resolveMode: String, _ environment: any FrontendEnvironment
     ) async throws {

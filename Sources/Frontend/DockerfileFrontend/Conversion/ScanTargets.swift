@@ -1,22 +1,23 @@
 internal import GoFormats
 package import LLB
 
-/// The trees beside the result that an SBOM covers, as `BUILDKIT_SBOM_SCAN_CONTEXT` and `BUILDKIT_SBOM_SCAN_STAGE` say.
+/// The additional snapshots that an SBOM covers, selected by `BUILDKIT_SBOM_SCAN_CONTEXT` and
+/// `BUILDKIT_SBOM_SCAN_STAGE`.
 package struct ScanTargets: Sendable {
     static let contextArgument = "BUILDKIT_SBOM_SCAN_CONTEXT"
     static let stageArgument = "BUILDKIT_SBOM_SCAN_STAGE"
-    /// Arguments that only the scan hears of.
+    /// The arguments that affect only the scan.
     static let arguments: Set<String> = [contextArgument, stageArgument]
 
-    /// Graphs by name: `context`, and stages.
+    /// The definitions by name: `context` or a stage name.
     package var extras: [String: Pb_Definition] = [:]
-    /// Whether the scan runs again although its result is known.
+    /// Whether the scan runs even if it is cached.
     package var ignoresCache = false
 
-    /// The result alone.
+    /// Scans only the result.
     package init() {}
 
-    /// The context if the target says so, and those of the stages it needs that say so of themselves.
+    /// Selects the context if the target enables that, and each required stage that enables its own scan.
     init(
         of stages: StageGraph, _ globals: GlobalArguments, context: DefinitionBuilder.Edge?,
         in builder: DefinitionBuilder
@@ -39,7 +40,9 @@ package struct ScanTargets: Sendable {
         return includes(stage.displayName, value: declared ?? globals.variables[name] ?? "")
     }
 
-    /// Whether a value, true, false or a list of names, means the stage.
+    /// Returns whether a value selects the stage.
+    ///
+    /// The value is a Boolean or a list of stage names.
     static func includes(_ stage: String, value: String) -> Bool {
         GoBool.parse(value) ?? value.split(separator: ",").contains { $0 == stage }
     }

@@ -2,10 +2,10 @@ internal import FoundationEssentials
 internal import LLB
 internal import OCI
 
-/// Finds the time that SOURCE_DATE_EPOCH means: a number of seconds, or the time of a source that it names.
+/// Resolves SOURCE_DATE_EPOCH, which is a number of seconds or the name of a source whose time is used.
 struct SourceDateEpoch {
     static let argument = "SOURCE_DATE_EPOCH"
-    /// Seconds whose nanoseconds fit 64 bits: 1677 to 2262.
+    /// The limit at which nanoseconds still fit 64 bits: the years 1677 to 2262.
     private static let secondsMax: Int64 = 9_223_372_036
 
     let file: ParsedDockerfile
@@ -16,7 +16,7 @@ struct SourceDateEpoch {
     let globals: GlobalArguments
     let target: Platform
 
-    /// Seconds since 1970, from the build arguments, else from the global ARG; nil when neither gives a time.
+    /// Returns seconds since 1970 from the build arguments, or else from the global ARG; nil if neither has a time.
     func seconds() async throws -> Int64? {
         guard let text = globals.provided[Self.argument] ?? globals.variables[Self.argument] else { return nil }
         var epoch = Int64(text)
@@ -29,7 +29,7 @@ struct SourceDateEpoch {
         return epoch
     }
 
-    /// The time of the context, named context or stage; nil for what has none, such as the client's own directory.
+    /// Returns the time of the context, a named context or a stage; nil if it has none, like a local directory.
     private func time(ofSource name: String) async throws -> Int64? {
         if name == "context" {
             return try await time(of: context, "[internal] resolve main build context metadata")
@@ -58,13 +58,12 @@ struct SourceDateEpoch {
                 guard case .source(let source) = try DefinitionBuilder.decode([UInt8](bytes)).op else { return nil }
                 return source
             }
-            // What was put together of several sources has no time of its own.
+            // A definition with several sources has no single time.
             return sources.count == 1 ? try await time(of: sources[0], label) : nil
         }
     }
 
-    /// When a commit was made, or the server says that a file was changed; else the time of the newest file in it, if it is
-    /// an archive.
+    /// Returns the commit time or the server's modification time, or else the time of the newest file in an archive.
     private func time(of source: Pb_SourceOp, _ label: String) async throws -> Int64? {
         if source.identifier.hasPrefix("git://") {
             return try await loader.environment.modificationTime(of: source, logName: label)
@@ -82,7 +81,7 @@ struct SourceDateEpoch {
         else { return nil }
         let unpacked = builder.addUnpacked(name, of: file, name: label)
         let tree = try builder.definition(of: unpacked)
-        // A compressed file that holds no archive stays as it is.
+        // A compressed file that is not a tar archive is copied unchanged.
         guard try await loader.environment.readFile(name, bytesMax: count, in: tree) != start else { return nil }
         return try await loader.environment.newestFileTime(in: tree)
     }
@@ -91,7 +90,9 @@ struct SourceDateEpoch {
         Pb_SourceOp(repository.identifier, repository.attributes(keepsGitDirectory: keepsGitDirectory))
     }
 
-    /// The file or repository that a stage downloads: one that gives the time does nothing else.
+    /// Returns the file or repository that a stage downloads.
+    ///
+    /// The stage must do nothing else.
     private func download(of stage: Stage) throws(DockerfileError) -> Pb_SourceOp {
         do throws(DockerfileError) { return try singleDownload(of: stage) } catch {
             throw error.located(at: [stage.lines])

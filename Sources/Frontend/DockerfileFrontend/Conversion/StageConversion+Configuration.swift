@@ -2,7 +2,7 @@ internal import GoFormats
 internal import OCI
 
 extension StageConversion {
-    /// The instructions that change nothing but the image config.
+    /// Applies an instruction that changes only the image config.
     mutating func configure(_ instruction: Instruction) throws(DockerfileError) {
         var text = ""
         switch instruction.body {
@@ -21,7 +21,7 @@ extension StageConversion {
             lintOnce("ENTRYPOINT", instruction)
             let words = containerCommand(command, instruction)
             stage.image.config.entrypoint = words.isEmpty ? nil : words
-            // The base image's CMD was meant for another entry point.
+            // The base image's CMD belongs to the entrypoint that is being replaced.
             if stage.lastOccurrences["CMD"] == nil { stage.image.config.cmd = nil }
             text = "ENTRYPOINT " + GoText.quoted(words)
         case .expose(let ports):
@@ -71,13 +71,15 @@ extension StageConversion {
         history(text, makesLayer: false)
     }
 
-    /// Warns of an instruction that an earlier one of its kind makes useless.
+    /// Warns if this instruction overrides an earlier one of the same kind.
     private mutating func lintOnce(_ name: String, _ instruction: Instruction) {
         if let earlier = stage.lastOccurrences[name] { draft.linter.lintRepeated(instruction.keyword, earlier) }
         stage.lastOccurrences[name] = instruction.lines
     }
 
-    /// The words of CMD and ENTRYPOINT; who has a shell of his own chose the shell form on purpose.
+    /// Returns the arguments of CMD or ENTRYPOINT.
+    ///
+    /// The shell form is not a warning if SHELL is set.
     private mutating func containerCommand(
         _ command: Instruction.CommandLine, _ instruction: Instruction
     ) -> [String] {
@@ -90,7 +92,9 @@ extension StageConversion {
 }
 
 extension Instruction.Healthcheck {
-    /// The same for an image; zero, the runtime's default, is left out.
+    /// The health check of the image config.
+    ///
+    /// Zero values select the runtime's default and are omitted.
     fileprivate var imageConfig: ImageConfig.Healthcheck {
         var config = ImageConfig.Healthcheck(test: test)
         config.interval = interval == 0 ? nil : interval
@@ -113,7 +117,9 @@ extension Instruction.Healthcheck {
 
 /// Port specifications of EXPOSE.
 enum PortRange {
-    /// `80`, `80/udp`, `8000-8010/tcp`, also with a host part that is ignored: every port with its protocol.
+    /// Expands `80`, `80/udp` or `8000-8010/tcp` to single ports with their protocol.
+    ///
+    /// A host part is ignored.
     static func expand(_ text: String) throws(DockerfileError) -> [String] {
         let parts = text.split(separator: "/", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
         let name = parts.count == 2 && !parts[1].isEmpty ? parts[1].lowercased() : "tcp"
@@ -139,7 +145,7 @@ enum StopSignal {
         "USR2", "VTALRM", "WINCH", "XCPU", "XFSZ", "RTMIN", "RTMAX",
     ]
 
-    /// A number, or a name with or without SIG; `RTMIN+n` and `RTMAX-n` too.
+    /// Accepts a number, a name with or without SIG, `RTMIN+n` and `RTMAX-n`.
     static func isValid(_ text: String) -> Bool {
         if let number = Int(text) { return number != 0 }
         var name = text.uppercased()

@@ -35,17 +35,19 @@ extension StageConversion {
         history(copy.historyText, makesLayer: true, isBuildKitStep: true)
     }
 
-    /// Makes a layer of its own and merges it with `root`; the merge is named `name`.
+    /// Copies into an independent layer and merges it onto `root`, for `--link`.
+    ///
+    /// The merge op is named `name`.
     private mutating func link(
         _ steps: [FileAction], to root: DefinitionBuilder.Edge, _ metadata: Pb_OpMetadata, _ name: String,
         _ locations: [Pb_Location]
     ) -> DefinitionBuilder.Edge {
         var metadata = metadata
         var group = Pb_ProgressGroup()
-        // Named by the step, so that the same Dockerfile makes the same bytes.
+        // Derive the ID from the step, so that the same Dockerfile gives the same definition.
         group.id = "link:\(number):\(stage.stepIndex):" + target.description
         group.name = metadata.description_p["llb.customname"] ?? ""
-        // The copy joins the step's line on the client's screen, the merge makes it appear.
+        // A weak member is shown within the group, but only the merge op makes the group appear.
         group.weak = true
         metadata.progressGroup = group
         let layer = draft.builder.addFile(steps, over: nil, metadata: metadata, locations: locations)
@@ -110,7 +112,7 @@ extension StageConversion {
         return .copy(action, source: edge)
     }
 
-    /// Warns of a source that the ignore file keeps out of the context.
+    /// Warns about a source that the ignore file excludes from the context.
     private mutating func lintIgnored(_ path: String, _ copy: Instruction.Copy, _ lines: LineRange) {
         guard context.ignores(path) else { return }
         draft.linter.report(

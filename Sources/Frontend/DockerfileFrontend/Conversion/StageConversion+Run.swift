@@ -41,7 +41,7 @@ extension StageConversion {
         history("RUN " + text, makesLayer: true, isBuildKitStep: true)
     }
 
-    /// The command of a RUN with here-documents, and its name.
+    /// Returns the command and the display name of a RUN with heredocs.
     private mutating func inlined(
         _ run: Instruction.Run, _ instruction: Instruction, _ execOp: inout ExecOpBuilder
     ) throws(DockerfileError) -> ([String], String) {
@@ -50,7 +50,7 @@ extension StageConversion {
                 .invalidInstruction, "parsing produced an invalid run command: \(GoText.listed(run.command.words))")
         }
         guard Heredoc(word: line) != nil else {
-            // The shell understands here-documents itself.
+            // The shell interprets the heredocs itself.
             return ([line + run.heredocs.map { "\n" + $0.content + $0.name }.joined()], instruction.original)
         }
         let title = instruction.original + " (" + Self.summary(first.content) + ")"
@@ -68,7 +68,7 @@ extension StageConversion {
     }
 
     private mutating func mount(_ text: String, _ instruction: Instruction) throws(DockerfileError) -> RunMount {
-        // Every `key=value` is expanded by itself, after the commas were found.
+        // Expand each value separately, after the fields are split at commas.
         let variables = stage.variables
         var unknown: [String] = []
         let mount = try RunMount(text) { (value) throws(DockerfileError) in
@@ -88,7 +88,7 @@ extension StageConversion {
         case .ssh: return execOp.addSSHAgent(mount)
         default: break
         }
-        // Without a target it is the working directory.
+        // An empty target resolves to the working directory.
         let isAbsolute = mount.target.hasPrefix("/")
         let target = isAbsolute ? mount.target : GoPath.resolve(mount.target, in: stage.directory)
         guard target != "/" else {

@@ -2,22 +2,22 @@ internal import GoFormats
 internal import LLB
 internal import OCI
 
-/// Walks the instructions of stages: adds their steps to the graph and keeps the image config.
+/// Converts the instructions of stages to LLB and updates their image configs.
 ///
-/// Stages must come in the order of the file, after the ones that they build on.
+/// Stages must be converted in file order, after the stages that they depend on.
 struct StageConversion {
-    /// What a container gets when neither image nor Dockerfile sets PATH.
+    /// The PATH if neither the image nor the Dockerfile sets one.
     private static let defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
     let options: DockerfileOptions
     let globals: GlobalArguments
     let target: Platform
-    /// Seconds since 1970 that the result is dated to.
+    /// SOURCE_DATE_EPOCH in seconds since 1970.
     let epoch: Int64?
     var context: BuildContext
     var stages: StageGraph
     var draft: LLBDraft
-    /// The stage whose instructions are walked, taken out of `stages` meanwhile, and its number there.
+    /// A working copy of the stage that is being converted; `number` is its index in `stages`.
     var stage: StagePlan
     private(set) var number: Int
 
@@ -36,7 +36,7 @@ struct StageConversion {
         stage = stages.plans[stages.target]
     }
 
-    /// Walks the instructions of a stage whose needs were walked before.
+    /// Converts a stage whose dependencies are already converted.
     mutating func convert(_ number: Int) throws(DockerfileError) {
         self.number = number
         stage = stages.plans[number]
@@ -54,7 +54,7 @@ struct StageConversion {
         stages.plans[number] = stage
     }
 
-    /// Takes environment, directory and user from the image that the stage begins with.
+    /// Initializes the environment, working directory and user from the base image.
     private mutating func begin() {
         let image = stage.image
         stage.triggers = []
@@ -108,7 +108,7 @@ struct StageConversion {
         _ arguments: [Instruction.Argument], _ instruction: Instruction
     ) throws(DockerfileError) {
         var texts: [String] = []
-        // One after the other: a default may use the names before it.
+        // Process them in order, because a default may use an earlier argument.
         for written in arguments {
             var argument = written
             draft.linter.lintSecret("ARG", argument.name, instruction.lines)
@@ -135,7 +135,7 @@ struct StageConversion {
                 instruction.lines)
         }
         stage.hasWorkdir = true
-        // An absolute path stays as written, with a slash at its end too: it is part of the image's config.
+        // Keep an absolute path as written, including a trailing slash, because it goes into the image config.
         let current = stage.directory
         let directory = path.isEmpty ? current : path.hasPrefix("/") ? path : GoPath.resolve(path, in: current)
         stage.directory = directory
@@ -145,7 +145,7 @@ struct StageConversion {
             action.path = GoPath.clean(directory)
             action.mode = 0o755
             action.makeParents = true
-            // An epoch makes the directory, and so the layer, the same at any time.
+            // With an epoch, the directory and its layer are reproducible.
             action.timestamp = epoch.map { $0 * 1_000_000_000 } ?? -1
             let user = stage.image.config.user ?? ""
             if !user.isEmpty { action.owner = owner(user) }
@@ -157,9 +157,9 @@ struct StageConversion {
         history("WORKDIR " + directory, makesLayer: directory != "/")
     }
 
-    // MARK: What the instructions have in common
+    // MARK: Shared helpers
 
-    /// Expands a word with the stage's variables and reports the ones that nobody set.
+    /// Expands a word with the stage's variables and reports undefined ones.
     mutating func expand(_ text: String, _ instruction: Instruction) throws(DockerfileError) -> String {
         let outcome = try stage.variables.expand(text)
         stage.variables.reportUndefined(outcome.unknown, instruction.lines, &draft.linter)
@@ -189,14 +189,16 @@ struct StageConversion {
         stage.image.history = (stage.image.history ?? []) + [entry]
     }
 
-    /// The owner of files that a stage gets; its own tree knows the names.
+    /// Parses a file owner, and marks the stage's user database as used.
     mutating func owner(_ text: String) -> Pb_ChownOpt {
         stages.use("/etc/passwd", of: number)
         stages.use("/etc/group", of: number)
         return Pb_ChownOpt(text)
     }
 
-    /// The tree that a step reads `path` of; throws `fault` for a stage that was not walked yet.
+    /// Returns the source from which a step reads `path`.
+    ///
+    /// Throws `failure` for a stage that is not converted yet.
     mutating func edge(
         of source: StagePlan.StepSource, reading path: String, failure: String
     ) throws(DockerfileError) -> DefinitionBuilder.Edge? {
@@ -212,7 +214,9 @@ struct StageConversion {
         }
     }
 
-    /// Ends the walk: directories of the client are told what is read of them.
+    /// Restricts the local sources to the paths that steps read.
+    ///
+    /// Call it after the last stage.
     mutating func followUsedPaths() {
         stages.use("/", of: stages.target)
         if context.isLocal, let edge = context.edge { follow(context.usedPaths, edge) }

@@ -1,18 +1,18 @@
 internal import LLB
 
-/// The stages of a build, the images and contexts that their steps name, and what of all this the target needs.
+/// The dependency graph of a build's stages, including the images and contexts that steps refer to.
 struct StageGraph {
-    /// Stages in the order of the file, then the images and contexts that steps name.
+    /// The stages in file order, then the images and contexts that steps refer to.
     var plans: [StagePlan] = []
     private(set) var stageCount = 0
-    /// Number of the stage that is built.
+    /// The index of the target stage.
     private(set) var target = 0
-    /// By name in lower case; of stages with the same name the last one.
+    /// Indices by lower-case name; the last of duplicate names wins.
     private var numbers: [String: Int] = [:]
-    /// What is read of each plan's tree.
+    /// The paths that steps read from each plan.
     private var usedPaths: [Int: Set<String>] = [:]
     private let escape: Unicode.Scalar
-    /// Whether stages count that the target does not need.
+    /// Whether stages that the target does not need are included.
     private let coversAllStages: Bool
 
     init(escape: Unicode.Scalar, coversAllStages: Bool) {
@@ -20,7 +20,7 @@ struct StageGraph {
         self.coversAllStages = coversAllStages
     }
 
-    /// Makes a plan of every stage, then finds out where the files of their steps come from.
+    /// Creates a plan for every stage, then resolves the sources of their steps.
     mutating func add(_ stages: [Stage], _ reader: FromResolver, _ linter: inout Linter) throws(DockerfileError) {
         for (number, stage) in stages.enumerated() {
             do throws(DockerfileError) {
@@ -34,7 +34,7 @@ struct StageGraph {
         for index in 0..<stageCount {
             for instruction in stages[index].instructions { try append(instruction, to: index, at: nil) }
         }
-        // A lone stage has no name in vertex names; what its steps take files from counts as one more, as does a mount.
+        // Step names omit the stage name if there is only one stage and it has no mounts or other sources.
         if plans.count == 1, !plans[0].steps.contains(where: \.instruction.hasMounts) { plans[0].displayName = "" }
     }
 
@@ -83,7 +83,7 @@ struct StageGraph {
         return .plan(plans.count - 1)
     }
 
-    /// Finds the stage that the client names, by name or number; the last one when it names none.
+    /// Selects the target by name or index; the last stage if `name` is empty.
     mutating func findTarget(_ name: String) throws(DockerfileError) {
         if name.isEmpty {
             target = stageCount - 1
@@ -99,13 +99,13 @@ struct StageGraph {
         }
     }
 
-    /// Everything that the target needs.
+    /// Returns the target and all its dependencies.
     ///
-    /// Throws when stages need each other.
+    /// Throws for a dependency cycle.
     func reachable() throws(DockerfileError) -> Set<Int> {
         var found: Set<Int> = []
         var active: [Int] = []
-        // Iterative depth-first search: a stage is left when the marker below its needs comes up.
+        // Iterative depth-first search: a stage's marker is popped after all its dependencies.
         var stack: [(index: Int, isLeaving: Bool)] = [(target, false)]
         if coversAllStages { stack = (0..<stageCount).map { ($0, false) } }
         while let (index, isLeaving) = stack.popLast() {
@@ -135,7 +135,7 @@ struct StageGraph {
         return result
     }
 
-    /// Puts the triggers of a loaded stage before its instructions and counts its numbered steps.
+    /// Inserts the ONBUILD triggers of a loaded stage before its instructions, and counts its numbered steps.
     mutating func expandTriggers(_ index: Int) throws(DockerfileError) {
         let plan = plans[index]
         guard plan.isLoaded, plan.stepCount == 0 else { return }
@@ -163,16 +163,16 @@ struct StageGraph {
         }
     }
 
-    // MARK: Paths that are read
+    // MARK: Used paths
 
-    /// Notes what is read of a plan's tree, at the stage that has it from a client's directory.
+    /// Records that `path` is read from a plan, at the base of its FROM chain, which may be a local directory.
     mutating func use(_ path: String, of index: Int) {
         var origin = index
         while let base = plans[origin].base { origin = base }
         usedPaths[origin, default: []].insert(path)
     }
 
-    /// The directories of the client that stand for plans, in the plans' order, each with the paths that are read of it.
+    /// The local directories that replace plans, in plan order, with the paths that are read from each.
     var usedDirectories: [(source: DefinitionBuilder.Edge, paths: Set<String>)] {
         plans.enumerated().compactMap { index, plan in plan.localSource.map { ($0, usedPaths[index] ?? []) } }
     }

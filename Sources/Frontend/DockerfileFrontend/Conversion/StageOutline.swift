@@ -1,6 +1,6 @@
 internal import GoFormats
 
-/// The parameters that stages take: what `docker build --call outline` lists.
+/// The parameters of stages, as listed by `docker build --call outline`.
 struct StageOutline: Hashable, Sendable {
     /// A build argument.
     struct Argument: Hashable, Sendable {
@@ -19,20 +19,20 @@ struct StageOutline: Hashable, Sendable {
         var lines: LineRange
     }
 
-    /// Arguments that the stage declares itself, last declaration first served.
+    /// The arguments that the stage declares; the last declaration wins.
     var arguments: [String: Argument] = [:]
-    /// Names that it uses: in FROM, or by declaring them.
+    /// The names that the stage declares or uses in FROM.
     var used: Set<String> = []
     var secrets: [Credential] = []
     var sshAgents: [Credential] = []
 
-    /// What a comment above a definition says of `name`: the text after `# name `.
+    /// Returns the description of `name` from a comment of the form `# name description`.
     static func description(of name: String, in comments: [String]) -> String {
         guard !name.isEmpty else { return "" }
         return comments.lazy.compactMap { $0.cutPrefix(name + " ") }.first ?? ""
     }
 
-    /// Adds what another stage of the same build needs; what is known already stays.
+    /// Adds the parameters of another stage, keeping existing entries.
     mutating func merge(_ other: StageOutline, globals: [String: Argument]) {
         var pending = Array(other.used)
         var seen: Set<String> = []
@@ -48,7 +48,9 @@ struct StageOutline: Hashable, Sendable {
         for agent in other.sshAgents where !sshAgents.contains(where: { $0.name == agent.name }) { sshAgents.append(agent) }
     }
 
-    /// Notes an ARG instruction, `value` being the one in force; `isGlobal` says that the global argument is meant.
+    /// Records an ARG instruction with its effective `value`.
+    ///
+    /// `isGlobal` is true if it inherits a global argument.
     mutating func record(
         _ argument: Instruction.Argument, _ value: String?, isGlobal: Bool, _ instruction: Instruction
     ) {
@@ -59,7 +61,9 @@ struct StageOutline: Hashable, Sendable {
             description: Self.description(of: argument.name, in: instruction.comments), lines: instruction.lines)
     }
 
-    /// Notes the secret or agent that a mount asks for; of several with one name the first one stays.
+    /// Records the secret or SSH agent of a mount.
+    ///
+    /// The first mount with a name wins.
     mutating func record(_ mount: RunMount, _ lines: LineRange) {
         switch mount.kind {
         case .secret:

@@ -2,30 +2,30 @@ internal import FoundationEssentials
 internal import LLB
 internal import OCI
 
-/// A stage, or an image or context that a step names, on its way to LLB.
+/// The conversion state of a stage, or of an image or context that a step refers to.
 struct StagePlan {
-    /// An instruction and where its files come from.
+    /// An instruction with its resolved sources.
     struct Step {
         var instruction: Instruction
         /// One for COPY --from, one for each RUN --mount.
         var sources: [StepSource]
-        /// Whether it comes from an ONBUILD of the base.
+        /// Whether it is an ONBUILD trigger of the base.
         var isTrigger = false
     }
 
-    /// Where a step's files come from.
+    /// The source of a step's files.
     enum StepSource: Hashable {
         case context
         case scratch
         case plan(Int)
     }
 
-    /// What follows FROM, expanded.
+    /// The argument of FROM, expanded.
     var baseName: String
     var name: String
-    /// Name in vertex names: `stage-N` for stages without one.
+    /// The name in step names; `stage-N` for an unnamed stage.
     var displayName: String
-    /// False for what only a COPY --from or a mount names.
+    /// False for an image or context that only COPY --from or a mount refers to.
     var isStage: Bool
     var platform: Platform?
     /// The stage that this one builds on.
@@ -37,7 +37,7 @@ struct StagePlan {
 
     var image: ImageConfig
     var baseConfig: [UInt8]?
-    /// Triggers of the base image or stage.
+    /// The ONBUILD triggers of the base image or stage.
     var triggers: [String] = []
 
     var root: DefinitionBuilder.Edge?
@@ -48,16 +48,18 @@ struct StagePlan {
     var isDispatched = false
     var ignoresCache = false
 
-    /// Numbered steps in all and so far.
+    /// The total number of numbered steps; `stepIndex` counts those converted so far.
     var stepCount = 0
     var stepIndex = 0
-    /// Whether the step that is being converted comes from an ONBUILD of the base.
+    /// Whether the current step is an ONBUILD trigger of the base.
     var isInTrigger = false
     var outline = StageOutline()
-    /// Where CMD, ENTRYPOINT and HEALTHCHECK last stood: only the last one counts.
+    /// The last CMD, ENTRYPOINT and HEALTHCHECK of the stage; only these take effect.
     var lastOccurrences: [String: LineRange] = [:]
     var hasWorkdir = false
-    /// The local directory that this stands for: its `followpaths` are set at the end.
+    /// The local directory that replaces this plan.
+    ///
+    /// Its `followpaths` are set at the end.
     var localSource: DefinitionBuilder.Edge?
 
     init(
@@ -79,16 +81,16 @@ struct StagePlan {
         steps.compactMap { if case .onBuild(let expression) = $0.instruction.body { expression } else { nil } }
     }
 
-    /// Starts from an empty tree.
+    /// Starts from scratch.
     mutating func beginEmpty(on platform: Platform) {
         isLoaded = true
         self.platform = platform
         image = ImageConfig(platform: platform)
     }
 
-    /// Takes over the config of a base image; gives it without its triggers.
+    /// Adopts the config of a base image and returns it without its triggers.
     ///
-    /// Empty bytes are an image without config.
+    /// Empty `bytes` stand for an image without a config.
     mutating func readConfig(_ bytes: [UInt8], platform: Platform) throws(DockerfileError) -> ImageConfig {
         isLoaded = true
         guard !bytes.isEmpty else {
@@ -106,7 +108,7 @@ struct StagePlan {
         return image
     }
 
-    /// Continues the stage that this one builds on.
+    /// Inherits the state of the base stage.
     mutating func inherit(_ parent: StagePlan) {
         root = parent.root
         platform = parent.platform
@@ -119,13 +121,13 @@ struct StagePlan {
         hasWorkdir = parent.hasWorkdir
     }
 
-    /// What runs the shell form of a command.
+    /// The shell that runs commands in shell form.
     var shell: [String] {
         if let shell = image.config.shell, !shell.isEmpty { return shell }
         return image.os == "windows" ? ["cmd", "/S", "/C"] : ["/bin/sh", "-c"]
     }
 
-    /// Sets a variable of the image's containers, in its old place if it has one.
+    /// Sets an environment variable in the image config, keeping its position if it exists.
     mutating func setImageVariable(_ pair: Instruction.Pair) {
         var variables = image.config.env ?? []
         let text = pair.key + "=" + pair.value
@@ -137,7 +139,7 @@ struct StagePlan {
         image.config.env = variables
     }
 
-    /// Counts a step and gives its name: `[name 2/5] text`.
+    /// Counts a step and returns its name: `[name 2/5] text`.
     mutating func nextStepName(_ text: String, showsPlatform: Bool) -> String {
         guard stepCount > 0 else { return text }
         stepIndex += 1
@@ -149,7 +151,7 @@ struct StagePlan {
         return "[\(prefix)\(padding)\(number)/\(stepCount)] " + (isInTrigger ? "ONBUILD " : "") + text
     }
 
-    /// `->arm64` for a stage that runs on one platform and builds for another.
+    /// Returns a suffix such as `->arm64` for a stage that cross-compiles.
     private func crossTarget(_ platform: Platform) -> String {
         guard let text = variables.environment["TARGETPLATFORM"], let target = Platform(text) else { return "" }
         if target.os != platform.os { return "->" + target.description }

@@ -1,4 +1,4 @@
-/// The variables that the instructions of a stage see, and words with them.
+/// The variables that a stage's instructions see, and their expansion.
 struct StageVariables {
     private(set) var environment = EnvironmentList()
     /// ARG instructions so far, in the order of their first declarations.
@@ -7,12 +7,12 @@ struct StageVariables {
 
     init(escape: Unicode.Scalar) { self.escape = escape }
 
-    /// Sets a variable that the stage's containers get, too.
+    /// Sets an environment variable.
     mutating func set(_ name: String, _ value: String) { environment.set(name, value) }
 
-    /// Adds a build argument; one without a value is declared all the same.
+    /// Declares a build argument, with or without a value.
     mutating func declare(_ argument: Instruction.Argument) {
-        // What a scanner is told is none of the steps' business, and changes nothing for them.
+        // SBOM scan arguments must not change the steps' environment or cache keys.
         if let value = argument.value, !ScanTargets.arguments.contains(argument.name) {
             environment.set(argument.name, value)
         }
@@ -23,7 +23,7 @@ struct StageVariables {
         }
     }
 
-    /// `|2 A=1 B=2`: the build arguments in force, as the history of an image shows them; empty without any.
+    /// The build arguments as the image history shows them, such as `|2 A=1 B=2`; empty without any.
     var argumentTexts: [String] {
         let texts = arguments.map { $0.name + "=" + (environment[$0.name] ?? $0.value ?? "") }
         return texts.isEmpty ? [] : ["|\(texts.count)"] + texts
@@ -33,14 +33,14 @@ struct StageVariables {
         try WordExpander.expand(text, options: .init(escape: escape)) { environment[$0] }
     }
 
-    /// Expands a here-document, in which quotes have no meaning.
+    /// Expands a heredoc, in which quotes have no meaning.
     func expandDocument(_ text: String) throws(DockerfileError) -> WordExpander.Outcome {
         var options = WordExpander.Options(escape: "\\")
         options.ignoresQuotes = true
         return try WordExpander.expand(text, options: options) { environment[$0] }
     }
 
-    /// A text for vertex names: expanded as far as that is possible.
+    /// Expands text for a step name, as far as possible.
     func displayText(_ text: String, asShell: Bool = false, masking: [String] = []) -> String {
         var variables = environment
         for name in masking { variables.set(name, "****") }
@@ -52,7 +52,9 @@ struct StageVariables {
         return keyword.uppercased() + expanded.dropFirst(keyword.count)
     }
 
-    /// Warns of names that nobody set; a declared argument may lack a value.
+    /// Warns about undefined variables.
+    ///
+    /// A declared argument without a value is not undefined.
     func reportUndefined(_ names: [String], _ lines: LineRange, _ linter: inout Linter) {
         let declared = Set(arguments.map(\.name))
         for name in Set(names).sorted() where !declared.contains(name) {

@@ -1,4 +1,4 @@
-/// One instruction of a Dockerfile, understood but not yet expanded.
+/// One parsed Dockerfile instruction, before variable expansion.
 struct Instruction: Hashable, Sendable {
     var body: Body
     /// The line as written, continuation lines joined.
@@ -40,16 +40,18 @@ struct Instruction: Hashable, Sendable {
 
     /// A command in shell or exec form.
     struct CommandLine: Hashable, Sendable {
-        /// The words of the exec form; the one line of the shell form.
+        /// The arguments of the exec form, or the single line of the shell form.
         var words: [String]
         var isShellForm: Bool
     }
 
-    /// RUN.
+    /// A RUN instruction.
     struct Run: Hashable, Sendable {
         var command: CommandLine
         var heredocs: [Heredoc]
-        /// The values of `--mount`; they may hold variables, so they are read when the step is made.
+        /// The values of `--mount`.
+        ///
+        /// They may contain variables, so they are parsed during conversion.
         var mountTexts: [String]
         var network: Network
         var isInsecure: Bool
@@ -68,7 +70,7 @@ struct Instruction: Hashable, Sendable {
         case host
     }
 
-    /// COPY and ADD.
+    /// A COPY or ADD instruction.
     struct Copy: Hashable, Sendable {
         var isAdd: Bool
         var sources: [String]
@@ -85,14 +87,14 @@ struct Instruction: Hashable, Sendable {
         var unpacks: Bool?
     }
 
-    /// A here-document that COPY writes to a file.
+    /// A heredoc that COPY writes to a file.
     struct Content: Hashable, Sendable {
         var name: String
         var data: String
         var expands: Bool
     }
 
-    /// HEALTHCHECK; durations in nanoseconds.
+    /// A HEALTHCHECK instruction; durations are in nanoseconds.
     struct Healthcheck: Hashable, Sendable {
         /// `NONE`, `CMD …` or `CMD-SHELL …`.
         var test: [String]

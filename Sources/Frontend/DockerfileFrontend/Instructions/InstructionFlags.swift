@@ -1,4 +1,4 @@
-/// The `--name[=value]` words of one instruction, checked against what it knows.
+/// The validated `--name[=value]` flags of one instruction.
 struct InstructionFlags {
     enum Kind {
         case text
@@ -8,7 +8,7 @@ struct InstructionFlags {
 
     private var texts: [String: [String]] = [:]
 
-    /// Throws for a flag that is unknown, given twice, or has no value that fits.
+    /// Throws for a flag that is unknown, repeated or has an invalid value.
     init(_ words: [String], allowed: [(String, Kind)]) throws(DockerfileError) {
         for word in words {
             let parts = word.dropFirst(2).split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
@@ -40,6 +40,6 @@ struct InstructionFlags {
     func isGiven(_ name: String) -> Bool { texts[name] != nil }
     func text(_ name: String) -> String { texts[name]?.last ?? "" }
     func list(_ name: String) -> [String] { texts[name] ?? [] }
-    /// Nil when not given.
+    /// Returns nil if the flag is absent.
     func boolean(_ name: String) -> Bool? { texts[name].map { $0.last == "true" } }
 }

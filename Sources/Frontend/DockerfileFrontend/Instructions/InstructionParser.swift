@@ -1,8 +1,8 @@
 internal import GoFormats
 
-/// Turns joined lines into instructions.
+/// Parses raw instructions.
 ///
-/// Its errors name no line; the caller knows it.
+/// The errors have no line number; the caller adds it.
 struct InstructionParser {
     let escape: Unicode.Scalar
 
@@ -141,7 +141,7 @@ struct InstructionParser {
         return (pairs, false)
     }
 
-    /// Exec form when it is a JSON array of strings, else shell form.
+    /// Parses a command: exec form if it is a JSON array of strings, otherwise shell form.
     func command(_ text: String) throws(DockerfileError) -> Instruction.CommandLine {
         if let words = try execForm(text) { return .init(words: words, isShellForm: false) }
         return .init(words: text.isEmpty ? [] : [text], isShellForm: true)
@@ -169,7 +169,7 @@ struct InstructionParser {
         guard ["sandbox", "insecure"].contains(security) else {
             throw failure("security \(GoText.quoted(security)) is not valid")
         }
-        // The rest of a mount may hold variables: it is read when the step is made.
+        // The other fields may contain variables, so they are parsed during conversion.
         for text in flags.list("mount") { _ = try RunMount.sourceName(in: text) }
         return Instruction.Run(
             command: command, heredocs: raw.heredocs, mountTexts: flags.list("mount"), network: network,
@@ -177,7 +177,9 @@ struct InstructionParser {
             devices: try flags.list("device").map { (text) throws(DockerfileError) in try device(text) })
     }
 
-    /// `vendor/class=device[,required]`; a qualified name has an equals sign of its own.
+    /// Parses `vendor/class=device[,required]`.
+    ///
+    /// The device name itself contains an equals sign.
     private func device(_ text: String) throws(DockerfileError) -> Instruction.Device {
         var device = Instruction.Device(name: "", isRequired: false)
         for field in try RunMount.fields(of: text) {
@@ -213,7 +215,7 @@ struct InstructionParser {
             throw failure("\(trigger) isn't allowed as an ONBUILD trigger")
         }
         if ["RUN", "CMD", "ENTRYPOINT", "COPY", "ADD", "VOLUME", "SHELL"].contains(trigger) {
-            // What is no exec form now never will be.
+            // Report an invalid exec form now, and not when the trigger runs.
             _ = try execForm(
                 RawInstruction(line: raw.arguments, lines: raw.lines, comments: [], escape: escape).arguments)
         }
@@ -224,7 +226,7 @@ struct InstructionParser {
         return expression
     }
 
-    /// Words between blanks, without regard to quotes.
+    /// Splits text at white space, ignoring quotes.
     static func words(_ text: String) -> [String] {
         text.split(whereSeparator: \.isWhitespace).map(String.init)
     }
@@ -289,7 +291,7 @@ struct InstructionParser {
         return copy
     }
 
-    /// Shortest allowed probe interval: Docker's engine refuses less.
+    /// The shortest health check interval that Docker Engine accepts, in nanoseconds.
     private static let intervalMin: Int64 = 1_000_000
 
     func healthcheck(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Healthcheck {

@@ -18,12 +18,12 @@ struct RunMount: Hashable, Sendable {
     var id = ""
     var sharing: Sharing?
     var isRequired = false
-    /// Bytes; 0 is no limit.
+    /// The size of a tmpfs in bytes; 0 means unlimited.
     var size: Int64 = 0
     var mode: UInt32?
     var uid: UInt32?
     var gid: UInt32?
-    /// Variable that gets a secret.
+    /// The environment variable that receives a secret.
     var env: String?
 
     private static let keys = [
@@ -32,9 +32,9 @@ struct RunMount: Hashable, Sendable {
         "id", "sharing", "mode", "uid", "gid", "env", "size",
     ]
 
-    /// Reads `key=value,…`, a line of CSV.
+    /// Parses a CSV record of `key=value` fields.
     ///
-    /// `expand` is applied to the values, but `from` must not have variables.
+    /// `expand` is applied to the values, but `from` must not contain variables.
     init(_ text: String, expand: (String) throws(DockerfileError) -> String) throws(DockerfileError) {
         var explicitReadOnly: Bool?
         for field in try Self.fields(of: text) {
@@ -62,7 +62,7 @@ struct RunMount: Hashable, Sendable {
         try validate()
     }
 
-    /// What `from` names, without reading the rest; empty when there is none.
+    /// Returns the value of `from` without parsing the other fields; empty if it is absent.
     static func sourceName(in text: String) throws(DockerfileError) -> String {
         var name = ""
         for field in try fields(of: text) where field.lowercased().hasPrefix("from=") {
@@ -112,7 +112,7 @@ struct RunMount: Hashable, Sendable {
         case "gid": gid = try Self.number(value, key)
         case "env": env = value
         case "size":
-            // Other mounts have no limit, so one that is asked for must not be dropped.
+            // Only tmpfs mounts support a size, and a requested limit must not be ignored.
             guard kind == .tmpfs else { throw unexpected(key) }
             guard let bytes = ByteSize.parse(value) else { throw Self.failure("invalid value for size: \(value)") }
             size = bytes
@@ -151,7 +151,7 @@ struct RunMount: Hashable, Sendable {
         return parsed
     }
 
-    /// The fields of one CSV line.
+    /// Splits one CSV record.
     static func fields(of text: String) throws(DockerfileError) -> [String] {
         guard let fields = CSVRecord.fields(of: text) else { throw failure("failed to parse csv: unclosed quote in \(text)") }
         return fields

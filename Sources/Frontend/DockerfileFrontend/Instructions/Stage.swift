@@ -1,8 +1,8 @@
 /// A build stage as written: FROM and what follows it.
 struct Stage: Hashable, Sendable {
-    /// The name after AS, in lower case; empty when there is none.
+    /// The name after AS, in lower case; empty for an unnamed stage.
     var name: String
-    /// What follows FROM, not expanded.
+    /// The argument of FROM, not expanded.
     var baseName: String
     var platform: String
     var original: String
@@ -13,21 +13,23 @@ struct Stage: Hashable, Sendable {
     var comments: [String] = []
 }
 
-/// A Dockerfile, understood: global arguments and stages.
+/// A parsed Dockerfile: global arguments and stages.
 struct ParsedDockerfile: Sendable {
     var directives: ParserDirectives
     /// ARG instructions before the first FROM.
     var globalArguments: [Instruction] = []
     var stages: [Stage] = []
 
-    /// Reads a file for those who want no lint.
+    /// Parses a file without linting it.
     init(_ bytes: [UInt8]) throws(DockerfileError) {
         var linter = Linter(try LintConfiguration(""))
         linter.isSilent = true
         try self.init(try LineReader.read(bytes), &linter)
     }
 
-    /// Understands what was read; `linter` keeps what it found also when this throws.
+    /// Parses the raw instructions.
+    ///
+    /// `linter` keeps its violations even if this throws.
     init(_ file: LineReader.Result, _ linter: inout Linter) throws(DockerfileError) {
         directives = file.directives
         for lines in file.emptyContinuations {

@@ -1,6 +1,6 @@
 internal import GoFormats
 
-/// Which lint rules count, and whether their violations fail the build.
+/// The enabled lint rules, and whether violations fail the build.
 struct LintConfiguration: Hashable, Sendable {
     private var skipsAll = false
     private var skipped: Set<String> = []
@@ -8,10 +8,10 @@ struct LintConfiguration: Hashable, Sendable {
     private var experimental: Set<String> = []
     private(set) var isError = false
 
-    /// Reads `skip=A,B;experimental=C;error=true`: the `check` directive or the build argument that replaces it.
+    /// Parses `skip=A,B;experimental=C;error=true` from the `check` directive or the build argument that overrides it.
     init(_ text: String) throws(DockerfileError) {
         guard !text.trimmed.isEmpty else { return }
-        // More than three options are a fault of the third: there are only three.
+        // Only three options exist, so any further text makes the third one invalid.
         for part in text.trimmed.split(separator: ";", maxSplits: 2, omittingEmptySubsequences: false) {
             let pieces = part.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
             guard pieces.count == 2 else { throw Self.failure("invalid check option \(GoText.quoted(String(part)))") }
@@ -33,12 +33,14 @@ struct LintConfiguration: Hashable, Sendable {
 
     private static func failure(_ message: String) -> DockerfileError { DockerfileError(.syntax, message) }
 
-    /// With what the first `check=…` among the comments above an instruction adds; a broken one adds nothing.
+    /// Adds the options of the first `check=…` comment above an instruction.
+    ///
+    /// An invalid comment is ignored.
     func merged(with comments: [String]) -> LintConfiguration {
         for comment in comments {
             let parts = comment.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
             guard parts.count == 2, parts[0].trimmed.lowercased() == "check" else { continue }
-            // What follows a blank explains the exception.
+            // Text after a space is an explanation.
             let options = parts[1].trimmed.prefix { $0 != " " }
             guard let other = try? LintConfiguration(String(options)) else { return self }
             var result = self

@@ -1,4 +1,6 @@
-/// The lint rules of `docker build --check`; names and texts are BuildKit's, so that `skip=` lists carry over.
+/// The lint rules of `docker build --check`.
+///
+/// Names and messages match BuildKit's, so that `skip=` lists are portable.
 enum LintRule: String, CaseIterable, Hashable, Sendable {
     case stageNameCasing = "StageNameCasing"
     case fromAsCasing = "FromAsCasing"
@@ -23,7 +25,7 @@ enum LintRule: String, CaseIterable, Hashable, Sendable {
     case invalidBaseImagePlatform = "InvalidBaseImagePlatform"
     case invalidDefinitionDescription = "InvalidDefinitionDescription"
 
-    /// Whether it counts only for those who ask for it.
+    /// Whether the rule must be enabled explicitly.
     var isExperimental: Bool { self == .invalidDefinitionDescription }
 
     var detail: String {
@@ -66,7 +68,7 @@ enum LintRule: String, CaseIterable, Hashable, Sendable {
         }
     }
 
-    /// The page that explains the rule: its name in kebab case; empty where there is none.
+    /// The URL of the rule's documentation, derived from its name; empty if it has none.
     var url: String {
         guard self != .invalidBaseImagePlatform else { return "" }
         var slug = ""

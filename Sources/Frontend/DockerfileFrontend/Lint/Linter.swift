@@ -1,6 +1,5 @@
-/// Collects violations and says whether they fail the build.
+/// Collects lint violations and decides whether they fail the build.
 struct Linter: Sendable {
-    /// One violation.
     struct Violation: Hashable, Sendable {
         var rule: LintRule
         var message: String
@@ -9,11 +8,13 @@ struct Linter: Sendable {
 
     private(set) var violations: [Violation] = []
     private let configuration: LintConfiguration
-    /// Comments above the instruction that is looked at: `check=skip=RULE` among them holds for it alone.
+    /// The comments above the current instruction.
+    ///
+    /// A `check=skip=RULE` among them applies to that instruction only.
     var comments: [String] = []
-    /// Set for further platforms of a build, which would repeat what the first has shown.
+    /// Set for the additional platforms of a build, which would repeat the violations of the first.
     var isSilent = false
-    /// Whether stages count that the target does not need.
+    /// Whether stages that the target does not need are checked.
     let coversAllStages: Bool
 
     init(_ configuration: LintConfiguration, coversAllStages: Bool = false) {
@@ -26,7 +27,7 @@ struct Linter: Sendable {
         violations.append(Violation(rule: rule, message: message, lines: [lines]))
     }
 
-    /// Throws when there are violations and they were asked to be errors.
+    /// Throws if there are violations and `error=true` is set.
     func check() throws(DockerfileError) {
         guard configuration.isError, !violations.isEmpty else { return }
         let names = Set(violations.map(\.rule.rawValue)).sorted().joined(separator: ", ")
@@ -37,7 +38,7 @@ struct Linter: Sendable {
     /// Stage names that `FROM` can't refer to.
     private static let reservedNames = ["scratch", "context"]
 
-    /// The rules about one instruction that need only its text.
+    /// Checks the rules that need only the text of one instruction.
     mutating func lint(_ raw: RawInstruction) {
         comments = raw.comments
         defer { comments = [] }
@@ -62,7 +63,7 @@ struct Linter: Sendable {
         }
     }
 
-    /// A comment directly above a stage or an argument describes it, and so begins with its name.
+    /// Checks that a comment directly above a stage or argument starts with its name.
     mutating func lintDescription(_ keyword: String, _ names: [String], _ comments: [String], _ lines: LineRange) {
         guard let comment = comments.last, let first = names.first else { return }
         guard !names.contains(String(comment.prefix { $0 != " " })) else { return }
@@ -74,7 +75,7 @@ struct Linter: Sendable {
             "Comment for \(keyword) should follow the format: `# \(name) <description>`", lines)
     }
 
-    /// The rules about the file as a whole.
+    /// Checks the rules that concern the whole file.
     mutating func lintText(_ file: ParsedDockerfile) {
         var names: Set<String> = []
         for stage in file.stages where !stage.name.isEmpty {
@@ -116,7 +117,7 @@ struct Linter: Sendable {
     private static let secretWords: Set<String> = [
         "apikey", "auth", "credential", "credentials", "key", "password", "pword", "passwd", "secret", "token",
     ]
-    /// Words that say that a name holds no secret after all.
+    /// Words that mark a variable as not secret.
     private static let allowedWords: Set<String> = ["public", "file", "version"]
 
     mutating func lintLegacy(_ name: String, _ lines: LineRange) {
@@ -125,7 +126,7 @@ struct Linter: Sendable {
             "\"\(name) key=value\" should be used instead of legacy \"\(name) key value\" format", lines)
     }
 
-    /// `TOKEN`, `GITHUB_TOKEN`, but not `TOKEN_PUBLIC_KEY`, `TOKEN_FILE`, `KEYBOARD`.
+    /// Reports names such as `TOKEN` and `GITHUB_TOKEN`, but not `TOKEN_PUBLIC_KEY`, `TOKEN_FILE` or `KEYBOARD`.
     mutating func lintSecret(_ name: String, _ variable: String, _ lines: LineRange) {
         let parts = Set(variable.lowercased().split(separator: "_").map(String.init))
         guard !parts.isDisjoint(with: Self.secretWords), parts.isDisjoint(with: Self.allowedWords) else { return }
@@ -140,7 +141,7 @@ struct Linter: Sendable {
             "JSON arguments recommended for \(name) to prevent unintended behavior related to OS signals", lines)
     }
 
-    /// The earlier one is to blame, because it has no effect.
+    /// Reports the earlier instruction, which is the one without effect.
     mutating func lintRepeated(_ name: String, _ earlier: LineRange) {
         report(
             .multipleInstructionsDisallowed,

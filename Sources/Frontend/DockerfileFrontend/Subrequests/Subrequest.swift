@@ -1,7 +1,9 @@
 internal import FoundationEssentials
 internal import GoFormats
 
-/// The questions that a client may ask instead of a build; the answer is metadata alone.
+/// The subrequests that a client can send instead of a build.
+///
+/// They return only metadata.
 enum Subrequest: String {
     case lint = "frontend.lint"
     case outline = "frontend.outline"
@@ -10,9 +12,9 @@ enum Subrequest: String {
 
     private static let version = "1.0.0"
 
-    /// Reads the `requestid` of a request; nil for a build.
+    /// Parses the `requestid` attribute.
     ///
-    /// Throws for a question that is not known.
+    /// Returns nil for a build, and throws for an unknown subrequest.
     static func of(_ options: DockerfileOptions) throws(DockerfileError) -> Subrequest? {
         guard let name = options.attributes["requestid"], !name.isEmpty else { return nil }
         guard let request = Subrequest(rawValue: name) else {

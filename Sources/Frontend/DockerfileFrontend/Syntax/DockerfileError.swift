@@ -1,34 +1,36 @@
-/// Why a Dockerfile can't be built, with the lines that are to blame.
+/// An error in a Dockerfile or its build options, with the lines that caused it.
 ///
-/// The text is what BuildKit's users know; `code` is what a program may act on.
+/// Messages match BuildKit's where it has one. Programs should use `code`.
 package struct DockerfileError: Error, Hashable, CustomStringConvertible {
-    /// What kind of mistake it is, for programs; people read the message.
+    /// The category of the error.
     package enum Code: Hashable, Sendable {
-        /// The text is no Dockerfile.
+        /// The text cannot be parsed.
         case syntax
-        /// An instruction is well formed but can't be done as written.
+        /// An instruction parses but cannot be converted.
         case invalidInstruction
         case stageNotFound
         case invalidAttribute
         case fileNotFound
         case limitExceeded
         case imageNotResolved
-        /// A lint rule was violated and the file asks for that to be an error.
+        /// A lint rule was violated and `error=true` is set.
         case lint
-        /// The caller asked for something that this frontend does not have.
+        /// The request needs a feature that this frontend lacks.
         case unsupportedSubrequest(String)
         case unsupportedCapability(String)
-        /// The file names an image as its frontend, in this line with its arguments.
+        /// The file selects another frontend; the value is the image with its arguments.
         case unsupportedFrontend(String)
     }
 
     package var code: Code
     package var message: String
-    /// Lines of the Dockerfile, 1-based; empty when no line is to blame.
+    /// The lines of the Dockerfile that caused the error, if any.
     package var lines: [LineRange]
-    /// What the linter said before the build failed.
+    /// The lint warnings from before the failure.
     package var warnings: [FrontendWarning] = []
-    /// The file, for clients that show an excerpt; filled in at the frontend's edge.
+    /// The Dockerfile, for clients that show an excerpt.
+    ///
+    /// `DockerfileBuild` sets it.
     package var source: DockerfileSource?
 
     package init(_ code: Code, _ message: String, lines: [LineRange] = []) {
@@ -39,7 +41,7 @@ package struct DockerfileError: Error, Hashable, CustomStringConvertible {
 
     package var description: String { message }
 
-    /// The same error with `lines` unless it already names some.
+    /// Returns the error with `lines`, unless it already has a location.
     func located(at lines: [LineRange]) -> DockerfileError {
         var copy = self
         if copy.lines.isEmpty { copy.lines = lines }

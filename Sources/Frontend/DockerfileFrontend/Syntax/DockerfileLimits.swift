@@ -1,21 +1,20 @@
-/// Bounds on what a client may send; each keeps one hostile file from holding a node.
+/// Limits on a client's input, so that a malicious Dockerfile cannot exhaust a node.
 package enum DockerfileLimits {
-    /// Longest Dockerfile, heredocs included.
+    /// The maximum size of a Dockerfile, including heredocs.
     ///
-    /// BuildKit's own gRPC messages bound it to a few MiB as well.
+    /// BuildKit's gRPC message size also limits it to a few MiB.
     package static let dockerfileBytesMax = 2 << 20
-    /// Longest ignore file.
     package static let ignoreFileBytesMax = 1 << 20
-    /// Most instructions in a file; real ones have fewer than 1,000.
+    /// The maximum number of instructions; real files have fewer than 1,000.
     package static let instructionsMax = 20_000
-    /// Most stages of a file.
     package static let stagesMax = 2_000
-    /// Longest text that one word may expand to: nested `${a//x/$b}` grow exponentially.
+    /// The maximum length of an expanded word.
+    ///
+    /// Nested `${a//x/$b}` substitutions grow exponentially.
     package static let expansionBytesMax = 1 << 20
-    /// Deepest nesting of `${a:-${b:-…}}`.
+    /// The maximum nesting of `${a:-${b:-…}}`.
     package static let expansionDepthMax = 64
-    /// Most platforms of one build.
     package static let platformsMax = 64
-    /// Work of one pattern match in `${a#pattern}`, in steps.
+    /// The maximum number of automaton steps for the patterns of one word, such as `${a#pattern}`.
     package static let patternStepsMax = 10_000_000
 }

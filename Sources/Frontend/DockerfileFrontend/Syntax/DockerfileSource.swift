@@ -1,10 +1,10 @@
 package import LLB
 
-/// A Dockerfile as it was read.
+/// The name and content of a Dockerfile.
 package struct DockerfileSource: Hashable, Sendable {
     package var filename: String
     package var bytes: [UInt8]
-    /// How to read the file again.
+    /// The definition that loads the file.
     package var definition: Pb_Definition
 
     package init(filename: String, bytes: [UInt8], definition: Pb_Definition = Pb_Definition()) {

@@ -1,4 +1,6 @@
-/// Patterns of `${name#pattern}` and its relatives: `*`, `?` and escaped characters; neither of them matches a line end.
+/// Matches the patterns of substitutions such as `${name#pattern}`: `*`, `?` and escapes.
+///
+/// Wildcards do not match a newline.
 struct GlobMatcher {
     private enum Token: Equatable {
         case one(Unicode.Scalar)
@@ -8,7 +10,7 @@ struct GlobMatcher {
 
     private let tokens: [Token]
 
-    /// Throws for a backslash before a character that needs none.
+    /// Throws for an invalid escape.
     init(_ pattern: String) throws(DockerfileError) {
         var tokens: [Token] = []
         var rest = pattern.unicodeScalars[...]
@@ -18,7 +20,7 @@ struct GlobMatcher {
             case "?": tokens.append(.any)
             case "\\":
                 let escaped = rest.popFirst()
-                // `}` and `/` end the parts of a substitution, so they are escaped for its sake.
+                // `}` and `/` need escapes because they delimit the parts of a substitution.
                 guard let escaped, "*?\\}/".unicodeScalars.contains(escaped) else {
                     throw DockerfileError(
                         .invalidInstruction,
@@ -32,9 +34,7 @@ struct GlobMatcher {
         self.tokens = tokens
     }
 
-    /// Ends of all matches that begin at `start`, ascending.
-    ///
-    /// Nil when the work would exceed `steps`.
+    /// Returns the ends of all matches that begin at `start`, in ascending order; nil if `steps` is exhausted.
     func ends(in text: [Unicode.Scalar], from start: Int, steps: inout Int) -> [Int]? {
         // One pass of a non-deterministic automaton over the text.
         var current = closure([0])

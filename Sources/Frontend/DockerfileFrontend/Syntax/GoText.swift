@@ -1,4 +1,4 @@
-/// Texts that BuildKit prints with Go's formatting, which scripts compare.
+/// Go's string formatting and BuildKit's suggestions, for messages and image history that must match BuildKit's.
 enum GoText {
     /// Go's `%q` of a string.
     static func quoted(_ text: String) -> String {
@@ -34,12 +34,12 @@ enum GoText {
     /// Go's `%v` of a list of strings: `[a b]`.
     static func listed(_ texts: [String]) -> String { "[" + texts.joined(separator: " ") + "]" }
 
-    /// The name in `candidates` that is close enough to `word` to be meant, if any; none when `word` is one of them.
+    /// Returns the candidate that `word` is probably a typo of; nil if there is none or `word` is a candidate itself.
     ///
-    /// With `ignoresCase` the suggestion is written in the case of `word`.
+    /// With `ignoresCase`, the suggestion has the case of `word`.
     static func suggestion(for word: String, among candidates: [String], ignoresCase: Bool = false) -> String? {
         let wanted = ignoresCase ? word.lowercased() : word
-        // As in BuildKit: at most two changes.
+        // As in BuildKit, allow at most two edits.
         var distanceMin = 3
         var best: String?
         for candidate in candidates {
@@ -51,7 +51,7 @@ enum GoText {
         return ignoresCase && word == word.uppercased() ? best?.uppercased() : best
     }
 
-    /// ` (did you mean X?)`, or nothing.
+    /// Returns ` (did you mean X?)`, or the empty string.
     static func hint(for word: String, among candidates: [String], ignoresCase: Bool = false) -> String {
         suggestion(for: word, among: candidates, ignoresCase: ignoresCase).map { " (did you mean \($0)?)" } ?? ""
     }

@@ -1,17 +1,19 @@
-/// A here-document of RUN, COPY or ADD.
+/// A heredoc of RUN, COPY or ADD.
 struct Heredoc: Hashable, Sendable {
-    /// The end word, without quotes.
+    /// The delimiter, without quotes.
     var name: String
-    /// False when the end word was quoted.
+    /// Whether variables are expanded; false if the delimiter is quoted.
     ///
-    /// A backslash does not count as a quote here, as it would in a shell (BuildKit v0.33).
+    /// Unlike in a shell, a backslash does not count as a quote (BuildKit v0.33).
     var expands: Bool
-    /// `<<-`: leading tabs go.
+    /// Whether leading tabs are removed, as with `<<-`.
     var stripsTabs: Bool
-    /// The lines as written, each with its line end.
+    /// The lines as written, including their line endings.
     var content: String = ""
 
-    /// Reads `N<<-WORD`, also with blanks before the word; nil for any other text.
+    /// Parses `N<<-WORD`, with optional spaces before the word.
+    ///
+    /// Returns nil for other text.
     init?(word: String) {
         var rest = Substring(word).drop { $0.isASCII && $0.isNumber }
         guard rest.hasPrefix("<<") else { return nil }
@@ -37,23 +39,23 @@ struct Heredoc: Hashable, Sendable {
         return (try? WordExpander.expand(String(text), options: options) { _ in nil })?.words ?? []
     }
 
-    /// The content, without leading tabs when `<<-` asks for that.
+    /// The content, without leading tabs for `<<-`.
     var text: String {
         guard stripsTabs else { return content }
-        // By scalars: to Swift a CR LF is one character.
+        // Split scalars, because CR LF is a single `Character`.
         return content.unicodeScalars.split(separator: "\n", omittingEmptySubsequences: false)
             .map { String($0.drop { $0 == "\t" }) }
             .joined(separator: "\n")
     }
 
-    /// The here-documents that a line starts, in order.
+    /// Returns the heredocs that a line starts, in order.
     ///
-    /// A line that is no shell text, such as one with an open quote, starts none.
+    /// A line that is not valid shell text, such as one with an unclosed quote, starts none.
     static func all(in line: String) -> [Heredoc] {
         guard line.contains("<<") else { return [] }
         return words(in: line).compactMap { Heredoc(word: $0) }
     }
 
-    /// The words of a line as written; `<< WORD` is one.
+    /// Splits a line into words as written; `<< WORD` is one word.
     static func words(in line: String) -> [String] { words(of: line, keepsQuotes: true, keepsEscapes: true) }
 }

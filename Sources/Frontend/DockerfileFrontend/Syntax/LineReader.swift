@@ -1,6 +1,6 @@
-/// Splits a Dockerfile into instructions: directives, comments, continuation lines, here-documents.
+/// Splits a Dockerfile into raw instructions, handling directives, comments, continuation lines and heredocs.
 struct LineReader {
-    /// What was read, with what the linter wants to know of the text itself.
+    /// The raw instructions, with the layout details that the linter needs.
     struct Result: Sendable {
         var directives: ParserDirectives
         var instructions: [RawInstruction]
@@ -19,13 +19,13 @@ struct LineReader {
 
     /// Reads a whole file.
     ///
-    /// Throws for text that is no UTF-8, too long, or has no instruction.
+    /// Throws if it is too large or has no instructions.
     static func read(_ bytes: [UInt8]) throws(DockerfileError) -> Result {
         var reader = try LineReader(lines: try lines(of: bytes))
         return try reader.readAll()
     }
 
-    /// Reads no more than the directives at the top.
+    /// Reads only the parser directives.
     static func directives(_ bytes: [UInt8]) throws(DockerfileError) -> ParserDirectives {
         try ParserDirectives(try lines(of: bytes))
     }
@@ -57,7 +57,7 @@ struct LineReader {
             let stripped = line.drop(while: \.isWhitespace)
             if stripped.hasPrefix("#") {
                 let comment = String(stripped.dropFirst().trimmed)
-                // An empty comment parts those above it from the instruction; an empty line does not.
+                // An empty comment detaches the comments above it from the instruction; an empty line does not.
                 if comment.isEmpty {
                     comments = []
                 } else if !directives.lines.values.contains(start) {
@@ -119,7 +119,9 @@ struct LineReader {
         return raw
     }
 
-    /// The next line; `next` is then its 1-based number.
+    /// Returns the next line.
+    ///
+    /// Afterwards `next` is its 1-based number.
     private mutating func pop() -> Substring? {
         guard next < lines.count else { return nil }
         next += 1
@@ -132,7 +134,9 @@ struct LineReader {
         return String(Substring(bytes))
     }
 
-    /// Cuts an escape character at the end of the line, blanks after it allowed; a doubled one is no continuation.
+    /// Removes a trailing escape character, which spaces may follow.
+    ///
+    /// A doubled escape does not continue the line.
     private static func withoutContinuation(_ line: String, _ escape: Unicode.Scalar) -> (text: String, continues: Bool)
     {
         var scalars = line.unicodeScalars[...]

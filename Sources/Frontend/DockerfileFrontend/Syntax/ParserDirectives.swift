@@ -2,16 +2,16 @@
 struct ParserDirectives: Hashable, Sendable {
     /// The character that continues lines and escapes characters: `\` or `` ` ``.
     var escape: Unicode.Scalar = "\\"
-    /// What `check` says, to be read by the linter.
+    /// The value of the `check` directive, which the linter parses.
     var check: String?
     private(set) var lines: [String: Int] = [:]
 
-    /// Reads the directives at the top of `text`; the first line that is none ends them.
+    /// Parses the directives at the top of `text`, up to the first line that is not one.
     init(_ text: [Substring]) throws(DockerfileError) {
         var seen: Set<String> = []
         for (index, line) in text.enumerated() {
             let trimmed = line.trimmed
-            // A shebang, so that a Dockerfile can be executable.
+            // Skip a shebang, which makes a Dockerfile executable.
             if index == 0, trimmed.hasPrefix("#!") { continue }
             guard let (name, value) = Self.directive(trimmed) else { return }
             let here = [LineRange(index + 1, index + 1)]
@@ -33,7 +33,7 @@ struct ParserDirectives: Hashable, Sendable {
         }
     }
 
-    /// The name in lower case and the value of a line `# name=value`.
+    /// Returns the lower-case name and the value of a `# name=value` line.
     static func directive(_ line: Substring, comment: String = "#") -> (String, String)? {
         guard line.hasPrefix(comment), let equals = line.firstIndex(of: "=") else { return nil }
         let name = line[..<equals].dropFirst(comment.count).trimmed

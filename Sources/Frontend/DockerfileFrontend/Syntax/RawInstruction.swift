@@ -1,4 +1,4 @@
-/// One instruction after continuation lines were joined, before its arguments are understood.
+/// One instruction with its continuation lines joined, before its arguments are parsed.
 struct RawInstruction: Hashable, Sendable {
     /// The keyword as written.
     var keyword: String
@@ -13,7 +13,7 @@ struct RawInstruction: Hashable, Sendable {
     /// Comment lines directly above it, without `#`.
     var comments: [String]
 
-    /// The keyword in capitals.
+    /// The keyword in upper case.
     var name: String { keyword.uppercased() }
 
     /// Splits a joined line into keyword, flags and arguments.
@@ -39,7 +39,9 @@ struct RawInstruction: Hashable, Sendable {
         heredocs = []
     }
 
-    /// The next blank-delimited word without its quotes and escapes; `\ ` and quoted blanks do not end it.
+    /// Returns the next word without its quotes and escapes.
+    ///
+    /// Escaped and quoted spaces do not end it.
     private static func flagWord(_ text: Substring, escape: Unicode.Scalar) -> (text: String, end: Substring.Index) {
         var result = ""
         var quote: Character?
@@ -65,7 +67,7 @@ struct RawInstruction: Hashable, Sendable {
         return (result, index)
     }
 
-    /// Whether `<<WORD` means a here-document in this instruction.
+    /// Whether `<<WORD` starts a heredoc in this instruction.
     var allowsHeredocs: Bool {
         var name = name
         var body = arguments

@@ -1,4 +1,4 @@
-/// Splits a line at blanks outside quotes; quotes and escapes stay in the words.
+/// Splits a line at white space outside quotes, keeping quotes and escapes in the words.
 enum ShellWords {
     static func split(_ line: String, escape: Unicode.Scalar) -> [String] {
         var words: [String] = []

@@ -8,10 +8,10 @@ extension StringProtocol where SubSequence == Substring {
 }
 
 extension String {
-    /// The text after `prefix`; nil when it does not begin with it.
+    /// Returns the text after `prefix`, or nil if it does not start with `prefix`.
     func cutPrefix(_ prefix: String) -> String? { hasPrefix(prefix) ? String(dropFirst(prefix.count)) : nil }
 
-    /// With the end `old` replaced, if it ends so.
+    /// Replaces the suffix `old`, if the text has it.
     func replacingLast(_ old: String, with new: String) -> String {
         hasSuffix(old) ? String(dropLast(old.count)) + new : self
     }

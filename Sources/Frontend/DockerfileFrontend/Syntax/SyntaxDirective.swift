@@ -1,11 +1,13 @@
 internal import FoundationEssentials
 internal import OCI
 
-/// The frontend that a file names; the rest of the file need not be a Dockerfile.
+/// The frontend that a file selects.
+///
+/// The rest of the file need not be a Dockerfile.
 struct SyntaxDirective {
     /// The image, and any arguments after it.
     let value: String
-    /// Counted from 1.
+    /// The 1-based line number.
     let line: Int
 
     private struct Document: Decodable { var syntax: String }

@@ -1,28 +1,28 @@
-/// Expands `$name` and `${name…}` in a word and takes quotes and escapes away, as Docker does where it expands.
+/// Expands `$name` and `${name…}` in a word and removes quotes and escapes, as Docker does.
 ///
-/// Source: Dockerfile reference, "Environment replacement"; where that is silent, BuildKit v0.33's `shell` package.
+/// Follows "Environment replacement" in the Dockerfile reference, and otherwise BuildKit v0.33's `shell` package.
 struct WordExpander {
-    /// How quotes, escapes and unknown names are treated.
+    /// The treatment of quotes, escapes and undefined variables.
     struct Options: Hashable, Sendable {
         var escape: Unicode.Scalar = "\\"
         /// Quotes stay in the result.
         var keepsQuotes = false
         /// Escape characters stay in the result.
         var keepsEscapes = false
-        /// Quotes have no meaning at all: the text of here-documents.
+        /// Quotes are ordinary characters, as in a heredoc.
         var ignoresQuotes = false
-        /// `$name` stays as written when there is no such name.
+        /// `$name` stays as written if the variable is undefined.
         var keepsUnknown = false
     }
 
-    /// What a word became.
+    /// The result of an expansion.
     struct Outcome: Hashable, Sendable {
         var text: String
-        /// The text split at blanks that were outside quotes.
+        /// The text split at unquoted white space.
         var words: [String]
-        /// Names that had no value, in order of appearance.
+        /// The undefined variables, in order of appearance.
         var unknown: [String]
-        /// Names that had one.
+        /// The defined variables that were used.
         var used: [String]
     }
 
@@ -30,7 +30,7 @@ struct WordExpander {
     let lookUp: (String) -> String?
     let scalars: [Unicode.Scalar]
     var position = 0
-    /// Work left for patterns, in steps.
+    /// The remaining budget for pattern matching.
     var steps = DockerfileLimits.patternStepsMax
     var unknown: [String] = []
     var used: [String] = []
@@ -47,7 +47,9 @@ struct WordExpander {
         keepsEscapes = options.keepsEscapes
     }
 
-    /// Expands `text`; errors name the text.
+    /// Expands `text`.
+    ///
+    /// Errors quote the text.
     static func expand(
         _ text: String, options: Options, lookUp: @escaping (String) -> String?
     ) throws(DockerfileError) -> Outcome {
@@ -66,7 +68,9 @@ struct WordExpander {
 
     func failure(_ message: String) -> DockerfileError { DockerfileError(.invalidInstruction, message) }
 
-    /// Empty words, such as `""`, are no words.
+    /// Ends the current word.
+    ///
+    /// Empty words, such as `""`, are dropped.
     private mutating func endWord() {
         if !word.isEmpty { words.append(String(word)) }
         word = String.UnicodeScalarView()
@@ -82,7 +86,7 @@ struct WordExpander {
         }
     }
 
-    /// Expands up to `stop`, which is taken too, or to the end.
+    /// Expands up to and including `stop`, or to the end of the text.
     mutating func run(
         until stop: Unicode.Scalar?, keepsEscapes: Bool
     ) throws(DockerfileError) -> String.UnicodeScalarView {
@@ -102,7 +106,7 @@ struct WordExpander {
                 position += 1
                 return result
             }
-            // Blanks in the value of a variable separate words, quoted ones do not.
+            // White space in a variable's value separates words, unless it is quoted.
             let (piece, splits) = try self.piece(scalar)
             if depth == 1 { appendToWord(piece, splits: splits) }
             result.append(contentsOf: piece)
@@ -135,7 +139,7 @@ struct WordExpander {
         }
     }
 
-    /// `<<` takes the blanks after it along: the end word of a here-document may stand apart.
+    /// Reads `<`, or `<<` with the spaces after it, which may precede a heredoc's delimiter.
     private mutating func heredocOperator() -> String.UnicodeScalarView {
         var piece = String.UnicodeScalarView("<".unicodeScalars)
         position += 1
@@ -202,7 +206,7 @@ struct WordExpander {
         throw failure("unexpected end of statement while looking for matching double-quote")
     }
 
-    /// At a `$`.
+    /// Expands the substitution that starts at a `$`.
     mutating func dollar() throws(DockerfileError) -> String.UnicodeScalarView {
         position += 1
         if current == "{" {
@@ -223,7 +227,7 @@ struct WordExpander {
         return value
     }
 
-    /// A name of letters, digits and `_`, a number, or one of the shell's special parameters; empty when there is none.
+    /// Reads an identifier, a number or one of the shell's special parameters; empty if there is none.
     private mutating func readName() -> String {
         guard let first = current else { return "" }
         if "@*#?-$!".unicodeScalars.contains(first) {
@@ -247,7 +251,7 @@ struct WordExpander {
         }
     }
 
-    /// After `${`.
+    /// Expands the rest of a substitution after `${`.
     private mutating func braced() throws(DockerfileError) -> String.UnicodeScalarView {
         guard let first = current else { throw failure("syntax error: missing '}'") }
         guard !"{}:".unicodeScalars.contains(first) else { throw failure("syntax error: bad substitution") }
@@ -266,7 +270,9 @@ struct WordExpander {
         }
     }
 
-    /// Expands up to `stop`; the end of the text is a fault that `missing` names.
+    /// Expands up to `stop`.
+    ///
+    /// At the end of the text, throws an error that names `missing`.
     private mutating func part(
         until stop: Unicode.Scalar, keepsEscapes: Bool, missing: String
     ) throws(DockerfileError) -> String {
@@ -295,7 +301,7 @@ struct WordExpander {
             let reason = value == nil ? "is not allowed to be unset" : "is not allowed to be empty"
             throw failure("\(name): \(word.isEmpty ? reason : word)")
         default:
-            // Doubled, the mark asks for the longest match.
+            // A doubled operator selects the longest match.
             let isLongest = word.unicodeScalars.first == modifier
             let pattern = try GlobMatcher(isLongest ? String(word.unicodeScalars.dropFirst()) : word)
             return try trimmed(value ?? "", pattern, isPrefix: modifier == "#", isLongest: isLongest).unicodeScalars
@@ -327,7 +333,9 @@ struct WordExpander {
         return value
     }
 
-    /// After `${name/`: the pattern up to `/`, its replacement up to `}`; both keep their backslashes.
+    /// Expands the rest of `${name/pattern/replacement}`.
+    ///
+    /// Both parts keep their backslashes.
     private mutating func replaced(_ name: String) throws(DockerfileError) -> String.UnicodeScalarView {
         let replacesAll = current == "/"
         if replacesAll { position += 1 }
@@ -349,7 +357,7 @@ struct WordExpander {
                 continue
             }
             result.append(contentsOf: text[copied..<start])
-            // Nothing matches directly after a match: `${a//*/x}` is one x.
+            // Skip an empty match directly after a match, so that `${a//*/x}` yields a single x.
             if end > copied || start == 0 {
                 result.append(contentsOf: replacement)
                 produced += replacement.count

@@ -4,9 +4,9 @@ internal import SwiftProtobuf
 
 /// Builds LLB graphs and marshals them as BuildKit's clients do.
 ///
-/// Vertices are numbered in the order in which they are added, so inputs precede users and two runs of the same calls
-/// give the same bytes. Encoding happens in `definition(of:)`; until then a source vertex may still be amended, which
-/// the build context needs: the paths that it must hold are known only when every instruction was seen.
+/// Vertices are numbered in insertion order, so inputs precede their users and the output is deterministic. Nothing is
+/// encoded before `definition(of:)`, so a source can still be updated. The build context needs that: its paths are
+/// known only after the last instruction.
 package struct DefinitionBuilder: Sendable {
     /// One output of a vertex of this builder.
     package struct Edge: Hashable, Sendable {
@@ -14,13 +14,15 @@ package struct DefinitionBuilder: Sendable {
         package let vertex: Int
         package let output: Int64
 
-        /// Another output of the same vertex, such as a second mount that a step writes to.
+        /// Returns another output of the same vertex, such as a second writable mount.
         package func output(_ number: Int64) -> Edge { Edge(vertex: vertex, output: number) }
     }
 
     private enum Body: Sendable {
         case op(Pb_Op.OneOf_Op, Platform?)
-        /// An op that came encoded: it keeps its bytes, and so its digest.
+        /// An op that arrived encoded.
+        ///
+        /// It keeps its bytes, and therefore its digest.
         case encoded([UInt8])
     }
 
@@ -36,15 +38,15 @@ package struct DefinitionBuilder: Sendable {
 
     package init() {}
 
-    /// Registers a source file; the number is what locations refer to.
+    /// Registers a source file and returns the index that locations refer to.
     package mutating func addSourceFile(_ info: Pb_SourceInfo) -> Int32 {
         infos.append(info)
         return Int32(infos.count - 1)
     }
 
-    /// Adds an op behind its inputs and gives its first output.
+    /// Adds an op and returns its first output.
     ///
-    /// `platform` must be nil where BuildKit leaves it out: file, merge, diff and most sources.
+    /// `platform` must be nil where BuildKit omits it: for file, merge, diff and most source ops.
     package mutating func add(
         _ op: Pb_Op.OneOf_Op, inputs: [Edge] = [], platform: Platform? = nil, metadata: Pb_OpMetadata = Pb_OpMetadata(),
         locations: [Pb_Location] = []
@@ -53,16 +55,18 @@ package struct DefinitionBuilder: Sendable {
         return Edge(vertex: vertices.count - 1, output: 0)
     }
 
-    /// Changes the attributes of a source vertex of this builder; other vertices are left as they are.
+    /// Changes the attributes of a source vertex.
+    ///
+    /// Has no effect on other vertices.
     package mutating func updateSource(_ edge: Edge, _ change: (inout [String: String]) -> Void) {
         guard case .op(.source(var source), let platform) = vertices[edge.vertex].body else { return }
         change(&source.attrs)
         vertices[edge.vertex].body = .op(.source(source), platform)
     }
 
-    /// Takes over a graph that someone else built, byte for byte.
+    /// Imports a marshalled definition without re-encoding it.
     ///
-    /// Nil is scratch.
+    /// Returns nil for scratch.
     package mutating func add(_ definition: Pb_Definition) throws(DefinitionBuilderError) -> Edge? {
         guard let last = definition.def.last else { return nil }
         var edges: [String: Int] = [:]
@@ -90,14 +94,14 @@ package struct DefinitionBuilder: Sendable {
         return Edge(vertex: vertex, output: input.index)
     }
 
-    /// Reads one element of the `def` of a definition.
+    /// Decodes one element of a definition's `def`.
     package static func decode(_ bytes: [UInt8]) throws(DefinitionBuilderError) -> Pb_Op {
         do { return try Pb_Op(serializedBytes: bytes) } catch { throw .undecodable("\(error)") }
     }
 
-    /// Marshals what `edge` needs, inputs first, with a terminal op at the end.
+    /// Marshals `edge` and its dependencies in topological order, followed by a terminal op.
     ///
-    /// Nil, scratch, is the empty definition.
+    /// A nil edge is scratch, which is the empty definition.
     package func definition(of edge: Edge?) throws(DefinitionBuilderError) -> Pb_Definition {
         var result = Pb_Definition()
         guard let edge else { return result }
@@ -110,12 +114,12 @@ package struct DefinitionBuilder: Sendable {
             let bytes = try encode(vertex, digests: digests)
             let digest = Digest.of(bytes).description
             digests[index] = digest
-            // Equal ops are one vertex; the first one's metadata and all locations stay.
+            // Equal ops become one vertex, with the first one's metadata and the locations of all.
             if result.metadata[digest] == nil {
                 result.def.append(Data(bytes))
                 result.metadata[digest] = described(vertex)
             }
-            // The latest place first, as BuildKit's clients have it.
+            // BuildKit's clients list the latest location first.
             source.locations[digest, default: Pb_Locations()].locations.insert(contentsOf: vertex.locations, at: 0)
         }
         let terminal = try encodeTerminal(edge, digests: digests)
@@ -127,7 +131,7 @@ package struct DefinitionBuilder: Sendable {
         return result
     }
 
-    /// The digest that the vertex of `edge` has in a definition.
+    /// Returns the digest that the vertex of `edge` has in a definition.
     package func digest(of edge: Edge) throws(DefinitionBuilderError) -> Digest {
         let needed = reachable(from: edge)
         var digests: [Int: String] = [:]
@@ -142,7 +146,7 @@ package struct DefinitionBuilder: Sendable {
     private func reachable(from edge: Edge) -> [Bool] {
         var needed = [Bool](repeating: false, count: vertices.count)
         needed[edge.vertex] = true
-        // Inputs have smaller numbers than their users: one walk backwards sees all.
+        // Inputs precede their users, so one backward pass finds all of them.
         for index in vertices.indices.reversed() where needed[index] {
             for input in vertices[index].inputs { needed[input.vertex] = true }
         }
@@ -170,7 +174,7 @@ package struct DefinitionBuilder: Sendable {
         }
     }
 
-    /// An op as BuildKit's clients marshal it, so that equal ops have equal digests whoever made them.
+    /// Marshals an op exactly as BuildKit's Go clients do, so that equal ops have equal digests.
     static func encode(_ op: Pb_Op) throws(DefinitionBuilderError) -> [UInt8] {
         // Go's deterministic encoder writes members of a oneof after all other fields.
         var (frame, core) = (op, Pb_Op())
@@ -209,7 +213,7 @@ package struct DefinitionBuilder: Sendable {
     }
 }
 
-/// Why a graph can't be taken over or marshalled.
+/// A failure to import or marshal a definition.
 package enum DefinitionBuilderError: Error, Hashable, CustomStringConvertible {
     case undecodable(String)
     case unencodable(String)

@@ -1,9 +1,11 @@
-/// Names of LLB features that an op's metadata says it needs; a server refuses the ones that it does not know.
+/// The LLB capabilities that an op's metadata declares.
+///
+/// A server rejects ops with capabilities that it lacks.
 package enum LLBCapability {
     package static let constraints = "constraints"
     package static let platform = "platform"
 
-    /// The capabilities that a server must have for `op`, sorted.
+    /// Returns the sorted capabilities that `op` requires.
     package static func needed(by op: Pb_Op.OneOf_Op, metadata: Pb_OpMetadata) -> [String] {
         var names: Set<String> = []
         switch op {

@@ -1,26 +1,26 @@
 package import OCI
 internal import SwiftProtobuf
 
-/// A definition after its checks: vertices in topological order and the edge that it is for.
+/// A validated definition: its vertices in topological order and its result edge.
 package struct DefinitionGraph: Sendable {
-    /// Most ops in one definition; bounds what a client makes a node hold.
+    /// The maximum number of ops, which bounds the memory that a client can make a node use.
     package static let verticesMax = 100_000
 
-    /// Inputs before their users, as received.
+    /// The vertices in the order received, with inputs before their users.
     package let vertices: [Vertex]
-    /// What the definition results in; nil for the empty definition, which is scratch.
+    /// The result; nil for the empty definition, which is scratch.
     package let target: Edge?
-    /// Where each vertex came from in the source files.
+    /// The source file locations of the vertices.
     package let source: Pb_Source
 
     private let positions: [Digest: Int]
 
-    /// The vertex whose op has this digest; nil when it belongs to another graph.
+    /// Returns the vertex with this digest, or nil if it is not in the graph.
     package func vertex(_ digest: Digest) -> Vertex? { positions[digest].map { vertices[$0] } }
 
-    /// Decodes and checks a definition.
+    /// Decodes and validates a definition.
     ///
-    /// Digests are taken over the received bytes.
+    /// Digests are computed over the received bytes.
     package init(_ definition: Pb_Definition) throws(DefinitionError) {
         source = definition.source
         guard !definition.def.isEmpty else {
@@ -82,7 +82,7 @@ package struct DefinitionGraph: Sendable {
             metadata: metadata[digest.description] ?? Pb_OpMetadata())
     }
 
-    /// The places in source files that `vertex` came from.
+    /// Returns the source file locations of `vertex`.
     package func locations(of vertex: Digest) -> [(info: Pb_SourceInfo, ranges: [Pb_Range])] {
         guard let found = source.locations[vertex.description] else { return [] }
         return found.locations.compactMap { location in
@@ -93,7 +93,7 @@ package struct DefinitionGraph: Sendable {
     }
 }
 
-/// Why a definition is refused.
+/// An invalid definition.
 package enum DefinitionError: Error, Hashable, CustomStringConvertible {
     case invalid(String)
 

@@ -1,6 +1,6 @@
 package import OCI
 
-/// One output of a vertex: what other vertices take as an input.
+/// One output of a vertex, which other vertices use as an input.
 package struct Edge: Hashable, Sendable {
     /// Digest of the vertex's marshalled op.
     package var vertex: Digest

@@ -1,10 +1,12 @@
-/// The checks of one op, so that everything behind may rely on its indexes: at load, and where a peer sends one.
+/// Validates an op from a client or a peer, so that later code can rely on its indexes.
 package enum OperationValidator {
     static func check(_ vertex: Vertex) throws(DefinitionError) {
         try check(vertex.operation, inputs: vertex.inputs.count, name: "\(vertex.digest)")
     }
 
-    /// Refuses an op that is incomplete or points beyond its `inputs`; `name` is what the error calls it.
+    /// Throws if an op is incomplete or refers to more than `inputs` inputs.
+    ///
+    /// `name` identifies the op in the error.
     package static func check(_ operation: Pb_Op, inputs: Int, name: String) throws(DefinitionError) {
         let count = Int64(inputs)
         switch operation.op {

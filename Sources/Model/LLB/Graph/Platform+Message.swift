@@ -1,7 +1,7 @@
 package import OCI
 
 extension Platform {
-    /// The platform that an op or a request names.
+    /// Converts the platform of an op or request.
     package init(_ message: Pb_Platform) {
         self.init(
             os: message.os, architecture: message.architecture,

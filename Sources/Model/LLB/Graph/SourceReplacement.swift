@@ -3,10 +3,10 @@ package import OCI
 internal import SwiftProtobuf
 
 extension Pb_Definition {
-    /// The same definition with other sources in place of some.
+    /// Returns the definition with some source ops replaced.
     ///
-    /// `sources` are keyed by the digests of the ops that they replace. Whatever reads them has a new digest too, under
-    /// which its metadata and its places in source files are kept.
+    /// `sources` is keyed by the digests of the ops to replace. Dependent ops get new digests too, and keep their
+    /// metadata and source locations.
     package func replacing(_ sources: [Digest: Pb_SourceOp]) throws(DefinitionBuilderError) -> Pb_Definition {
         guard !sources.isEmpty else { return self }
         var result = self
@@ -30,7 +30,7 @@ extension Pb_Definition {
             renamed[digest.description] = Digest.of(changed).description
         }
         for (old, new) in renamed.sorted(by: { $0.key < $1.key }) where old != new {
-            // Two sources may have become one: it keeps what is known of the first.
+            // If two sources became equal, keep the metadata of the first.
             if let known = result.metadata.removeValue(forKey: old), result.metadata[new] == nil {
                 result.metadata[new] = known
             }

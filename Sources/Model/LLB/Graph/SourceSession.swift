@@ -1,10 +1,12 @@
-/// The client session that a source names: what it reads is asked for there, whichever build needs it.
+/// The client session that a source op names.
+///
+/// The source is read from that session, whichever build needs it.
 package struct SourceSession: Hashable, Sendable {
     package var id: String
-    /// Set in `PREFIX:ID`: the client knows the directory as `PREFIX-NAME`.
+    /// The prefix of `PREFIX:ID`; the client then knows the directory as `PREFIX-NAME`.
     package var prefix: String
 
-    /// Nil when the source names none; then it belongs to the session of the build that asks for it.
+    /// Returns nil if the source names no session, in which case the requesting build's session is used.
     package init?(of source: Pb_SourceOp) {
         let attribute: String
         if source.identifier.hasPrefix("local://") {
@@ -21,6 +23,6 @@ package struct SourceSession: Hashable, Sendable {
         prefix = hasPrefix ? parts[0] : ""
     }
 
-    /// The name under which the client offers a directory.
+    /// Returns the name under which the client serves a directory.
     package func name(of directory: String) -> String { prefix.isEmpty ? directory : prefix + "-" + directory }
 }

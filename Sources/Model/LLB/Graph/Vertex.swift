@@ -1,6 +1,6 @@
 package import OCI
 
-/// One op of a definition, with the exact bytes that its digest is taken over.
+/// One op of a definition, with the exact bytes that its digest covers.
 package struct Vertex: Sendable {
     package let digest: Digest
     /// The marshalled op as received: re-encoding would change its digest.
@@ -17,12 +17,12 @@ package struct Vertex: Sendable {
         self.metadata = metadata
     }
 
-    /// What clients show: the custom name, else a name derived from the op.
+    /// The name that clients display: the custom name, or else one derived from the op.
     package var name: String {
         metadata.description_p["llb.customname"] ?? Self.derivedName(of: operation)
     }
 
-    /// The name of an op that nobody named (fact: BuildKit's clients expect these forms).
+    /// Returns the name of an op without a custom name, in the forms that BuildKit's clients expect.
     package static func derivedName(of operation: Pb_Op) -> String {
         switch operation.op {
         case .source(let source): source.identifier
