@@ -1,10 +1,10 @@
 internal import OCI
 
-/// What a chunk is made of: the pieces that content cuts it into, each known by a short hash.
+/// The content-defined pieces of a chunk, each identified by a short hash.
 ///
-/// A puller that has an old version of a file asks for the outlines of the chunks that changed, and then for the pieces
-/// that the old version has not. Outlines belong to no format on disk: the chunk that comes of them is checked by its
-/// own digest, and one that is wrong is pulled whole, so that the hash need not resist an attack.
+/// A puller with an old version of a file requests the outlines of the changed chunks, and then only the pieces that it
+/// lacks. Outlines are never stored. The hash need not be collision-resistant: the assembled chunk is verified by its
+/// digest, and is pulled whole if that fails.
 package enum ChunkOutline {
     /// One piece of a chunk.
     package struct Piece: Sendable, Hashable {
@@ -20,19 +20,18 @@ package enum ChunkOutline {
 
     /// Smaller chunks are pulled whole.
     package static let chunkBytesMin = 4 << 10
-    /// Pieces of 1 KiB cost 1 % of the chunk in its outline, and what changed in one stretch takes about one more of them
-    /// on either side.
+    /// Pieces average 1 KiB, so an outline costs 1% of the chunk and a change costs about one extra piece on each side.
     package static let pieceBytesMin = 512
     private static let pieceBytesAverage = 1 << 10
     package static let pieceBytesMax = 4 << 10
-    /// Pieces of one request: a pack of the smallest, and the last one of each chunk.
+    /// The maximum number of pieces per request: a pack of the smallest pieces, plus the last piece of each chunk.
     package static let piecesMax =
         TransferMessage.packBytesMax / pieceBytesMin + TransferMessage.packBytesMax / chunkBytesMin
 
     private static let sizes = FastCDC.Sizes(
         minimum: pieceBytesMin, average: pieceBytesAverage, maximum: pieceBytesMax)
 
-    /// The lengths of a chunk's pieces.
+    /// Returns the lengths of a chunk's pieces.
     package static func lengths(of chunk: UnsafeRawBufferPointer) -> [Int] {
         var lengths: [Int] = []
         lengths.reserveCapacity(chunk.count / pieceBytesAverage + 1)
@@ -45,7 +44,7 @@ package enum ChunkOutline {
         return lengths
     }
 
-    /// A chunk's pieces.
+    /// Splits a chunk into pieces and hashes them.
     package static func pieces(of chunk: UnsafeRawBufferPointer) -> [Piece] {
         var start = 0
         return lengths(of: chunk).map { length in
@@ -56,9 +55,9 @@ package enum ChunkOutline {
     }
 }
 
-/// Pieces of old versions that a puller has, by what they are known by.
+/// The pieces of old file versions that a puller has locally, indexed by length and hash.
 package struct KnownPieces: Sendable {
-    /// Where a piece stands in the bytes that were given.
+    /// The offset of each piece in `bytes`.
     private var offsets: [ChunkOutline.Piece: Int] = [:]
     private var bytes: [UInt8] = []
 
@@ -83,18 +82,18 @@ package struct KnownPieces: Sendable {
     }
 }
 
-/// Chunks of one request, put together of old pieces and new ones.
+/// Assembles the chunks of one request from known and downloaded pieces.
 package struct ChunkMerge: Sendable {
     private let chunkLengths: [Int]
     private let pieces: [ChunkOutline.Piece]
     private let known: KnownPieces
-    /// Which pieces have to come, as positions among all pieces of the request.
+    /// The pieces to download, as indices into all pieces of the request.
     package let wanted: [Range<Int>]
     package let wantedBytes: Int
 
-    /// Takes a holder's answer for chunks of these lengths.
+    /// Plans the merge from a holder's outline of chunks with these lengths.
     ///
-    /// - Throws: `TransferError` when the pieces are not as long as the chunks.
+    /// - Throws: `TransferError` if the pieces do not add up to the chunks.
     package init(
         _ pieces: [ChunkOutline.Piece], chunkLengths: [Int], known: KnownPieces
     ) throws(TransferError) {
@@ -127,7 +126,9 @@ package struct ChunkMerge: Sendable {
         wantedBytes = bytes
     }
 
-    /// The chunks, in order, from the bytes of the wanted pieces; nobody has checked them.
+    /// Assembles the chunks in order from the bytes of the wanted pieces.
+    ///
+    /// The caller must verify them.
     package func chunks(with new: some Collection<UInt8>) -> [[UInt8]] {
         var rest = new[...]
         var next = pieces.startIndex

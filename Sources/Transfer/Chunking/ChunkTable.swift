@@ -1,13 +1,12 @@
 package import OCI
 
-/// The distinct chunks of a layer in the order in which its files first have them, and where they belong.
+/// The distinct chunks of a layer in order of first occurrence, with their locations.
 ///
-/// A chunk's position in this order, its ordinal, is how puller and holder name it: both derive the table from the
-/// manifest.
+/// Puller and holder both derive the table from the manifest, and identify a chunk by its index in it, the ordinal.
 package struct ChunkTable: Sendable {
-    /// Where bytes of a chunk stand in the layer.
+    /// The location of a chunk in the layer.
     package struct Location: Sendable, Hashable {
-        /// Index in the manifest.
+        /// The index of the file in the manifest.
         package let entry: Int
         package let offset: Int64
 
@@ -17,9 +16,10 @@ package struct ChunkTable: Sendable {
         }
     }
 
-    /// What makes two chunks one.
+    /// The identity of a chunk.
     ///
-    /// A hostile manifest may give one digest several lengths: these are as many chunks, of which one can come at most.
+    /// A malicious manifest can give one digest several lengths. These count as different chunks, of which at most one
+    /// can be verified.
     struct Key: Hashable {
         let digest: Digest
         let length: Int
@@ -28,16 +28,16 @@ package struct ChunkTable: Sendable {
     package struct Chunk: Sendable {
         package let digest: Digest
         package let length: Int
-        /// The first of its places.
+        /// The first location.
         package let location: Location
 
         var key: Key { Key(digest: digest, length: length) }
     }
 
     package let chunks: [Chunk]
-    /// Bytes of all distinct chunks.
+    /// The total size of the distinct chunks.
     package let bytes: Int64
-    /// Places beyond the first, by ordinal.
+    /// The locations after the first, by ordinal.
     private let more: [Int: [Location]]
 
     package init(_ manifest: LayerManifest) {
@@ -64,6 +64,6 @@ package struct ChunkTable: Sendable {
         self.bytes = bytes
     }
 
-    /// All places of a chunk, first one first.
+    /// Returns all locations of a chunk in order.
     package func locations(of ordinal: Int) -> [Location] { [chunks[ordinal].location] + (more[ordinal] ?? []) }
 }

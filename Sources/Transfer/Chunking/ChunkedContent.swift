@@ -1,15 +1,17 @@
 package import OCI
 
-/// A file's bytes as chunks and holes: equal for equal bytes, wherever and however they are stored.
+/// A file's content as chunks and holes.
 ///
-/// Holes come from the bytes, not from the disk: each 64 KiB block, counted from the file's start, that is all zeros
-/// is one. What lies between two holes is cut by `FastCDC`. A file of at most 64 KiB is one chunk.
+/// Equal content has an equal representation, however it is stored.
+///
+/// Holes are derived from the content and not from the disk: every aligned 64 KiB block of zeros is a hole. `FastCDC`
+/// splits the data between holes. A file of at most 64 KiB is one chunk.
 package struct ChunkedContent: Sendable, Hashable {
-    /// The next bytes of a file.
+    /// A chunk or a hole.
     package struct Piece: Sendable, Hashable {
         /// Nil for a hole.
         package let digest: Digest?
-        /// One byte at least.
+        /// The length in bytes, at least 1.
         package let length: Int64
 
         package init(digest: Digest?, length: Int64) {
@@ -18,21 +20,21 @@ package struct ChunkedContent: Sendable, Hashable {
         }
     }
 
-    /// Files up to this are one chunk, and holes are multiples of it.
+    /// Files up to this size are one chunk, and holes are multiples of it.
     package static let blockBytes = 64 << 10
 
-    /// Of a file that is one chunk the SHA-256 of its bytes, else that of the list of its pieces.
+    /// The SHA-256 of the content if the file is one chunk, and otherwise that of its list of pieces.
     package let digest: Digest
     /// Empty for a file of at most `blockBytes`.
     package let pieces: [Piece]
 
-    /// The content of a file of at most `blockBytes`, whose digest this is.
+    /// Creates the content of a file of at most `blockBytes` from its digest.
     package init(whole digest: Digest) {
         self.digest = digest
         pieces = []
     }
 
-    /// The content of a longer file.
+    /// Creates the content of a larger file.
     package init(pieces: [Piece]) {
         self.pieces = pieces
         if pieces.count == 1, let only = pieces[0].digest {
@@ -65,7 +67,7 @@ package struct ChunkedContent: Sendable, Hashable {
         }
     }
 
-    /// Why this cannot be the content of a file of `size` bytes; nil when it can.
+    /// Returns the reason why this is not valid content for a file of `size` bytes, or nil if it is valid.
     func validationError(size: Int64) -> String? {
         let block = Int64(Self.blockBytes)
         guard size > block else {
@@ -113,7 +115,7 @@ package struct ChunkedContent: Sendable, Hashable {
     static func decode(size: Int64, _ reader: inout CanonicalReader) throws(ManifestError) -> ChunkedContent {
         if size == 0 { return .empty }
         guard size > Int64(blockBytes) else { return ChunkedContent(whole: try reader.digest()) }
-        // A piece takes four bytes at least: a hole is 64 KiB or more, unless it is the last.
+        // A piece takes at least four bytes, because every hole but the last is at least 64 KiB.
         let count = Int(try reader.number(atMost: UInt64(reader.remaining)))
         var pieces: [Piece] = []
         pieces.reserveCapacity(min(count, reader.remaining / 4 + 1))

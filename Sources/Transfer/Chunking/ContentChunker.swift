@@ -1,10 +1,12 @@
 package import OCI
 
-/// Cuts a file's bytes, which come from front to back, into the pieces of `ChunkedContent`.
+/// Splits a stream of file content into the pieces of `ChunkedContent`.
 ///
-/// Takes 4 MiB of memory for a file of more than 64 KiB.
+/// Uses a buffer of up to 4 MiB.
 package struct ContentChunker: ~Copyable {
-    /// Hashes ranges of a buffer; a shell may do so on several threads.
+    /// Hashes ranges of a buffer.
+    ///
+    /// The caller may use several threads for this.
     package typealias HashRanges = (UnsafeRawBufferPointer, [Range<Int>]) -> [Digest]
 
     private static let bufferBytes = 4 << 20
@@ -13,13 +15,15 @@ package struct ContentChunker: ~Copyable {
     private let size: Int64
     private let hashRanges: HashRanges
     private let buffer: UnsafeMutableRawBufferPointer
-    /// Bytes in the buffer; `settled` of them are whole blocks of one stretch of data, from the front.
+    /// The number of bytes in the buffer.
+    ///
+    /// The first `settled` of them are checked blocks without holes.
     private var filled = 0
     private var settled = 0
     private var position: Int64 = 0
     private var pieces: [ChunkedContent.Piece] = []
 
-    /// Takes `size` bytes in all.
+    /// Creates a chunker for a file of `size` bytes.
     package init(size: Int64, hashRanges: @escaping HashRanges = ContentChunker.hash) {
         self.size = size
         self.hashRanges = hashRanges
@@ -29,12 +33,14 @@ package struct ContentChunker: ~Copyable {
 
     deinit { buffer.deallocate() }
 
-    /// Hashes one range after the other.
+    /// Hashes the ranges sequentially.
     package static func hash(_ bytes: UnsafeRawBufferPointer, _ ranges: [Range<Int>]) -> [Digest] {
         ranges.map { Digest.of(UnsafeRawBufferPointer(rebasing: bytes[$0])) }
     }
 
-    /// Takes the next bytes; there are no more than `size` in all.
+    /// Adds the next bytes.
+    ///
+    /// The total must not exceed `size`.
     package mutating func update(_ bytes: UnsafeRawBufferPointer) {
         var rest = bytes[...]
         while !rest.isEmpty {
@@ -46,7 +52,7 @@ package struct ContentChunker: ~Copyable {
         }
     }
 
-    /// Takes `count` zeros, which nobody has to read.
+    /// Adds `count` zeros without reading them.
     package mutating func update(zeros count: Int64) {
         var rest = count
         while rest > 0 {
@@ -67,7 +73,7 @@ package struct ContentChunker: ~Copyable {
         }
     }
 
-    /// Where the next bytes can be written by whoever reads them from a file; `advance` says how many came.
+    /// The buffer into which a caller can read the next bytes directly, before it calls `advance`.
     package var freeSpace: UnsafeMutableRawBufferPointer { UnsafeMutableRawBufferPointer(rebasing: buffer[filled...]) }
 
     package mutating func advance(by count: Int) {
@@ -78,7 +84,9 @@ package struct ContentChunker: ~Copyable {
         if filled == buffer.count { cut(isEnd: false) }
     }
 
-    /// The content; exactly `size` bytes have come.
+    /// Returns the content.
+    ///
+    /// Exactly `size` bytes must have been added.
     package consuming func finish() -> ChunkedContent {
         precondition(position == size, "\(position) bytes of a file of \(size) were given")
         if size == 0 { return .empty }
@@ -89,7 +97,7 @@ package struct ContentChunker: ~Copyable {
         return ChunkedContent(pieces: pieces)
     }
 
-    /// Looks for blocks of zeros in what has come since the last time.
+    /// Scans the newly added bytes for blocks of zeros.
     private mutating func settle() {
         while settled < filled {
             let count = min(filled - settled, Self.block)
@@ -104,7 +112,7 @@ package struct ContentChunker: ~Copyable {
             filled = settled
             cut(isEnd: true)
             addHole(Int64(count))
-            // What follows the hole moves to the front.
+            // Move the data after the hole to the front.
             if rest > 0, let base = buffer.baseAddress {
                 base.copyMemory(from: base + start + count, byteCount: rest)
             }
@@ -118,7 +126,7 @@ package struct ContentChunker: ~Copyable {
         cut(isEnd: true)
     }
 
-    /// Cuts what is settled; all of it when data end here, else what cannot depend on the bytes to come.
+    /// Chunks the settled bytes: all of them if `isEnd`, otherwise only as far as later bytes cannot change the cuts.
     private mutating func cut(isEnd: Bool) {
         var ranges: [Range<Int>] = []
         var start = 0

@@ -1,21 +1,21 @@
 internal import ClusterModel
 
-/// Content-defined chunking with a gear hash and normalised chunk sizes (Xia et al., "FastCDC", USENIX ATC 2016).
+/// Content-defined chunking with a gear hash and normalized chunk sizes (Xia et al., "FastCDC", USENIX ATC 2016).
 ///
-/// What follows an insertion is cut as before it, so that a changed file shares its other chunks with the old one. The
-/// hash is `h' = 2h + gear[byte]`, so that its upper bits depend on the last 64 bytes; a chunk ends behind a byte where
-/// the uppermost `bits` of them are zero, with two more bits before the average size and two fewer behind it (§3.4,
-/// "NC level 2"). These numbers are part of the layer format: other ones would give other layer ids.
+/// Cut points survive insertions, so a changed file shares its other chunks with the old version. The hash is `h' = 2h
+/// + gear[byte]`, whose upper bits depend on the last 64 bytes. A chunk ends after a byte where the top `bits` bits are
+/// zero, with two more bits before the average size and two fewer after it (§3.4, "NC level 2"). These parameters are
+/// part of the layer format: changing them changes layer IDs.
 package enum FastCDC {
-    /// Cut points nearer than this are skipped, unhashed.
+    /// Bytes before this offset are skipped without hashing.
     package static let chunkBytesMin = 16 << 10
-    /// A trade between two costs, for which other sizes were not measured.
+    /// A trade-off; other sizes were not measured.
     ///
-    /// Smaller chunks cost more digests and index, larger ones send more of a layer in which scattered bytes changed.
+    /// Smaller chunks need more digests and a larger index. Larger chunks transfer more data after scattered changes.
     package static let chunkBytesAverage = 64 << 10
     package static let chunkBytesMax = 256 << 10
 
-    /// Where one cuts: how long chunks are.
+    /// The chunk size parameters.
     struct Sizes: Sendable {
         let minimum: Int
         let average: Int
@@ -37,18 +37,18 @@ package enum FastCDC {
     private static let chunkSizes = Sizes(
         minimum: chunkBytesMin, average: chunkBytesAverage, maximum: chunkBytesMax)
 
-    /// `gear[i]` is number i of SplitMix64 from the seed 0x5065_6572_4275_696C, "PeerBuil".
+    /// `gear[i]` is output i of SplitMix64 with the seed 0x5065_6572_4275_696C, "PeerBuil".
     static let gear: [UInt64] = {
         var random = SplitMix64(seed: 0x5065_6572_4275_696C)
         return (0..<256).map { _ in random.next() }
     }()
 
-    /// The length of the first chunk of `bytes`, which are not empty.
+    /// Returns the length of the first chunk of `bytes`, which must not be empty.
     ///
-    /// With `chunkBytesMax` bytes or more the answer does not depend on what follows.
+    /// With at least `chunkBytesMax` bytes, the result does not depend on later data.
     package static func firstChunk(of bytes: UnsafeRawBufferPointer) -> Int { first(of: bytes, chunkSizes) }
 
-    /// The same for chunks of other sizes.
+    /// Returns the length of the first chunk for other size parameters.
     static func first(of bytes: UnsafeRawBufferPointer, _ sizes: Sizes) -> Int {
         let end = min(bytes.count, sizes.maximum)
         guard end > sizes.minimum, let base = bytes.baseAddress else { return end }

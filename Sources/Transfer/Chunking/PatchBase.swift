@@ -1,13 +1,15 @@
 package import OCI
 
-/// Bytes of an older layer that holder and puller both read, one stretch behind the other, as zstd's prefix of a pack.
+/// Extents of an older layer that both holder and puller have, concatenated as the zstd prefix of a pack.
 package struct PatchBase: Sendable, Hashable {
-    /// Bytes of all stretches together; with a pack they fit into a window of 32 MiB.
+    /// The maximum total size of the extents.
+    ///
+    /// Together with a pack they fit into a 32 MiB window.
     package static let bytesMax = 4 * TransferMessage.packBytesMax
-    /// Stretches of one request, and chunks that it may want: the request fits into one message.
+    /// The maximum number of extents, and of wanted chunks, so that a request fits into one message.
     package static let extentsMax = 4_096
 
-    /// Bytes of one file.
+    /// A byte range of one file.
     package struct Extent: Sendable, Hashable {
         package var location: ChunkTable.Location
         package var length: Int
@@ -20,12 +22,12 @@ package struct PatchBase: Sendable, Hashable {
 
     package let layer: Digest
     package private(set) var extents: [Extent] = []
-    /// Of all stretches together.
+    /// The total size of the extents.
     package private(set) var bytes = 0
 
     package init(layer: Digest) { self.layer = layer }
 
-    /// Adds a stretch behind the others; it becomes one with the last one where it goes on in the same file.
+    /// Appends an extent, merging it with the last one if they are adjacent in the same file.
     package mutating func append(_ extent: Extent) {
         bytes += extent.length
         if let last = extents.last, last.location.entry == extent.location.entry,
@@ -37,7 +39,7 @@ package struct PatchBase: Sendable, Hashable {
         }
     }
 
-    /// Whether each stretch lies in a file of `manifest`, which is that of `layer`.
+    /// Returns whether every extent lies within a file of `manifest`, which must be the manifest of `layer`.
     package func fits(_ manifest: LayerManifest) -> Bool {
         extents.allSatisfy { extent in
             guard extent.location.entry < manifest.entries.count,

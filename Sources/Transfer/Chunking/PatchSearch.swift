@@ -1,35 +1,42 @@
-/// Finds the bytes of a pack that its base or the pack itself has had before; zstd only codes the matches.
+/// Finds the matches of a pack in its base and in itself, so that zstd only has to encode them.
 ///
-/// zstd's own search, in a table large enough for a base, waits for memory at every byte and takes twice as long.
-/// A rebuilt program mostly goes on at the distance of its last long match in the base, so that distance is tried before any
-/// table. A table's entry has spare bits of the hash beside the place, so that few wrong candidates are read.
+/// With a table large enough for a base, zstd's own search misses the CPU cache at every byte and takes twice as long.
+/// A rebuilt program mostly continues at the distance of its last long match in the base, so that distance is tried
+/// before any table. Table entries store extra hash bits next to the position, which avoids reading most false
+/// candidates.
 package struct PatchSearch: ~Copyable {
-    /// Bytes that are new, and behind them bytes that repeat earlier ones.
+    /// A run of literal bytes followed by a repetition of earlier bytes.
     package struct Match: Sendable, Hashable {
         package var literals: Int
         /// At least `lengthMin`; 0 marks the end of a block.
         package var length: Int
-        /// How far back the earlier bytes begin, which may overlap the match; 0 at the end of a block.
+        /// The distance back to the repeated bytes, which may overlap the match; 0 at the end of a block.
         package var distance: Int
     }
 
-    /// No match leads out of a block of the pack: zstd's largest block (RFC 8878 §3.1.1.2.4).
+    /// zstd's largest block size (RFC 8878 §3.1.1.2.4).
+    ///
+    /// No match crosses a block boundary.
     package static let blockBytes = 128 << 10
-    /// Bytes of the shortest match.
+    /// The length of the shortest match.
     package static let lengthMin = 4
 
-    /// Bits of a place in base and pack together.
+    /// The number of bits in a position within base and pack.
     private static let positionBits: UInt32 = 25
-    /// The base is noted at every so many bytes; half of that gives 1 % shorter patches in a tenth more time.
+    /// The base is indexed at this stride.
+    ///
+    /// Half the stride gives 1% smaller patches and takes 10% longer.
     private static let baseStride = 16
-    /// A match in the base of this length shows how far the pack's bytes have moved.
+    /// A match of this length in the base sets the expected distance of the following data.
     private static let shiftBytesMin = 16
-    /// No match begins in the last bytes of a block, so that words can be read ahead of a place.
+    /// No match starts in the last bytes of a block, so that whole words can be read ahead.
     private static let marginBytes = 16
 
-    /// Places of the base and of earlier matches, by their first eight bytes.
+    /// Positions in the base and of earlier matches, by their first eight bytes.
     private let far = Table(bits: 19)
-    /// Recent places of the pack, by their first six bytes; it fits into the processor's cache.
+    /// Recent positions in the pack, by their first six bytes.
+    ///
+    /// This table fits into the CPU cache.
     private let near = Table(bits: 15)
     /// Distances of the last match, and of the last long one in the base.
     private var (last, shift) = (0, 0)
@@ -41,12 +48,14 @@ package struct PatchSearch: ~Copyable {
         near.entries.deallocate()
     }
 
-    /// The most matches that a pack of `count` bytes has, with the ends of its blocks.
+    /// Returns the maximum number of matches in a pack of `count` bytes, including end-of-block markers.
     package static func matchesMax(in count: Int) -> Int { count / lengthMin + count / blockBytes + 1 }
 
-    /// Tells `found` the matches of a pack in their order; `bytes` are `baseBytes` bytes of the base and then the pack.
+    /// Calls `found` with each match in order.
     ///
-    /// The base must not be empty, and both together must be shorter than 32 MiB.
+    /// `bytes` holds `baseBytes` bytes of the base followed by the pack.
+    ///
+    /// The base must not be empty, and the total must be less than 32 MiB.
     package mutating func run(_ bytes: UnsafeRawBufferPointer, baseBytes: Int, found: (Match) -> Void) {
         precondition(
             baseBytes > 0 && baseBytes <= bytes.count && bytes.count < 1 << Self.positionBits,
@@ -69,7 +78,7 @@ package struct PatchSearch: ~Copyable {
         var (done, position) = (block.lowerBound, block.lowerBound)
         while position < block.upperBound - Self.marginBytes {
             guard let (hit, distance) = candidate(at: position, of: bytes) else {
-                // Longer steps through bytes that repeat nothing.
+                // Skip faster through data without matches.
                 position += 1 + (position - done) >> 6
                 continue
             }
@@ -91,7 +100,8 @@ package struct PatchSearch: ~Copyable {
         found(Match(literals: block.upperBound - done, length: 0, distance: 0))
     }
 
-    /// Where at least `lengthMin` bytes repeat, at `place` or one byte on; the distances that are cheapest to code come first.
+    /// Finds a match of at least `lengthMin` bytes at `position` or one byte later, trying the cheapest distances
+    /// first.
     @inline(__always)
     private func candidate(at position: Int, of bytes: UnsafeRawPointer) -> (position: Int, distance: Int)? {
         let here = bytes + position
@@ -126,7 +136,9 @@ package struct PatchSearch: ~Copyable {
     private static func farHash(_ bytes: UnsafeRawPointer) -> UInt32 { hash(word(bytes)) }
     private static func nearHash(_ bytes: UnsafeRawPointer) -> UInt32 { hash(word(bytes) << 16) }
 
-    /// The last place of each hash: the hash's high bits choose the entry, and its low bits stand above the place.
+    /// The last position of each hash.
+    ///
+    /// The high bits of the hash select the entry; its low bits are stored above the position.
     private struct Table {
         let entries: UnsafeMutablePointer<UInt32>
         private let bits: UInt32
@@ -142,7 +154,7 @@ package struct PatchSearch: ~Copyable {
             entries[Int(hash &>> (32 &- bits))] = hash << positionBits | UInt32(truncatingIfNeeded: position)
         }
 
-        /// Beyond every place if the entry is of a hash with other low bits.
+        /// Returns an out-of-range position if the entry belongs to a hash with different low bits.
         func position(_ hash: UInt32) -> Int { Int(entries[Int(hash &>> (32 &- bits))] ^ (hash << positionBits)) }
     }
 }

@@ -1,14 +1,18 @@
-/// The files of an older layer by their paths without versions: `lib/modules/6.1.0-57-amd64/…`, `libavcodec-57aca189.so.62`.
+/// Finds the files of an older layer whose paths differ only in a version number or hash.
+///
+/// Examples are `lib/modules/6.1.0-57-amd64/…` and `libavcodec-57aca189.so.62`.
 package struct RenamedFiles: Sendable {
-    /// Files of one plain path that are compared with a new one; more are numbered data, not versions.
+    /// The maximum number of candidates per unversioned path.
+    ///
+    /// More than that are numbered data files, not versions.
     private static let candidatesMax = 64
-    /// A word of at least so many hexadecimal digits is a hash.
+    /// A word of at least this many hex digits is treated as a hash.
     private static let hashDigitsMin = 7
 
     private let old: LayerManifest
     private var entries: [[UInt8]: [Int]] = [:]
 
-    /// Takes in the files of `old` whose paths have a digit and are not in `new`.
+    /// Indexes the files of `old` whose paths contain a digit and do not exist in `new`.
     package init(of old: LayerManifest, in new: LayerManifest) {
         self.old = old
         for (index, entry) in old.entries.enumerated() {
@@ -20,7 +24,7 @@ package struct RenamedFiles: Sendable {
         }
     }
 
-    /// The index of the old file that `new` most likely was: one of the same name first, then the nearest in size.
+    /// Returns the index of the likely old version of `new`, preferring the same file name and then the closest size.
     package func predecessor(of new: LayerEntry) -> Int? {
         guard !entries.isEmpty, case .file(let size, _) = new.kind else { return nil }
         let name = Self.name(of: new.path)
@@ -31,7 +35,7 @@ package struct RenamedFiles: Sendable {
         return entries[Self.withoutVersions(new.path)]?.min { distance($0) < distance($1) }
     }
 
-    /// The letters and slashes of a path, without those of hashes.
+    /// Returns the letters and slashes of a path, without hashes.
     static func withoutVersions(_ path: [UInt8]) -> [UInt8] {
         var plain: [UInt8] = []
         var start = 0
@@ -51,6 +55,6 @@ package struct RenamedFiles: Sendable {
 
     private static func isDigit(_ byte: UInt8) -> Bool { (0x30...0x39).contains(byte) }
 
-    /// Bytes beyond ASCII count as letters.
+    /// Non-ASCII bytes count as letters.
     private static func isLetter(_ byte: UInt8) -> Bool { (0x61...0x7a).contains(byte | 0x20) || byte >= 0x80 }
 }

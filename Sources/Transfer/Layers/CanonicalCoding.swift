@@ -1,6 +1,6 @@
 internal import OCI
 
-/// Appends numbers and byte strings in the one form that `CanonicalReader` accepts.
+/// Writes numbers and byte strings in the only encoding that `CanonicalReader` accepts.
 struct CanonicalWriter {
     private(set) var bytes: [UInt8] = []
 

@@ -1,9 +1,9 @@
-/// Says one by one what a layer's opaque directories delete.
+/// Replaces a layer's opaque directories with individual whiteouts.
 ///
-/// An opaque mark hides whatever is below, also what the layer never saw, once the layer is put on another tree (merge
-/// and diff in LLB, rebased images). BuildKit's own layers have no such marks either.
+/// When a layer is applied to a different base (LLB merge and diff, rebased images), an opaque directory also hides
+/// files that the layer never deleted. BuildKit's own layers have no opaque directories either.
 package enum ExplicitWhiteouts {
-    /// The entries with plain directories only, then a whiteout for each name of `lower` that an opaque one hid.
+    /// Returns the entries without opaque marks, followed by a whiteout for each entry of `lower` that a mark hid.
     package static func of(_ entries: [LayerEntry], over lower: MergedTree) -> [LayerEntry] {
         guard entries.contains(where: { $0.kind == .directory(isOpaque: true) }) else { return entries }
         var result = entries
@@ -16,7 +16,7 @@ package enum ExplicitWhiteouts {
         }
         var seen: Set<[UInt8]> = []
         while let (path, below) = pending.popLast() {
-            // One opaque directory may be in another.
+            // Opaque directories can be nested.
             guard seen.insert(path).inserted else { continue }
             for child in below.children {
                 let childPath = path.isEmpty ? child.name : path + [UInt8(ascii: "/")] + child.name
@@ -24,7 +24,7 @@ package enum ExplicitWhiteouts {
                     result.append(.whiteout(childPath))
                     continue
                 }
-                // Made anew too: what was in it is gone with its parent.
+                // A recreated subdirectory also lost its old contents.
                 if entries[index].isDirectory, child.node.isDirectory { pending.append((childPath, child.node)) }
             }
         }
@@ -33,7 +33,7 @@ package enum ExplicitWhiteouts {
 }
 
 extension MergedTree {
-    /// What is at a path of raw components; no link is followed.
+    /// Returns the node at a raw path, without following symbolic links.
     package func node(at path: [UInt8]) -> Node? {
         var node = root
         for name in path.split(separator: UInt8(ascii: "/")) {

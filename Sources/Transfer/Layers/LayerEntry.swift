@@ -1,8 +1,6 @@
-/// One path of a layer: what it is and all metadata that make it equal or unequal to another.
+/// One entry of a layer: its path, its type and all metadata that affects equality.
 package struct LayerEntry: Sendable, Hashable {
-    /// Raw bytes, relative, components joined by `/`; empty for the layer's root directory.
-    ///
-    /// Need not be UTF-8.
+    /// The relative path as raw bytes, which need not be UTF-8; empty for the layer's root directory.
     package var path: [UInt8]
     /// Permission bits with setuid, setgid and sticky: 0...0o7777.
     ///
@@ -11,22 +9,22 @@ package struct LayerEntry: Sendable, Hashable {
     package var uid: UInt32
     package var gid: UInt32
     package var modified: FileTime
-    /// Sorted by name, no name twice; overlay's own attributes are never among them.
+    /// The extended attributes, sorted by unique name and without those of overlayfs.
     package var attributes: [ExtendedAttribute]
     package var kind: Kind
 
     package enum Kind: Sendable, Hashable {
-        /// `isOpaque`: hides all that lower layers have in this directory.
+        /// An opaque directory hides everything that lower layers have in it.
         case directory(isOpaque: Bool)
-        /// `content`: the chunks of the bytes, of which there are `size`.
+        /// A regular file of `size` bytes.
         case file(size: Int64, content: ChunkedContent)
-        /// The same inode as the `.file` at `target`, which precedes it in this layer; the metadata are that file's.
+        /// A hard link to the earlier `.file` at `target` in this layer, with that file's metadata.
         case hardlink(target: [UInt8])
         case symlink(target: [UInt8])
         case characterDevice(major: UInt32, minor: UInt32)
         case blockDevice(major: UInt32, minor: UInt32)
         case fifo
-        /// Deletes what lower layers have at this path.
+        /// Deletes the path from lower layers.
         case whiteout
     }
 
@@ -43,7 +41,7 @@ package struct LayerEntry: Sendable, Hashable {
         self.kind = kind
     }
 
-    /// A whiteout of `path`.
+    /// Creates a whiteout for `path`.
     package static func whiteout(_ path: [UInt8]) -> LayerEntry { LayerEntry(path: path, mode: 0, kind: .whiteout) }
 
     package var isDirectory: Bool {
@@ -52,11 +50,11 @@ package struct LayerEntry: Sendable, Hashable {
 
     package var isWhiteout: Bool { kind == .whiteout }
 
-    /// The path for people: what is not UTF-8 is replaced.
+    /// The path for messages, with invalid UTF-8 replaced.
     package var displayPath: String { "/" + String(decoding: path, as: UTF8.self) }
 }
 
-/// A time stamp of a file: seconds since 1970, possibly negative, and nanoseconds in 0..<1,000,000,000.
+/// A file timestamp: seconds since 1970, possibly negative, and nanoseconds in 0..<1,000,000,000.
 package struct FileTime: Sendable, Hashable, Comparable {
     package var seconds: Int64
     package var nanoseconds: UInt32
@@ -74,7 +72,9 @@ package struct FileTime: Sendable, Hashable, Comparable {
     }
 }
 
-/// One extended attribute, name with its namespace (`user.x`, `security.capability`).
+/// One extended attribute.
+///
+/// The name includes its namespace, as in `user.x` or `security.capability`.
 package struct ExtendedAttribute: Sendable, Hashable, Comparable {
     package var name: [UInt8]
     package var value: [UInt8]

@@ -12,7 +12,7 @@ extension LayerManifest {
             throw .limit("entries", value: UInt64(entries.count), maximum: UInt64(entriesMax))
         }
         var result = Checked()
-        // Each directory of the layer, with whether an opaque one is at or above it.
+        // The layer's directories, and whether each is opaque or below an opaque one.
         var directories: [ArraySlice<UInt8>: Bool] = [[]: false]
         for (index, entry) in entries.enumerated() {
             if index > 0 {
@@ -40,7 +40,7 @@ extension LayerManifest {
             case .hardlink(let target):
                 try checkHardlink(entry, target: target, in: entries, before: index)
             case .whiteout:
-                // It would hide nothing, and overlayfs would list it: the opaque directory hides all that is below.
+                // The opaque directory already hides everything, and overlayfs would list the whiteout as a file.
                 guard !isBelowOpaque else {
                     throw .entry(path: entry.displayPath, "a whiteout is below an opaque directory")
                 }
@@ -74,7 +74,7 @@ extension LayerManifest {
         }
     }
 
-    /// Why `name` cannot be a path component; nil when it can.
+    /// Returns the reason why `name` is not a valid path component, or nil if it is valid.
     package static func validationError(inName name: some Collection<UInt8>) -> String? {
         if name.isEmpty { return "a component is empty" }
         if name.elementsEqual([UInt8(ascii: ".")]) || name.elementsEqual([UInt8(ascii: "."), UInt8(ascii: ".")]) {
@@ -125,7 +125,7 @@ extension LayerManifest {
         }
     }
 
-    /// Index of `path` in sorted `entries`.
+    /// Returns the index of `path` in sorted `entries`.
     static func find(_ path: [UInt8], in entries: ArraySlice<LayerEntry>) -> Int? {
         let low = lowerBound(of: path, in: entries)
         return low < entries.endIndex && entries[low].path == path ? low : nil

@@ -8,7 +8,9 @@ extension LayerManifest {
         case directory = 0, opaqueDirectory, file, hardlink, symlink, characterDevice, blockDevice, fifo, whiteout
     }
 
-    /// The canonical bytes: there is exactly one encoding of a layer.
+    /// Returns the canonical encoding.
+    ///
+    /// Every layer has exactly one.
     package func encoded() -> [UInt8] { Self.encode(entries) }
 
     static func encode(_ entries: [LayerEntry]) -> [UInt8] {
@@ -66,9 +68,9 @@ extension LayerManifest {
         }
     }
 
-    /// Decodes canonical bytes and refuses all others, so that `id` is the digest of `encoded`.
+    /// Decodes a canonical encoding and rejects all others, so that `id` is the digest of `encoded`.
     ///
-    /// - Throws: `ManifestError`; nothing beyond the size of `encoded` is allocated before it is known to be needed.
+    /// Allocations are bounded by the input size, not by the counts that it declares.
     package init(decoding encoded: [UInt8]) throws(ManifestError) {
         guard encoded.count <= Self.encodedBytesMax else {
             throw .limit("bytes", value: UInt64(encoded.count), maximum: UInt64(Self.encodedBytesMax))
@@ -78,7 +80,7 @@ extension LayerManifest {
         _ = try reader.take(Self.magic.count)
         let count = Int(try reader.number(atMost: UInt64(Self.entriesMax)))
         var entries: [LayerEntry] = []
-        // An entry takes two bytes at least.
+        // An entry takes at least two bytes.
         entries.reserveCapacity(min(count, reader.remaining / 2))
         for _ in 0..<count { entries.append(try Self.decodeEntry(&reader, after: entries)) }
         guard reader.remaining == 0 else { throw .trailingBytes(reader.remaining) }

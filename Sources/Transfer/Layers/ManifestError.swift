@@ -1,4 +1,4 @@
-/// Why bytes or entries are no canonical layer manifest.
+/// An invalid or non-canonical layer manifest.
 package enum ManifestError: Error, Hashable, CustomStringConvertible {
     case unknownFormat
     case truncated(atByte: Int)

@@ -1,27 +1,27 @@
 package import OCI
 
-/// A part of a layer as a layer of its own: the entries that a footprint needs, under their own name.
+/// A subset of a layer's entries, which forms a layer with its own manifest and ID.
 ///
-/// Its chunks are some of the whole layer's, so that a holder of the whole serves it without knowing of parts: the puller
-/// asks with the whole layer's ordinals. It has its own manifest and id, which what comes is checked against; it is never
-/// taken for the whole.
+/// Its chunks are a subset of the whole layer's. The puller requests them by the whole layer's ordinals, so the holder
+/// needs no knowledge of partial layers. Received data is verified against the partial manifest, and is never mistaken
+/// for the whole layer.
 package struct PartialLayer: Sendable {
     package let whole: Digest
     package let manifest: LayerManifest
-    /// Bytes of the whole layer's content that the part does without.
+    /// The size of the whole layer's content that the partial layer omits.
     package let leftOutBytes: Int64
     /// The whole layer's chunks.
     package let wholeTable: ChunkTable
-    /// The whole layer's ordinal of each chunk of the part.
+    /// The whole layer's ordinal for each chunk of the partial layer.
     private let wholeOrdinals: [Int]
     private let ownOrdinals: [Int: Int]
 
-    /// The footprint must be of a tree with this layer.
+    /// Selects the entries of a footprint, which must come from a tree that includes this layer.
     package init(of whole: LayerManifest, _ footprint: TreeFootprint) throws(ManifestError) {
         try self.init(of: whole, entries: whole.entries.filter(footprint.includes))
     }
 
-    /// The regular files of `whole` that `isSelected` selects by path and content, and the directories above them.
+    /// Selects regular files by path and content, together with their parent directories.
     package init(of whole: LayerManifest, files isSelected: ([UInt8], ChunkedContent) -> Bool) throws(ManifestError) {
         let entries = whole.entriesWithParents { entry in
             if case .file(_, let content) = entry.kind { isSelected(entry.path, content) } else { false }
@@ -44,10 +44,10 @@ package struct PartialLayer: Sendable {
         ownOrdinals = Dictionary(wholeOrdinals.enumerated().map { ($1, $0) }) { first, _ in first }
     }
 
-    /// The whole layer's ordinals of chunks of the part, rising.
+    /// Converts ordinals of the partial layer to those of the whole layer, in ascending order.
     package func ordinalsOfWhole(_ ordinals: [Int]) -> [Int] { ordinals.map { wholeOrdinals[$0] }.sorted() }
 
-    /// The part's ordinals of chunks that were asked for, in the same order.
+    /// Converts requested ordinals of the whole layer to those of the partial layer, keeping their order.
     package func ownRanges(_ ranges: [Range<Int>]) -> [Range<Int>] {
         var own: [Range<Int>] = []
         for ordinal in ranges.joined() {

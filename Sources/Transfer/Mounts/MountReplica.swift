@@ -7,7 +7,9 @@ package import ClusterModel
 package struct MountReplica: Sendable {
     /// The file in the root of a snapshot's layer that holds `encodedIndex`; steps never see it.
     package static let indexName = Array(".peerbuild-mount-index".utf8)
-    /// Deletions that are remembered, some 10 MB of paths; a replica that missed an older one brings the file back.
+    /// The number of deletions kept, about 10 MB of paths.
+    ///
+    /// A replica that missed an older one restores the file.
     static let tombstonesMax = 100_000
     private static let format: UInt8 = 1
 
@@ -22,26 +24,27 @@ package struct MountReplica: Sendable {
         }
     }
 
-    /// The writes that it contains.
+    /// The writes that the replica contains.
     package private(set) var vector = VersionVector()
     /// The source files of the steps that wrote last.
     package var sources = SourceHistory()
     private var records: [[UInt8]: Record] = [:]
 
-    /// A replica without files.
     package init() {}
 
-    /// The file tree, in the order of its paths.
+    /// The live entries, sorted by path.
     package var entries: [LayerEntry] {
         records.values.compactMap(\.entry).sorted { $0.path.lexicographicallyPrecedes($1.path) }
     }
 
-    /// Records how the scanned tree of the replica's directory differs from the replica; false if it does not.
+    /// Records the differences between a scan of the replica's directory and the replica.
+    ///
+    /// Returns false if there are none.
     package mutating func record(_ tree: LayerManifest, at stamp: WriteStamp) -> Bool {
         var changed: Set<[UInt8]> = []
         for entry in tree.entries {
             var isChanged = records[entry.path]?.entry != entry
-            // The target precedes its links, whose entries do not name the content.
+            // A link's entry does not identify its content, so it changes with its target, which precedes it.
             if case .hardlink(let target) = entry.kind, changed.contains(target) { isChanged = true }
             guard isChanged else { continue }
             changed.insert(entry.path)
@@ -55,7 +58,7 @@ package struct MountReplica: Sendable {
         return true
     }
 
-    /// The replica that contains the writes of both.
+    /// Returns a replica that contains the writes of both.
     package func merging(_ other: MountReplica) -> MountReplica {
         var merged = self
         merged.vector = vector.merging(other.vector)
@@ -65,7 +68,7 @@ package struct MountReplica: Sendable {
             merged.records[path] = record
             taken.insert(path)
         }
-        // For a link whose file lost: the name that has its content now, by side and by the file's path.
+        // For hard links whose target lost the merge: the path that now holds the content, by side and target.
         var promoted: [Bool: [[UInt8]: [UInt8]]] = [:]
         for entry in merged.entries {
             let isTaken = taken.contains(entry.path)
@@ -88,14 +91,16 @@ package struct MountReplica: Sendable {
         return merged
     }
 
-    /// Whether a file of `old` is missing here, or has other content.
+    /// Returns whether a file of `old` is missing here or has different content.
     package func replacesFiles(of old: MountReplica) -> Bool {
         old.records.contains { path, record in
             record.entry.map { !$0.isDirectory && records[path]?.entry?.kind != $0.kind } ?? false
         }
     }
 
-    /// Restores the deleted directories above a path that survives; false if a file has replaced one of them.
+    /// Restores the deleted parents of a surviving path.
+    ///
+    /// Returns false if a file has replaced one of them.
     private mutating func restoreParents(of path: [UInt8], from origin: MountReplica) -> Bool {
         var missing: [[UInt8]] = []
         var parent = path
@@ -124,7 +129,7 @@ package struct MountReplica: Sendable {
 
     // MARK: The index
 
-    /// All of the replica that a layer's manifest does not say: the vector, stamps, tombstones and sources.
+    /// The state that a layer manifest cannot hold: the version vector, stamps, tombstones and sources.
     package var encodedIndex: [UInt8] {
         var writer = ByteWriter()
         writer.append(Self.format)

@@ -1,9 +1,11 @@
 internal import ClusterModel
 internal import OCI
 
-/// The files that a step's command may take as its sources: those that the build added to its base images.
+/// The files that a step may use as sources: those that the build added to its base images.
 package struct StepSources: Sendable {
-    /// Files that are compared, from the top layers down; each takes 12 bytes in the index of a mount.
+    /// The maximum number of files, counted from the top layer.
+    ///
+    /// Each takes 12 bytes in a mount's index.
     static let filesMax = 20_000
 
     struct File: Sendable {
@@ -14,15 +16,15 @@ package struct StepSources: Sendable {
     }
 
     let command: UInt64
-    /// By the hash of the path in the container.
+    /// The files by the hash of their path in the container.
     private(set) var files: [UInt64: File] = [:]
 
-    /// Begins the list for a command.
+    /// Creates an empty list for a command.
     package init(command: [String]) { self.command = Self.hash(Array(command.joined(separator: "\0").utf8)) }
 
     /// Adds the files of a layer at or below `selector`, which the step sees at `destination`.
     ///
-    /// Both are lists of path components. Add upper layers first: a path that is listed already stays as it is.
+    /// Both are lists of path components. Add upper layers first, because the first entry for a path wins.
     package mutating func add(_ layer: LayerManifest, selector: [String], at destination: [String]) {
         let slash = UInt8(ascii: "/")
         let selected = Array(selector.map { "/" + $0 }.joined().utf8)
@@ -41,17 +43,19 @@ package struct StepSources: Sendable {
         }
     }
 
-    /// FNV-1a: a collision costs no more than a wrong or missing warning.
+    /// FNV-1a.
+    ///
+    /// A collision causes at most a wrong or missing warning.
     private static func hash(_ bytes: [UInt8]) -> UInt64 {
         bytes.reduce(0xcbf2_9ce4_8422_2325) { ($0 ^ UInt64($1)) &* 0x100_0000_01b3 }
     }
 }
 
-/// The sources with which commands last wrote to a cache mount.
+/// The source files that commands last used when they wrote to a cache mount.
 ///
-/// It finds changes that make, ninja and Cargo miss: a source file that is different, but not newer than their output.
+/// This detects changes that make, ninja and Cargo miss: a source file that differs but is not newer than their output.
 package struct SourceHistory: Sendable {
-    /// Commands that are remembered for a mount; those that ran longest ago are dropped.
+    /// The number of commands tracked per mount; the least recently run are dropped.
     static let commandsMax = 8
 
     private struct Run: Sendable {
@@ -62,10 +66,9 @@ package struct SourceHistory: Sendable {
 
     private var runs: [UInt64: Run] = [:]
 
-    /// A history without runs.
     package init() {}
 
-    /// The sorted paths of files that differ from the command's last run, and were modified before that ended.
+    /// Returns the sorted paths of files that differ from the command's last run, but are not newer than that run.
     package func backdatedChanges(in sources: StepSources) -> [String] {
         guard let run = runs[sources.command] else { return [] }
         return sources.files.compactMap { key, file in
@@ -82,7 +85,7 @@ package struct SourceHistory: Sendable {
         dropOldRuns()
     }
 
-    /// Takes the later run of each command.
+    /// Keeps the later run of each command.
     package mutating func merge(_ other: SourceHistory) {
         runs.merge(other.runs) { $0.time >= $1.time ? $0 : $1 }
         dropOldRuns()

@@ -23,19 +23,20 @@ package struct WriteStamp: Hashable, Comparable, Sendable {
 extension WriteStamp {
     init(from reader: inout ByteReader) throws(CodecError) {
         self.init(time: try reader.read(), writer: try reader.read())
-        // Later stamps are counted on from it.
+        // Later stamps are computed by incrementing this one, which must not overflow.
         guard time <= UInt64(Int64.max) else { throw .outOfRange(field: "time of a write") }
     }
 }
 
 /// The writes that a replica of a cache mount contains: for each writer, the time of the last one.
 package struct VersionVector: Hashable, Sendable {
-    /// Writers that are tracked, which bounds a vector to 16 KiB; those that wrote longest ago are dropped.
+    /// The number of writers tracked, which bounds a vector to 16 KiB.
+    ///
+    /// The least recent writers are dropped.
     static let writersMax = 1_024
 
     private var times: [UInt64: UInt64] = [:]
 
-    /// The vector of a replica without writes.
     package init() {}
 
     /// Whether the replica has nothing but initial content.
@@ -60,7 +61,7 @@ package struct VersionVector: Hashable, Sendable {
         return merged
     }
 
-    /// A stamp for a write at `unixMilliseconds` that follows all writes of this vector, whatever the clocks say.
+    /// Returns a stamp for a write at `unixMilliseconds` that follows all writes of this vector, despite clock skew.
     package func nextStamp(writer: UInt64, unixMilliseconds: UInt64) -> WriteStamp {
         WriteStamp(time: max(unixMilliseconds, latest + 1), writer: writer)
     }

@@ -1,6 +1,6 @@
 package import OCI
 
-/// One pull of a blob: a head, parts, and the digest of all.
+/// Receives a blob as a head and parts, and verifies its digest.
 package struct BlobPull: Sendable {
     package let digest: Digest
     private var hasher = DigestHasher()
@@ -9,11 +9,11 @@ package struct BlobPull: Sendable {
 
     package init(_ digest: Digest) { self.digest = digest }
 
-    /// Takes one message; returns the bytes to append and whether they are the last.
+    /// Handles one message, and returns the bytes to append and whether they are the last.
     ///
-    /// Nothing may be given to it behind the last bytes.
+    /// Must not be called after the last bytes.
     ///
-    /// - Throws: `TransferError`, `.wrongBlob` when all have come and are not those of `digest`.
+    /// - Throws: `TransferError`; `.blobMismatch` if the complete blob does not match `digest`.
     package mutating func receive(
         _ message: TransferMessage
     ) throws(TransferError) -> (

@@ -1,36 +1,38 @@
-/// Decides pack by pack whether a holder compresses what it sends, and how hard.
+/// Decides for each pack whether a holder compresses it, and at which level.
 ///
-/// Compressing pays while the link is what everything waits for. The levels are those at which zstd keeps up with the
-/// link on a share of one core, as the machine also reads and seals, and has builds to run; what a compiler's files keep of
-/// their size, and how fast one core compresses and decompresses them, in MB/s (zstd 1.5.4, two cores, idle):
+/// Compression pays off while the link is the bottleneck. The levels are chosen so that zstd keeps up with the link on
+/// part of one core, because the node also reads, encrypts and runs builds. The table shows the ratio for a compiler's
+/// files and the single-core speeds in MB/s (zstd 1.5.4, two idle cores).
 ///
-/// | level | keeps | compresses | decompresses |
+/// | level | ratio | compression | decompression |
 /// | --- | --- | --- | --- |
 /// | 3 (another machine) | 0.34 | 220 | |
 /// | 1 | 0.37 | 300 | 870 |
 /// | -3 | 0.45 | 470 | 1,100 |
 /// | -5 | 0.49 | 550 | 1,530 |
 ///
-/// Bytes that do not shrink go as they are.
+/// Incompressible data is sent as is.
 package struct CompressionPolicy: Sendable {
-    /// Bytes a second beyond which compressing takes longer than sending.
+    /// The link rate in bytes per second above which compressing takes longer than sending.
     package static let linkRateMax = 250_000_000.0
-    /// Up to these rates of the link, in bytes a second, levels 3, 1 and -3 are worth their time.
+    /// The link rates in bytes per second up to which levels 3, 1 and -3 pay off.
     ///
-    /// At 125 MB/s level 1 took 1.1 times as long as -3 and a little more processor time, with both ends on two cores.
+    /// At 125 MB/s, level 1 took 1.1 times as long as level -3 and slightly more CPU time, with both ends on two cores.
     private static let thoroughRateMax = 20_000_000.0
     private static let fastRateMax = 60_000_000.0
     private static let fasterRateMax = 150_000_000.0
-    /// A pack that keeps more of its size than this was not worth it.
+    /// A pack with a higher compression ratio counts as incompressible.
     private static let ratioMax = 0.9
-    /// After one that was not worth it so many go as they are before the next is tried: other files follow.
+    /// The number of packs sent uncompressed after an incompressible one.
+    ///
+    /// Later packs contain other files.
     private static let skippedPacks = 8
-    /// Buffers of the link take the first bytes at once, so that the rate is known after this many only.
+    /// Socket buffers absorb the first bytes at once, so a rate sample needs at least this much data.
     private static let measuredBytesMin = 4 << 20
 
-    /// Rates of which the middle one counts: a burst that a shaper let pass, or a moment without a processor, is one.
+    /// The rate is the median of this many samples, which ignores a traffic shaper's burst or a scheduling delay.
     private static let samplesMax = 5
-    /// After so many packs without a sample nothing is known any more.
+    /// The samples are discarded after this many packs without a new one.
     private static let packsWithoutSampleMax = 16
 
     private var skipped = 0
@@ -41,10 +43,10 @@ package struct CompressionPolicy: Sendable {
 
     package init() {}
 
-    /// Bytes a second of the link; nil while that is not known.
+    /// The link rate in bytes per second; nil while unknown.
     private var rate: Double? { samples.isEmpty ? nil : samples.sorted()[samples.count / 2] }
 
-    /// The zstd level to try for the next pack; nil for none.
+    /// Returns the zstd level for the next pack, or nil to send it uncompressed.
     package mutating func nextLevel() -> Int32? {
         if let rate, rate > Self.linkRateMax { return nil }
         guard skipped == 0 else {
@@ -59,22 +61,22 @@ package struct CompressionPolicy: Sendable {
         }
     }
 
-    /// What came of compressing a pack; returns whether the compressed form is to be sent.
+    /// Records the result of compressing a pack, and returns whether to send the compressed form.
     package mutating func compressed(from plain: Int, to encoded: Int) -> Bool {
         guard Double(encoded) > Double(plain) * Self.ratioMax else { return true }
         skipped = Self.skippedPacks
         return false
     }
 
-    /// What the link itself is able to carry, in bytes a second, as the transport measures it.
+    /// Records the link's capacity in bytes per second, as measured by the transport.
     ///
-    /// Tells a slow link from a slow reader, which is no reason to compress.
+    /// This distinguishes a slow link from a slow reader, which is no reason to compress.
     package mutating func measured(linkRate latest: Double, isLowerBound: Bool = false) {
         precondition(latest >= 0, "a link carries \(latest) bytes a second")
         let isKnownAsSlow = (rate ?? .infinity) <= Self.linkRateMax
         if isLowerBound, isKnownAsSlow || latest <= Self.linkRateMax {
-            // A few small messages say nothing of how fast the link is, unless they were fast; and where packs are
-            // compressed there are pauses, after which a shaper lets a burst pass.
+            // A low lower bound says nothing about the link. A high one is unreliable while packs are compressed,
+            // because a traffic shaper allows a burst after each pause.
             packsWithoutSample += 1
             if packsWithoutSample > Self.packsWithoutSampleMax { samples = [] }
             return
@@ -83,7 +85,9 @@ package struct CompressionPolicy: Sendable {
         samples = samples.suffix(Self.samplesMax - 1) + [latest]
     }
 
-    /// How long so many bytes took, waiting included: for streams whose transport does not measure.
+    /// Records how long a send took, including waiting.
+    ///
+    /// For streams whose transport does not measure its rate.
     package mutating func sent(_ count: Int, seconds duration: Double) {
         bytes += count
         seconds += duration

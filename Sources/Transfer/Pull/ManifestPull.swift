@@ -1,6 +1,6 @@
 package import OCI
 
-/// Gathers a layer's manifest from the packs of one holder.
+/// Assembles a layer's manifest from the packs of one holder.
 package struct ManifestPull: Sendable {
     package let id: Digest
     private var total: Int?
@@ -9,9 +9,9 @@ package struct ManifestPull: Sendable {
 
     package init(_ id: Digest) { self.id = id }
 
-    /// Takes the holder's announcement.
+    /// Handles the holder's announcement of the manifest size.
     ///
-    /// - Throws: `TransferError` for one that no layer has, before memory is taken for it.
+    /// - Throws: `TransferError` for an invalid size, before any memory is allocated.
     package mutating func begin(total: Int64) throws(TransferError) {
         guard self.total == nil else { throw .unexpectedMessage("a second manifest") }
         guard (1...Int64(LayerManifest.encodedBytesMax)).contains(total) else {
@@ -20,13 +20,15 @@ package struct ManifestPull: Sendable {
         self.total = Int(total)
     }
 
-    /// How many bytes the pack called `request` has to have; nil when it is not its turn.
+    /// Returns the required size of pack number `request`, or nil if that pack is not next.
     package func expected(_ request: Int) -> Int? {
         guard let total, request == next, bytes.count < total else { return nil }
         return min(TransferMessage.packBytesMax, total - bytes.count)
     }
 
-    /// Takes the next pack's bytes, as many as are expected of it; returns the manifest when it is whole.
+    /// Adds the next pack, which must have the expected size.
+    ///
+    /// Returns the manifest once it is complete.
     package mutating func receive(_ plain: some Collection<UInt8>) throws(TransferError) -> LayerManifest? {
         precondition(
             plain.count == expected(next),

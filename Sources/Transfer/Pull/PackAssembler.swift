@@ -1,15 +1,15 @@
-/// A pack that has come whole.
+/// A completely received pack.
 package struct ReceivedPack: Sendable {
     package let request: Int
     package let coding: TransferMessage.Coding
-    /// Bytes of all chunks together.
+    /// The total size of the chunks.
     package let plainBytes: Int
-    /// Bytes that crossed the link.
+    /// The size on the wire.
     package let encodedBytes: Int
-    /// Where they are: in the messages that brought them, without a copy.
+    /// The encoded bytes as slices of the received messages, without a copy.
     package let parts: [ArraySlice<UInt8>]
 
-    /// All parts in one piece, copied unless there is only one.
+    /// The parts as contiguous bytes, copied unless there is only one.
     package var bytes: ArraySlice<UInt8> { parts.count == 1 ? parts[0] : Self.concatenated(parts)[...] }
 
     /// Copies part by part; the standard library's `joined()` would copy byte by byte.
@@ -22,7 +22,7 @@ package struct ReceivedPack: Sendable {
     }
 }
 
-/// Puts the parts of packs together, as the puller gets them from one holder.
+/// Assembles the packs that a puller receives from one holder.
 package struct PackAssembler: Sendable {
     private var open: TransferMessage.Pack?
     private var parts: [ArraySlice<UInt8>] = []
@@ -30,11 +30,10 @@ package struct PackAssembler: Sendable {
 
     package init() {}
 
-    /// Takes a message that is a pack or a part of one.
+    /// Handles a `pack` or `part` message, and returns the pack once it is complete.
     ///
-    /// `expected` gives the bytes of all chunks of a request; nil for one that was not made.
-    /// - Returns: the whole pack, once it is; its size is what was asked for, and what it is encoded in is no longer.
-    /// - Throws: `TransferError`; memory is taken for what has come, never for what is announced.
+    /// `expected` returns the size of a request's chunks, or nil for an unknown request. A returned pack has that size,
+    /// and its encoding is no larger. Memory is allocated only for received data, never for announced sizes.
     package mutating func receive(
         _ message: TransferMessage, expected: (_ request: Int) -> Int?
     ) throws(TransferError) -> ReceivedPack? {

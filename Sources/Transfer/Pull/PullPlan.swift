@@ -1,15 +1,15 @@
 package import ClusterModel
 
-/// Decides which holder is asked for which chunks of a layer, and which holder is given up.
+/// Decides which chunks of a layer to request from which holder, and when to drop a holder.
 ///
-/// What is missing is cut into requests, in the layer's order. Each holder has a window of requests under way, sized by
-/// the rate it was measured at, and gets the next one when a pack has come: the fastest gets the most. Once nothing
-/// waits, an idle holder is given what another one, slower, has at the end of its line; the first answer counts. A
-/// holder that stalls (`ProgressWatch`) is dropped, and so is one whose bytes do not match: that one has lied. What
-/// they had under way is asked of others. One that serves others first keeps its place as long as it says so, and an
-/// idle one takes over what it was asked for.
+/// The missing chunks are split into requests in layer order. Each holder has a window of requests in flight, sized by
+/// its measured rate, so the fastest holder gets the most. When the queue is empty, an idle holder also gets the last
+/// request of a slower one, and the first response wins.
+///
+/// A holder is dropped if it stalls (`StallDetector`) or sends corrupt data, and its requests are requeued. A busy
+/// holder is kept while it reports `waiting`, and idle holders take over its requests.
 package struct PullPlan: Sendable {
-    /// A number that the shell gives to a stream.
+    /// The number that the shell assigns to a holder's stream.
     package typealias Holder = Int
 
     package struct Request: Sendable, Hashable {
@@ -21,25 +21,25 @@ package struct PullPlan: Sendable {
 
     package enum Event: Sendable {
         case joined(Holder)
-        /// The holder serves others first, or part of a pack that it was asked for has come.
+        /// The holder reported that it is busy, or sent part of a requested pack.
         case progressed(Holder, StallDetector.Progress)
-        /// All of a pack has come.
+        /// A pack has arrived completely.
         case arrived(Holder, request: Int)
-        /// The chunks of a request are as their digests say, and stored.
+        /// The chunks of a request were verified and stored.
         case stored(request: Int)
-        /// The bytes for a request are not the chunks.
+        /// The data of a request did not match the chunk digests.
         case rejected(Holder, request: Int)
-        /// The stream is over.
+        /// The holder's stream ended.
         case left(Holder)
         case tick
     }
 
     package enum Effect: Sendable, Hashable {
         case send(Holder, Request)
-        /// Check and store what has come; other answers to the request have not come before.
+        /// Verify and store the pack, which is the first response to this request.
         case check(Holder, Request)
         case drop(Holder, Reason)
-        /// Nobody is left to ask, and something is missing.
+        /// Chunks are missing and no holder is left.
         case starved
         case finished
     }
@@ -49,13 +49,15 @@ package struct PullPlan: Sendable {
         case corrupt
     }
 
-    /// Smaller requests are not worth a round trip, except that several holders shall all have some.
+    /// Smaller requests are not worth a round trip.
+    ///
+    /// Larger ones would spread less evenly over several holders.
     package static let requestBytesMin = 256 << 10
     private static let windowMin = 2
     private static let windowMax = 8
-    /// So much time of a holder's rate is under way.
+    /// The window covers this many seconds at the holder's rate.
     private static let windowSeconds = 0.25
-    /// Bytes a second of a holder that has not been measured.
+    /// The assumed rate of an unmeasured holder, in bytes per second.
     private static let defaultRate = 4_000_000.0
 
     private enum State: Sendable, Hashable {
@@ -67,19 +69,19 @@ package struct PullPlan: Sendable {
 
     private struct HolderState: Sendable {
         let holder: Holder
-        /// Requests under way, in the order in which they are answered.
+        /// The requests in flight, in response order.
         var inFlight: [Int] = []
         var stallDetector: StallDetector
         var lastArrival: MonotonicInstant
-        /// Bytes a second; nil before the first pack.
+        /// Bytes per second; nil before the first pack.
         var rate: Double?
-        /// Whether the holder serves others first.
+        /// Whether the holder is busy with other pullers.
         var isWaiting = false
 
         mutating func progressed(_ progress: StallDetector.Progress, at now: MonotonicInstant) {
             stallDetector.record(progress, at: now)
             isWaiting = progress == .waiting
-            // Its rate is measured from when it begins to serve.
+            // Measure its rate from the time when it starts to serve.
             if isWaiting { lastArrival = now }
         }
     }
@@ -87,13 +89,15 @@ package struct PullPlan: Sendable {
     package let limits: TransferLimits
     package let requests: [Request]
     private var states: [State]
-    /// Waiting requests, next one last.
+    /// The queued requests, with the next one last.
     private var queue: [Int]
     private var active: [HolderState] = []
     private var doneCount = 0
     private var isStarved = true
 
-    /// Plans for `missing` ordinals in rising order; `holders` is how many may work at once, `length` a chunk's bytes.
+    /// Plans the pull of the ascending `missing` ordinals from up to `holders` holders.
+    ///
+    /// `length` returns a chunk's size.
     package init(
         missing: [Int], holders: Int, limits: TransferLimits = TransferLimits(), length: (Int) -> Int
     ) {
@@ -130,10 +134,10 @@ package struct PullPlan: Sendable {
 
     package var isFinished: Bool { doneCount == requests.count }
 
-    /// Whether the holder has joined, and was neither dropped nor has left.
+    /// Returns whether the holder has joined and has neither left nor been dropped.
     package func isActive(_ holder: Holder) -> Bool { index(of: holder) != nil }
 
-    /// Bytes of the pack that the holder owes for a request; nil for one that it was not asked for or has answered.
+    /// Returns the size of the pack expected from a holder, or nil if the request is not in flight there.
     package func expected(_ request: Int, of holder: Holder) -> Int? {
         guard let index = index(of: holder), active[index].inFlight.contains(request) else { return nil }
         return requests[request].bytes
@@ -207,7 +211,7 @@ package struct PullPlan: Sendable {
     /// Fills every window.
     private mutating func assign(at now: MonotonicInstant) -> [Effect] {
         var effects: [Effect] = []
-        // One round after the other, so that holders that join together share what there is.
+        // Assign round-robin, so that holders that join together share the requests.
         var isOver = false
         while !isOver {
             isOver = true
@@ -235,7 +239,7 @@ package struct PullPlan: Sendable {
         effects.append(.send(active[index].holder, requests[number]))
     }
 
-    /// Gives idle holders what slower ones have at the end of their lines.
+    /// Duplicates the last requests of slower holders to idle holders.
     private mutating func steal(at now: MonotonicInstant, _ effects: inout [Effect]) {
         for index in active.indices where active[index].inFlight.isEmpty && !active[index].isWaiting {
             let own = active[index].rate ?? Self.defaultRate
@@ -243,9 +247,9 @@ package struct PullPlan: Sendable {
             for other in active where other.holder != active[index].holder {
                 guard let last = other.inFlight.last(where: { states[$0] == .inFlight(copies: 1) }) else { continue }
                 let rest = other.inFlight.reduce(0) { $0 + requests[$1].bytes }
-                // One of which nothing has come is as slow as its silence is long.
+                // For a holder that has sent nothing, estimate the rate from the time since the request.
                 let rate = other.rate ?? Double(requests[last].bytes) / max(1e-3, (now - other.lastArrival).inSeconds)
-                // One that serves others first may begin at any time, or never.
+                // A busy holder may never start.
                 let seconds = other.isWaiting ? .infinity : Double(rest) / max(1, rate)
                 if seconds > best?.seconds ?? 0 { best = (last, seconds) }
             }
@@ -254,7 +258,8 @@ package struct PullPlan: Sendable {
         }
     }
 
-    /// What holds after every event: nobody has room while a request waits, and nothing waits when all is done.
+    /// Checks after every event that no window has room while requests are queued, and that a finished pull has no
+    /// queue.
     private func checkInvariants() {
         precondition(!isFinished || queue.isEmpty, "requests \(queue) are queued in a finished pull")
         precondition(!isStarved || active.isEmpty, "\(active.count) holders are active in a starved pull")

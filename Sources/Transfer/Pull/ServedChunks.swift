@@ -1,4 +1,4 @@
-/// The holder's side of a pull: checks what a peer wants.
+/// Validates a puller's requests on the holder's side.
 package struct ServedChunks: Sendable {
     package let manifest: LayerManifest
     package let table: ChunkTable
@@ -8,9 +8,9 @@ package struct ServedChunks: Sendable {
         table = ChunkTable(manifest)
     }
 
-    /// The chunks that a want list names, in order.
+    /// Returns the chunks of a want list, in order.
     ///
-    /// - Throws: `TransferError` when it is out of order, names what is not there, or is more than a pack.
+    /// - Throws: `TransferError` if the list is unordered, out of range or larger than a pack.
     package func wanted(_ ranges: [Range<Int>]) throws(TransferError) -> [ChunkTable.Chunk] {
         var chunks: [ChunkTable.Chunk] = []
         var bytes = 0
@@ -32,9 +32,9 @@ package struct ServedChunks: Sendable {
         return chunks
     }
 
-    /// The chunks that an outline is asked of.
+    /// Returns the chunks of an outline request.
     ///
-    /// - Throws: `TransferError` as for `wanted`, and for a chunk that has no outline.
+    /// - Throws: `TransferError` as for `wanted`, and for a chunk that is too small to have an outline.
     package func outlined(_ ranges: [Range<Int>]) throws(TransferError) -> [ChunkTable.Chunk] {
         let chunks = try wanted(ranges)
         guard chunks.allSatisfy({ $0.length >= ChunkOutline.chunkBytesMin }) else {
@@ -43,7 +43,7 @@ package struct ServedChunks: Sendable {
         return chunks
     }
 
-    /// The stretches of bytes that the pieces in `ranges` are, of all pieces' `lengths`.
+    /// Converts ranges of pieces to byte ranges, given the `lengths` of all pieces.
     package static func extents(
         of ranges: [Range<Int>], lengths: [Int]
     ) throws(TransferError) -> [Range<Int>] {

@@ -1,23 +1,23 @@
 package import ClusterModel
 
-/// Whether a peer that owes an answer is giving it: neither silent for long, nor drop by drop.
+/// Detects a peer that is idle for too long, or sends its response too slowly.
 package struct StallDetector: Sendable {
     package enum Progress: Sendable, Hashable {
-        /// The peer serves others first: it lives, and nothing more is asked of it.
+        /// The peer is alive but busy with other pullers; no minimum rate applies.
         case waiting
-        /// Bytes, as they crossed the link, of an answer that is not whole yet.
+        /// Part of a response, with its size on the wire.
         case part(bytes: Int)
-        /// All of an answer.
+        /// A complete response.
         case answer
     }
 
     private let limits: TransferLimits
     private var lastProgress: MonotonicInstant
     private var periodStart: MonotonicInstant
-    /// Of the answer that is under way.
+    /// The bytes of the current response received in this interval.
     private var periodBytes = 0
 
-    /// Begins when the peer is asked.
+    /// Starts the detector when a request is sent.
     package init(_ limits: TransferLimits, at now: MonotonicInstant) {
         precondition(limits.idleTimeout > .zero && limits.rateInterval > .zero, "transfer timeouts must be positive: \(limits)")
         self.limits = limits
@@ -34,7 +34,9 @@ package struct StallDetector: Sendable {
         }
     }
 
-    /// Whether the peer is to be given up; where a period is over, the next one begins.
+    /// Returns whether to drop the peer.
+    ///
+    /// Starts the next rate interval if the current one has ended.
     package mutating func isStalled(at now: MonotonicInstant) -> Bool {
         if now - lastProgress > limits.idleTimeout { return true }
         guard now - periodStart > limits.rateInterval else { return false }
@@ -43,6 +45,6 @@ package struct StallDetector: Sendable {
         return isTooSlow
     }
 
-    /// Until then `isStalled` says no, unless it has said yes.
+    /// The earliest time at which the peer can become stalled.
     package var nextCheck: MonotonicInstant { min(lastProgress + limits.idleTimeout, periodStart + limits.rateInterval) }
 }

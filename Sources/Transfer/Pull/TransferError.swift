@@ -1,22 +1,22 @@
 package import OCI
 
-/// Why a layer or blob could not be pulled or served.
+/// A failure to pull or serve a layer or blob.
 package enum TransferError: Error, Hashable, CustomStringConvertible {
     case malformedMessage(String)
-    /// A message that does not belong where the exchange is.
+    /// A message that is not valid at this point of the protocol.
     case unexpectedMessage(String)
     case manifestMismatch(expected: Digest, actual: Digest)
     case manifest(ManifestError)
     case chunkMismatch(path: String, expected: Digest)
     case blobMismatch(expected: Digest, actual: Digest)
     case endedEarly
-    /// Nothing, or too little, came for as long as the limits allow.
+    /// The peer exceeded the idle timeout or fell below the minimum rate.
     case stalled(TransferLimits)
-    /// A puller that is served asked for nothing and took nothing for this long.
+    /// The puller sent no request and read no data for this long.
     case idle(Duration)
-    /// The holder serves others first, and the puller would rather ask another one.
+    /// The holder is busy with other pullers, and the puller prefers another holder.
     case busy
-    /// The holder says why it cannot serve.
+    /// The holder cannot serve the request, for this reason.
     case refused(String)
 
     package var description: String {
@@ -38,7 +38,7 @@ package enum TransferError: Error, Hashable, CustomStringConvertible {
         }
     }
 
-    /// Whether the peer has done what no working peer does: it is asked last from now on.
+    /// Whether the peer misbehaved, so that it is tried last from now on.
     package var isProtocolViolation: Bool {
         switch self {
         case .endedEarly, .stalled, .idle, .busy, .refused: false

@@ -1,25 +1,28 @@
-/// How long the two sides of a transfer wait for each other; tests use shorter times.
+/// The timeouts and the minimum rate of a transfer.
+///
+/// Tests use shorter times.
 package struct TransferLimits: Sendable, Hashable {
-    /// Longest silence of a holder that owes an answer.
+    /// The longest time that a holder may send nothing while a response is outstanding.
     ///
-    /// Longer than a busy machine or a lost packet takes; what is lost by it is one holder's share. A holder that
-    /// serves others first says so several times within it.
+    /// It exceeds the delays of a busy machine or a lost packet, and costs only one holder's share of the pull. A busy
+    /// holder sends `waiting` several times within it.
     package var idleTimeout: Duration = .seconds(5)
-    /// Over each such period without a whole answer a holder that owes one has to send at `leastRate`.
+    /// The interval over which `rateMin` is enforced, unless a response completes in it.
     package var rateInterval: Duration = .seconds(15)
-    /// Bytes a second, as they cross the link; zero is no limit.
+    /// The minimum rate on the wire in bytes per second; 0 disables it.
     ///
-    /// In a period it is less than one message of a pack, so that it adds nothing to what `silence` asks of a holder
-    /// that sends whole messages: only those are given up that send drop by drop.
+    /// It amounts to less than one full message per interval. It therefore only drops holders that trickle data, and
+    /// adds nothing to `idleTimeout` for the others.
     package var rateMin = 16 << 10
-    /// Longest time in which a puller that is served neither asks for anything nor takes what it is sent.
+    /// The longest time that a puller may neither send a request nor read data.
     ///
-    /// A puller that has the manifest first looks for what it has of the layer; others wait for its turn to end.
+    /// After the manifest, a puller first searches its local layers for reusable chunks, while other pullers wait for
+    /// its slot.
     package var servingIdleTimeout: Duration = .seconds(60)
 
     package init() {}
 
-    /// What a holder asks of a puller: a sign of life, and no rate.
+    /// The limits that a holder applies to a puller: only the idle timeout, without a minimum rate.
     package var whileServing: TransferLimits {
         var limits = self
         (limits.idleTimeout, limits.rateMin) = (servingIdleTimeout, 0)

@@ -1,19 +1,19 @@
-/// What a holder and a puller of a layer or blob say to each other, one value a stream message.
+/// The messages between a holder and a puller of a layer or blob, one per stream message.
 ///
 /// ```
-/// layer   puller → holder   askManifest
-///         holder → puller   manifest  how long it is; packs with its bytes follow, numbered from 0
-///         puller → holder   want      a number, and ranges of chunk ordinals: one pack, please
-///         holder → puller   pack      the number, and the chunks' bytes one behind the other, maybe compressed
-///                           part      more of the pack
-///         puller → holder   askOutline  a number, and ranges of chunk ordinals: what are they made of?
-///         holder → puller   outline   the number, and the pieces of all these chunks
-///         puller → holder   wantPieces  a number, the same ranges, and ranges of pieces: one pack of these, please
-///         puller → holder   wantPatch  as want, with bytes of an older layer as zstd's prefix of the pack
-///         holder → puller   noBase    the number, instead of that pack: the older layer is not here
-///                           failure   why the holder cannot serve
+/// layer   puller → holder   getManifest
+///         holder → puller   manifest    the manifest's size; packs with its bytes follow, numbered from 0
+///         puller → holder   want        requests one pack: a request number and ranges of chunk ordinals
+///         holder → puller   pack        the request number and the concatenated chunks, possibly compressed
+///                           part        the continuation of a pack
+///         puller → holder   getOutline  requests the pieces of chunks: a request number and ranges of ordinals
+///         holder → puller   outline     the request number and the pieces of those chunks
+///         puller → holder   wantPieces  requests one pack of pieces: the same ranges, and ranges of pieces
+///         puller → holder   wantPatch   like want, with extents of an older layer as the pack's zstd prefix
+///         holder → puller   noBase      replaces that pack if the holder lacks the older layer
+///                           failure     the reason why the holder cannot serve
 /// blob    holder → puller   head, part, failure
-/// both    holder → puller   waiting   others are served first; again and again before the first answer, never after it
+/// both    holder → puller   waiting     the holder is busy; repeated before the first response, never after it
 /// ```
 package enum TransferMessage: Sendable, Hashable {
     case head(total: Int64, ArraySlice<UInt8>)
@@ -30,22 +30,22 @@ package enum TransferMessage: Sendable, Hashable {
     case failure(String)
     case waiting
 
-    /// How a pack's bytes are written.
+    /// The encoding of a pack's bytes.
     package enum Coding: UInt8, Sendable, Hashable {
         case plain = 0
         /// One zstd frame.
         case zstd
     }
 
-    /// The beginning of a pack.
+    /// The first message of a pack.
     package struct Pack: Sendable, Hashable {
         package var request: Int
         package var coding: Coding
-        /// Bytes of all chunks together.
+        /// The total size of the chunks.
         package var plainBytes: Int
-        /// Bytes that cross the link, no more than `plainBytes`.
+        /// The size on the wire, at most `plainBytes`.
         package var encodedBytes: Int
-        /// The first of them.
+        /// The first part of the encoded bytes.
         package var bytes: ArraySlice<UInt8>
 
         package init(request: Int, coding: Coding, plainBytes: Int, encodedBytes: Int, bytes: ArraySlice<UInt8>) {
@@ -57,15 +57,15 @@ package enum TransferMessage: Sendable, Hashable {
         }
     }
 
-    /// Payload that a holder puts in one message: control messages of other streams wait for no more than this.
+    /// The maximum payload of one message, which bounds how long control messages of other streams wait.
     package static let payloadBytesMax = 248 << 10
-    /// Chunks of one request together.
+    /// The maximum total size of one request's chunks.
     ///
-    /// Bounds the memory of both sides, and is long enough for zstd and for a disk to find their stride.
+    /// It bounds the memory of both sides, and is large enough for efficient compression and disk I/O.
     package static let packBytesMax = 4 << 20
-    /// Ranges of one request: with the smallest chunks and every second one wanted, a pack of 40-byte files.
+    /// The maximum number of ranges per request, which suffices for a pack of every second 40-byte file.
     package static let rangesMax = 16_384
-    /// Numbers of requests and chunks: what the largest manifest can hold.
+    /// The limit of request numbers and chunk ordinals, which suffices for the largest manifest.
     package static let ordinalsMax = 1 << 24
     private static let failureBytesMax = 4_096
 
@@ -131,7 +131,9 @@ package enum TransferMessage: Sendable, Hashable {
         return writer.bytes
     }
 
-    /// Decodes a message of a peer, whose length the stream has bounded; content in it shares the memory of `bytes`.
+    /// Decodes a peer's message, whose size the stream has bounded.
+    ///
+    /// Payloads share the memory of `bytes`.
     package init(decoding bytes: [UInt8]) throws(TransferError) {
         do throws(ManifestError) {
             var reader = CanonicalReader(bytes)
@@ -191,7 +193,7 @@ package enum TransferMessage: Sendable, Hashable {
     private static func pieces(_ reader: inout CanonicalReader) throws(ManifestError) -> [ChunkOutline.Piece] {
         let count = Int(try reader.number(atMost: UInt64(ChunkOutline.piecesMax)))
         var pieces: [ChunkOutline.Piece] = []
-        // Each takes nine bytes at least.
+        // A piece takes at least nine bytes.
         pieces.reserveCapacity(min(count, reader.remaining / 9 + 1))
         for _ in 0..<count {
             let length = Int(try reader.number(atMost: UInt64(ChunkOutline.pieceBytesMax)))

@@ -1,16 +1,16 @@
 package import OCI
 internal import PathPatterns
 
-/// Digests parts of a tree as BuildKit does, so that a buildkitd and this cluster know equal content by one key.
+/// Computes content digests as BuildKit does, so that buildkitd and PeerBuild have the same key for equal content.
 ///
-/// Facts: `cache/contenthash` of BuildKit. It hashes a file together with its header, in the order of Docker's old
-/// "tarsum": the digests that this cluster keeps of files do not help, and each file is read once more.
+/// This follows BuildKit's `cache/contenthash`, which hashes each file together with a header in the format of Docker's
+/// old tarsum. The stored chunk digests cannot be reused for that, so every file is read again.
 package struct BuildKitDigest {
-    /// Digests a header followed by the content of a file, or the header alone for what is none.
+    /// Digests a header followed by a regular file's content, or only the header for other types.
     package typealias FileDigest = (_ node: MergedTree.Node, _ header: [UInt8]) throws -> Digest
 
     private let tree: MergedTree
-    /// Whether the tree is a client's directory: BuildKit knows nothing of such a root.
+    /// Whether the tree is a directory on the client, for whose root BuildKit has no metadata.
     private let isLocalSource: Bool
     private let digest: FileDigest
 
@@ -20,9 +20,9 @@ package struct BuildKitDigest {
         self.digest = digest
     }
 
-    /// The digest of all that an operation reads.
+    /// Returns the digest of everything that an operation reads.
     ///
-    /// - Throws: `TreeError` for what is not there, and what reading a file throws.
+    /// - Throws: `TreeError` for a missing path, and any error from reading a file.
     package func digest(of selectors: [ContentSelector]) throws -> Digest {
         let digests = try selectors.map { Array(try digest(of: $0).description.utf8) }
         return Digest.of(digests.joined(separator: [0]))
@@ -37,7 +37,7 @@ package struct BuildKitDigest {
         return try walk.digest(in: tree)
     }
 
-    /// The digest of everything from the node down.
+    /// Returns the digest of a node and everything below it.
     func wholeDigest(of node: MergedTree.Node) throws -> Digest {
         guard node.isDirectory else { return try ownDigest(of: node) }
         var hasher = DigestHasher()
@@ -50,7 +50,7 @@ package struct BuildKitDigest {
         return hasher.finish()
     }
 
-    /// The digest of a file, or of a directory without what is in it.
+    /// Returns the digest of a file, or of a directory without its contents.
     func ownDigest(of node: MergedTree.Node) throws -> Digest {
         if isLocalSource, node === tree.root { return Digest.of([]) }
         return try digest(node, Self.header(of: node))
@@ -80,7 +80,7 @@ package struct BuildKitDigest {
     }
 }
 
-/// Digests what patterns select, entry by entry in the order of BuildKit's keys.
+/// Digests the entries that patterns select, in the order of BuildKit's keys.
 struct PatternWalk {
     private let digests: BuildKitDigest
     private let selector: ContentSelector
@@ -93,9 +93,11 @@ struct PatternWalk {
     private let patterns: [GoPattern]?
 
     private var selected: [(path: String, digest: Digest)] = []
-    /// Directories above the present entry; they are selected once something in them is.
+    /// The parents of the current entry.
+    ///
+    /// Each is selected once something in it is.
     private var parents: [(path: String, digest: Digest, isSelected: Bool)] = []
-    /// The last path that the patterns matched: all in it belongs to it.
+    /// The last path that the patterns matched, which includes everything below it.
     private var matched: String?
 
     init(_ digests: BuildKitDigest, _ selector: ContentSelector, hasWildcards: Bool) throws {
@@ -126,7 +128,7 @@ struct PatternWalk {
     }
 
     private mutating func visit(_ node: MergedTree.Node, at entryPath: String, in tree: MergedTree) throws {
-        // The root is selected for what is in it.
+        // The root itself is not selected, only its contents.
         let isParent = try (entryPath.isEmpty && path.isEmpty) ? false : select(node, at: entryPath, in: tree)
         for child in node.children {
             try visit(child.node, at: entryPath + "/" + String(decoding: child.name, as: UTF8.self), in: tree)
@@ -134,7 +136,9 @@ struct PatternWalk {
         if isParent { parents.removeLast() }
     }
 
-    /// Returns whether the entry was added to the directories above those that follow.
+    /// Selects an entry if it matches.
+    ///
+    /// Returns whether it was pushed onto `parents`.
     private mutating func select(_ node: MergedTree.Node, at entryPath: String, in tree: MergedTree) throws -> Bool {
         guard let relative = relativePath(of: entryPath) else { return false }
         let isSelected = filter?.selects(relative) ?? true
@@ -155,7 +159,7 @@ struct PatternWalk {
         return true
     }
 
-    /// The path below what was selected; nil when the patterns do not match it.
+    /// Returns the path relative to the selected directory, or nil if the patterns do not match it.
     private mutating func relativePath(of entryPath: String) -> String? {
         guard let patterns else { return String(entryPath.dropFirst(path.count + 1)) }
         if let matched, entryPath.hasPrefix(matched + "/") { return String(entryPath.dropFirst(matched.count + 1)) }

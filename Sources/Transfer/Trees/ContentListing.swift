@@ -1,9 +1,9 @@
 internal import OCI
 internal import PathPatterns
 
-/// The names in a selected part of a tree, each with a fingerprint: enough to tell later which of them changed.
+/// The paths in a selected part of a tree with their fingerprints, from which changed files can be found later.
 ///
-/// It has no content of files. A directory whose names do not fit is listed as a whole.
+/// It contains no file content. A directory whose entries exceed the size limit is listed with a single fingerprint.
 package struct ContentListing: Sendable, Hashable {
     /// One difference between two listings; `path` is relative to the tree's root.
     package struct Change: Sendable, Hashable {
@@ -14,20 +14,20 @@ package struct ContentListing: Sendable, Hashable {
 
     private enum Shape: UInt8 {
         case leaf
-        /// A directory whose names are listed.
+        /// A directory whose entries are listed.
         case open
-        /// A directory whose names are not.
+        /// A directory whose entries are not listed.
         case closed
-        /// A directory that patterns do not select, on the way to names that they do.
+        /// An unselected directory that may contain selected entries.
         case ancestor
     }
 
     private struct Entry {
         var path: String
-        /// Place of its directory among the entries; nil for what a selector names.
+        /// The index of the parent directory; nil for a path that a selector names.
         var parent: Int?
         var shape: Shape
-        /// Of all that counts for a cache key from here down; empty for an open directory under patterns.
+        /// The fingerprint of the subtree's content digest; empty for an open directory under patterns.
         var fingerprint: ArraySlice<UInt8>
         var mode: UInt64
         var owner: [UInt64]
@@ -35,25 +35,29 @@ package struct ContentListing: Sendable, Hashable {
 
     private struct Visit {
         var name: [UInt8]
-        /// 0 for none, else one more than the place of its directory.
+        /// The index of the parent directory plus 1, or 0 for none.
         var parent: Int
         var node: MergedTree.Node
-        /// With the path below the selected directory.
+        /// The patterns, and the path relative to the selected directory.
         var filter: (patterns: CopyFilter, path: String)?
     }
 
     private static let fingerprintBytes = 6
-    /// Bytes of an entry beside its name, as a rule.
+    /// The typical size of an entry, without its name.
     private static let entryBytes = 20
     private static let nameBytesMax = 1 << 16
 
-    /// The encoded entries, each directory before its names.
+    /// The encoded entries, with each directory before its contents.
     package let bytes: [UInt8]
 
-    /// Takes what `bytes` gave; damaged bytes show no changes.
+    /// Wraps encoded entries.
+    ///
+    /// Corrupt data yields no changes.
     package init(bytes: [UInt8]) { self.bytes = bytes }
 
-    /// Lists level by level as far as about `bytesMax` reach; nil when a path is missing or the matches alone are too many.
+    /// Lists breadth-first up to about `bytesMax`.
+    ///
+    /// Returns nil if a path is missing or the selected paths alone exceed the limit.
     package init?(of tree: MergedTree, _ selectors: [ContentSelector], bytesMax: Int) {
         guard var queue = try? Self.roots(of: tree, selectors) else { return nil }
         var budget = bytesMax - queue.reduce(0) { $0 + $1.name.count + Self.entryBytes }
@@ -103,7 +107,7 @@ package struct ContentListing: Sendable, Hashable {
         return roots
     }
 
-    /// How a name is listed; nil when patterns leave it out.
+    /// Returns the shape and digest of an entry, or nil if the patterns exclude it.
     private static func classify(at visit: Visit, opens: Bool) -> (Shape, Digest?)? {
         let node = visit.node
         guard let (patterns, path) = visit.filter else {
@@ -137,7 +141,9 @@ package struct ContentListing: Sendable, Hashable {
         return entries
     }
 
-    /// What is different now, by path; a directory that came or went stands for its names.
+    /// Returns the changes sorted by path.
+    ///
+    /// An added or removed directory is reported without its contents.
     package func changes(since earlier: ContentListing) -> [Change] {
         guard self != earlier, let new = try? entries(), let old = try? earlier.entries() else { return [] }
         let newByPath = Dictionary(new.map { ($0.path, $0) }) { first, _ in first }
@@ -151,9 +157,9 @@ package struct ContentListing: Sendable, Hashable {
         return changes.sorted { ($0.path, $0.text) < ($1.path, $1.text) }
     }
 
-    /// Names that the other listing lacks, though it has the names of their directory.
+    /// Returns the entries that the other listing lacks although it lists their directory.
     private static func missing(_ entries: [Entry], in other: [String: Entry], _ text: String) -> [Change] {
-        // Whether the other listing would have the names of each entry.
+        // Whether the other listing would include the contents of each entry.
         var isComparable: [Bool] = []
         var changes: [Change] = []
         for entry in entries {

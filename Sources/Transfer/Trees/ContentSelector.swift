@@ -1,17 +1,23 @@
 internal import PathPatterns
 
-/// Which part of a tree an operation reads.
+/// The part of a tree that an operation reads.
 package struct ContentSelector: Sendable, Hashable {
-    /// From the tree's root, with or without a leading `/`; `..` cannot leave the root.
+    /// The path from the tree's root, with or without a leading `/`.
+    ///
+    /// `..` cannot leave the root.
     package var path: String
-    /// Whether `path` is a Go pattern; one that matches nothing selects nothing, without an error.
+    /// Whether `path` is a Go pattern.
+    ///
+    /// A pattern without matches selects nothing and is not an error.
     package var allowsWildcard: Bool
     /// Whether a symbolic link in the last component is followed.
     package var followsSymlinks: Bool
     /// `.dockerignore` patterns relative to the selected path; none means everything.
     package var includePatterns: [String]
     package var excludePatterns: [String]
-    /// Paths from the root of the tree that have to be there, whatever the patterns say; they count for no digest.
+    /// Paths from the tree's root that must exist regardless of the patterns.
+    ///
+    /// They do not affect the digest.
     package var requiredPaths: [String]
 
     package init(
@@ -26,7 +32,7 @@ package struct ContentSelector: Sendable, Hashable {
         self.requiredPaths = requiredPaths
     }
 
-    /// Nil without patterns.
+    /// Returns nil if there are no patterns.
     func filter() throws(TreeError) -> CopyFilter? {
         do { return try CopyFilter(includes: includePatterns, excludes: excludePatterns) } catch {
             throw .malformedPattern("\(error)")

@@ -3,11 +3,13 @@ internal import PathPatterns
 internal import Synchronization
 
 extension MergedTree {
-    /// A digest of what `selectors` select: equal for equal content, whatever layers it is split into.
+    /// Returns a digest of the selected content that does not depend on how it is split into layers.
     ///
-    /// Covers names below the selected path (and base names of what a wildcard matched), type, mode, owner, size, link
-    /// target, device number, extended attributes and file content; not the times, nor the name of the path itself.
-    /// - Throws: `TreeError`; `.notFound` for a path that is not there.
+    /// It covers the names below the selected path, the base names of wildcard matches, and each entry's type, mode,
+    /// owner, size, link target, device number, extended attributes and content. It excludes times and the name of the
+    /// selected path itself.
+    ///
+    /// - Throws: `TreeError`; `.notFound` for a missing path.
     package func contentDigest(of selectors: [ContentSelector]) throws(TreeError) -> Digest {
         var hasher = DigestHasher()
         for selector in selectors {
@@ -29,13 +31,15 @@ extension MergedTree {
         return hasher.finish()
     }
 
-    /// Paths that a pattern matches component by component, in byte order; links in parents are followed.
+    /// Returns the paths that a pattern matches, in byte order.
+    ///
+    /// Symbolic links in parents are followed.
     package func matches(of pattern: String) throws(TreeError) -> [[[UInt8]]] {
         var visited: [[[UInt8]]]?
         return try matches(of: pattern, visited: &visited)
     }
 
-    /// As above; the components of all that was looked at are added to `visited`, if there is any.
+    /// Matches a pattern, and appends every path examined to `visited` unless that is nil.
     func matches(of pattern: String, visited: inout [[[UInt8]]]?) throws(TreeError) -> [[[UInt8]]] {
         var found: [[[UInt8]]] = [[]]
         for component in pattern.split(separator: "/") where component != "." {
@@ -73,13 +77,15 @@ extension MergedTree {
         [UInt8](components.joined(separator: [UInt8(ascii: "/")]))
     }
 
-    /// Patterns are for what is below a directory: a file that is selected itself is copied whatever they say.
+    /// Digests a selected node.
+    ///
+    /// Patterns apply only below a directory, so a selected file ignores them.
     private func digest(of node: Node, _ selector: ContentSelector) throws(TreeError) -> Digest {
         guard let filter = try selector.filter(), node.isDirectory else { return Self.digest(of: node) }
         return Self.filteredDigest(of: node, at: "", filter) ?? Self.header(of: node).finish()
     }
 
-    /// The digest of everything from `node` down; computed once for each node.
+    /// Returns the digest of `node` and everything below it, cached per node.
     static func digest(of node: Node) -> Digest {
         if let known = node.contentDigest.withLock({ $0 }) { return known }
         var hasher = header(of: node)
@@ -92,7 +98,7 @@ extension MergedTree {
         return digest
     }
 
-    /// The digest of what the filter selects in a directory; nil when that is nothing.
+    /// Returns the digest of the entries that the filter selects in a directory, or nil if there are none.
     static func filteredDigest(of directory: Node, at path: String, _ filter: CopyFilter) -> Digest? {
         var hasher = header(of: directory)
         var hasContent = false
@@ -115,7 +121,7 @@ extension MergedTree {
         return hasContent ? hasher.finish() : nil
     }
 
-    /// A hasher over the node's own metadata and content.
+    /// Returns a hasher that contains the node's own metadata and content digest.
     private static func header(of node: Node) -> DigestHasher {
         var writer = CanonicalWriter()
         let entry = node.entry

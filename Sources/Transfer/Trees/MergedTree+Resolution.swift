@@ -1,9 +1,11 @@
-/// Why a path of a tree cannot be used.
+/// A failure to resolve a path in a tree.
 package enum TreeError: Error, Hashable, CustomStringConvertible {
-    /// Nothing is there. The text is the one that BuildKit's users know.
+    /// The path does not exist.
+    ///
+    /// The message matches BuildKit's.
     case notFound(String)
     case notDirectory(String)
-    /// More than `MergedTree.linksMax` symbolic links on the way.
+    /// The path leads through more than `MergedTree.linksMax` symbolic links.
     case tooManyLinks(String)
     case malformedPattern(String)
 
@@ -18,28 +20,29 @@ package enum TreeError: Error, Hashable, CustomStringConvertible {
 }
 
 extension MergedTree {
-    /// Linux follows 40 links in one path (path_resolution(7)); BuildKit 255.
+    /// BuildKit's limit on symbolic links per path.
     ///
-    /// More than either is a loop.
+    /// Linux allows 40 (path_resolution(7)).
     package static let linksMax = 255
 
-    /// Where a path leads.
+    /// A resolved path.
     package struct Resolved: Sendable {
-        /// Components from the root, without links.
+        /// The components from the root, without symbolic links.
         package let components: [[UInt8]]
         package let node: Node
     }
 
-    /// What is at `path`, with symbolic links resolved as if the tree were the root file system.
+    /// Resolves `path`, following symbolic links as if the tree were the root filesystem.
     ///
-    /// With `followsLast` a link in the last component is followed too. Throws a `TreeError` that names `path`.
+    /// With `followsLast`, a link in the last component is followed too. Throws a `TreeError` that names `path`.
     package func resolve(_ path: some Collection<UInt8>, followsLast: Bool) throws(TreeError) -> Resolved {
         var visited: [[[UInt8]]]?
         return try resolve(path, followsLast: followsLast, visited: &visited)
     }
 
-    /// As above; the components of all that was passed, links and what `..` took back too, are added to `visited`, if
-    /// there is any.
+    /// Resolves a path, and appends every path traversed to `visited` unless that is nil.
+    ///
+    /// This includes links and directories that `..` leaves again.
     func resolve(
         _ path: some Collection<UInt8>, followsLast: Bool, visited: inout [[[UInt8]]]?
     ) throws(TreeError) -> Resolved {
@@ -69,19 +72,19 @@ extension MergedTree {
         return Resolved(components: stack.map(\.name), node: stack.last?.node ?? root)
     }
 
-    /// What is at `path`, links in its parents followed and one in the last component not; nil when nothing is there.
+    /// Returns the node at `path`, following links in parents but not in the last component; nil if it does not exist.
     package func lookup(_ path: String) -> Node? {
         try? resolve(path.utf8, followsLast: false).node
     }
 
-    /// The children of the directory at `path`, in the byte order of names.
+    /// Returns the children of the directory at `path`, sorted bytewise by name.
     package func children(of path: String) throws(TreeError) -> [Child] {
         let found = try resolve(path.utf8, followsLast: true)
         guard found.node.isDirectory else { throw .notDirectory("/" + path) }
         return found.node.children
     }
 
-    /// Path components without empty ones and `.`.
+    /// Splits a path into components, without empty ones and `.`.
     static func components(_ path: some Collection<UInt8>) -> [[UInt8]] {
         path.split(separator: UInt8(ascii: "/")).map { [UInt8]($0) }.filter { $0 != [UInt8(ascii: ".")] }
     }

@@ -1,21 +1,21 @@
 package import OCI
 internal import Synchronization
 
-/// The file tree that ordered layers make together, as overlayfs shows it.
+/// The file tree that a sequence of layers forms, as overlayfs presents it.
 ///
-/// A persistent tree: `applying` shares all that a layer leaves alone with the tree below it.
+/// The tree is persistent: `applying` shares all unchanged nodes with the original.
 package struct MergedTree: Sendable {
-    /// One path of the tree.
+    /// One entry of the tree.
     package final class Node: Sendable {
-        /// What is there; the path is that of the entry, which may be a hard link.
+        /// The layer entry, which may be a hard link.
         package let entry: LayerEntry
-        /// Kind of the content: a hard link has that of the file that it shares.
+        /// The kind of the content; for a hard link, that of its target.
         package let kind: LayerEntry.Kind
-        /// The layer that `entry` is from; nil for a root that no layer names.
+        /// The layer that contains `entry`; nil for a root that no layer lists.
         package let layer: Digest?
-        /// In the byte order of names; empty unless a directory.
+        /// The children, sorted bytewise by name; empty unless this is a directory.
         package let children: [Child]
-        /// The content digest of all from here down, once computed.
+        /// The cached content digest of the subtree.
         let contentDigest = Mutex<Digest?>(nil)
 
         init(entry: LayerEntry, kind: LayerEntry.Kind, layer: Digest?, children: [Child] = []) {
@@ -25,7 +25,7 @@ package struct MergedTree: Sendable {
             self.children = children
         }
 
-        /// The child called `name`, by binary search.
+        /// Finds a child by binary search.
         package func child(_ name: some RandomAccessCollection<UInt8>) -> Node? {
             var low = 0
             var high = children.count
@@ -48,7 +48,7 @@ package struct MergedTree: Sendable {
 
     package let root: Node
 
-    /// The tree without layers: an empty root, 0755, owned by root.
+    /// Creates a tree with an empty root directory, mode 0755 and owned by root.
     package init() {
         let entry = LayerEntry(path: [], mode: 0o755, kind: .directory(isOpaque: false))
         root = Node(entry: entry, kind: entry.kind, layer: nil)
@@ -56,12 +56,12 @@ package struct MergedTree: Sendable {
 
     private init(root: Node) { self.root = root }
 
-    /// The tree of `layers`, lowest first.
+    /// Creates the tree of `layers`, lowest first.
     package init(layers: [LayerManifest]) {
         self = layers.reduce(MergedTree()) { $0.applying($1) }
     }
 
-    /// The tree with one more layer on top.
+    /// Returns the tree with one more layer on top.
     package func applying(_ layer: LayerManifest) -> MergedTree {
         let index = LayerIndex(layer)
         return MergedTree(
@@ -70,7 +70,7 @@ package struct MergedTree: Sendable {
                 children: index.rootChildren, over: root, index))
     }
 
-    /// A directory of a layer over what is below it, which may be nothing or no directory.
+    /// Merges a layer's directory over the lower node, which may be absent or not a directory.
     private static func merge(
         _ entry: LayerEntry, isFromLayer: Bool, children: [Int], over below: Node?, _ index: LayerIndex
     ) -> Node {
@@ -106,7 +106,7 @@ package struct MergedTree: Sendable {
     }
 }
 
-/// Which entries of a layer are in which of its directories.
+/// An index of a layer's entries by parent directory.
 private struct LayerIndex {
     let layer: LayerManifest
     let rootEntry: LayerEntry?
@@ -125,7 +125,7 @@ private struct LayerIndex {
                 rootChildren.append(position)
                 continue
             }
-            // A checked manifest has each parent.
+            // A validated manifest contains every parent.
             guard let parent = directories[entry.path[..<slash]] else { continue }
             children[parent, default: []].append(position)
         }

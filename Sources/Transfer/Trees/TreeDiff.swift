@@ -2,7 +2,7 @@ package import OCI
 
 /// The layer that turns one tree into another.
 package struct TreeDiff: Sendable {
-    /// Where an entry of the difference has its content from.
+    /// The source of a file's content.
     package struct Origin: Sendable, Hashable {
         package let layer: Digest
         /// The path in that layer.
@@ -15,14 +15,14 @@ package struct TreeDiff: Sendable {
     }
 
     package private(set) var entries: [LayerEntry] = []
-    /// By the path of each file of `entries`.
+    /// The origin of each file in `entries`, by path.
     package private(set) var origins: [[UInt8]: Origin] = [:]
-    /// The first path of each group of hard links that the difference has taken in.
+    /// The first path of each hard link group in the diff.
     private var firstPaths: [Origin: [UInt8]] = [:]
 
     /// Compares two trees.
     ///
-    /// Times count for what is no directory, as in BuildKit's own comparison.
+    /// As in BuildKit, modification times are compared for everything but directories.
     package init(from lower: MergedTree, to upper: MergedTree) {
         compareChildren(lower.root, upper.root, at: [])
         let (old, new) = (lower.root.entry, upper.root.entry)
@@ -49,7 +49,7 @@ package struct TreeDiff: Sendable {
     }
 
     private mutating func compare(_ lower: MergedTree.Node?, _ upper: MergedTree.Node, at path: [UInt8]) {
-        // Shared by both trees: nothing below it can differ.
+        // Both trees share this node, so nothing below it can differ.
         if let lower, lower === upper { return }
         if upper.isDirectory {
             let position = entries.count
@@ -74,7 +74,7 @@ package struct TreeDiff: Sendable {
         entries.append(entry)
     }
 
-    /// Files of one inode in the upper tree are one inode in the difference too.
+    /// Turns files that share an inode in the upper tree into hard links in the diff.
     private mutating func linkTogether() {
         entries.sort { $0.path.lexicographicallyPrecedes($1.path) }
         for index in entries.indices {
@@ -92,7 +92,7 @@ package struct TreeDiff: Sendable {
         path.isEmpty ? name : path + [UInt8(ascii: "/")] + name
     }
 
-    /// The entry without what is compared apart or does not count.
+    /// Returns only the mode, owner and extended attributes of an entry, for comparison.
     private static func metadata(_ entry: LayerEntry) -> LayerEntry {
         LayerEntry(
             path: [], mode: entry.mode, uid: entry.uid, gid: entry.gid, attributes: entry.attributes, kind: .fifo)

@@ -1,9 +1,9 @@
 internal import PathPatterns
 
-/// The paths of a tree that an operation touches when it reads what some selectors select.
+/// The paths of a tree that an operation needs in order to read what its selectors select.
 ///
-/// What the layers have at these paths, with their deletion marks in the directories among them, shows the same there as
-/// the whole tree does, and nothing that the whole tree does not have: also where some of the layers are whole.
+/// If each layer is reduced to these paths and the whiteouts in these directories, the selected content stays the same
+/// and no deleted file reappears. This also holds if only some of the layers are reduced.
 package struct TreeFootprint: Sendable {
     /// Paths that are needed with all below them, from the root, without links.
     private var subtrees: Set<[UInt8]> = []
