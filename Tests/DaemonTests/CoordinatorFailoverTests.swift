@@ -92,7 +92,7 @@ struct CoordinatorFailoverTests {
                     await build.abandon(reason: "the client has gone")
                 }
                 // Sooner than steps end whose home is lost.
-                #expect(TestCluster.timeout < OrphanedRuns.graceTime)
+                #expect(TestCluster.timeout < OrphanedRuns.orphanTimeout)
                 try await TestCluster.wait("no step runs") {
                     cluster.nodes[1...].allSatisfy { $0.slots.current.running == 0 }
                 }
@@ -105,19 +105,19 @@ struct CoordinatorFailoverTests {
             let coordinator = cluster.nodes[0]
             let directory = Digest.of([1])
             let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context).layer
-            await coordinator.parts.copies.give(layer, of: directory)
+            await coordinator.parts.contextReplicator.replicate(layer, of: directory)
             try await TestCluster.wait("another node has a copy") {
-                cluster.nodes[1...].contains { $0.parts.copies.copy(of: directory) != nil }
+                cluster.nodes[1...].contains { $0.parts.contextReplicator.replica(of: directory) != nil }
             }
             await coordinator.peers.links.stop()
             for (number, node) in cluster.nodes[1...].enumerated() {
                 let path = "\(cluster.root)/brought\(number)"
                 try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
-                await node.parts.copies.bring(directory, into: path) { _ in }
+                await node.parts.contextReplicator.restore(directory, into: path) { _ in }
                 #expect(FileManager.default.contentsEqual(atPath: path, andPath: cluster.context))
                 // Nobody has one of another directory.
                 try FileManager.default.createDirectory(atPath: path + "-other", withIntermediateDirectories: true)
-                await node.parts.copies.bring(Digest.of([2]), into: path + "-other") { _ in }
+                await node.parts.contextReplicator.restore(Digest.of([2]), into: path + "-other") { _ in }
                 #expect(try FileManager.default.contentsOfDirectory(atPath: path + "-other").isEmpty)
             }
         }
@@ -132,7 +132,7 @@ struct CoordinatorFailoverTests {
             let (coordinator, executor) = MemoryStream.pair()
             await end(coordinator)
             let link = RequesterConnection()
-            _ = try? await link.watching { try await executor.receive() }
+            _ = try? await link.detectingLoss { try await executor.receive() }
             #expect(link.isLost == isLost)
         }
     }

@@ -33,7 +33,7 @@ struct PullingTests {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         return LayerFetcher(
             snapshots: node.parts.snapshots, blobs: node.parts.blobs, dialer: dialer, counters: RuntimeCounters(),
-            leases: LeaseRenewal(dialer: dialer, period: period, logger: logger),
+            leases: LeaseRenewal(dialer: dialer, interval: period, logger: logger),
             integrity: node.executing.integrity, disk: node.executing.disk, logger: logger)
     }
 
@@ -43,7 +43,7 @@ struct PullingTests {
 
     @Test func `leases are renewed in time, with one question to spare`() {
         #expect(LeaseRenewal.defaultInterval * 3 < RecordIndex.leaseTTL)
-        #expect(LeaseRenewal.defaultInterval * 3 < .nanoseconds(Int64(LeaseTable.lifetime.nanoseconds)))
+        #expect(LeaseRenewal.defaultInterval * 3 < .nanoseconds(Int64(LeaseTable.ttl.nanoseconds)))
     }
 
     @Test func `a pull that takes long renews the leases on what it has not come to`() async throws {
@@ -136,7 +136,7 @@ struct PullingTests {
             (runner.fetcher, runner.prefetcher) = (fetcher, prefetcher)
             let executor = Executor(
                 runner: runner, layers: known.layers, records: known.records, slots: known.slots,
-                claimServer: node.executing.board, dialer: dialer, clock: known.clock, counters: known.counters,
+                claimServer: node.executing.claimServer, dialer: dialer, clock: known.clock, counters: known.counters,
                 jobs: known.jobs, logger: known.logger)
             let outcome = try await withTimeout(TestCluster.timeout, orThrow: PeerCallError.ended) {
                 try await executor.execute(
@@ -162,12 +162,12 @@ struct PullingTests {
             prefetcher.add([SnapshotSelection(tree: input, selections: nil)])
             var moved = TransferredBytes()
             try await TestCluster.wait("it has come") {
-                moved = prefetcher.claim(chain)
+                moved = prefetcher.takeStats(chain)
                 return moved.pulled > 0
             }
             #expect(moved.pulled == 300_000 && moved.prefetched == 300_000, "\(moved)")
             #expect(moved.served == [holder.selfID: 300_000])
-            #expect(prefetcher.claim(chain) == TransferredBytes())
+            #expect(prefetcher.takeStats(chain) == TransferredBytes())
         }
     }
 

@@ -7,7 +7,9 @@ internal import Synchronization
 /// Its tables are part of the record store's database. Most writes are not synced: they share the write-ahead log with
 /// the records, so the synced commit of a step's record also makes the step's reads durable.
 package struct VerificationLog: Sendable {
-    /// Reads that are kept; only a node without a scrub reaches this, and drops the oldest.
+    /// The maximum number of recorded reads; the oldest are dropped.
+    ///
+    /// Only a node without scrubbing reaches it.
     private static let readsMax: Int64 = 1_000_000
     private static let schema = [
         """
@@ -49,7 +51,8 @@ package struct VerificationLog: Sendable {
         try digests("SELECT DISTINCT layer FROM unverified_reads")
     }
 
-    /// The unverified inputs of the steps that created `layer`: those whose results have it and that did not read it.
+    /// Returns the unverified inputs of the steps that created `layer`: steps whose results contain it and that did not
+    /// read it.
     package func sources(of layer: Digest) throws(RecordStoreError) -> [Digest] {
         try digests(
             """
@@ -73,7 +76,7 @@ package struct VerificationLog: Sendable {
             })
     }
 
-    /// When each layer and blob was last verified, in Unix seconds.
+    /// Returns the time of the last verification of each layer and blob, in Unix seconds.
     package func verificationTimes() throws(RecordStoreError) -> [Digest: Int64] {
         var times: [Digest: Int64] = [:]
         for row in try store.rows("SELECT digest, time FROM verifications") {
@@ -82,7 +85,7 @@ package struct VerificationLog: Sendable {
         return times
     }
 
-    /// Deletes what is recorded about data that the node no longer has, and the oldest reads beyond the limit.
+    /// Deletes the entries of data that the node no longer has, and the oldest reads beyond the limit.
     package func forget(_ digests: [Digest]) throws(RecordStoreError) {
         let oldest = try lastRead() - Self.readsMax
         try write(

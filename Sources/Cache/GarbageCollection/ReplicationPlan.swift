@@ -1,35 +1,35 @@
 package import ClusterModel
 package import OCI
 
-/// Decides which nodes are asked to keep copies of some results, round by round, until each result has enough of them.
+/// Chooses the nodes that are asked to store replicas, round by round, until each result has enough.
 ///
-/// Nodes that are said to have a result come first: they only have to confirm it. Only a node's own answer counts.
+/// Nodes whose digests list a result come first, because they only need to confirm it. A replica counts only after the
+/// node has confirmed it.
 package struct ReplicationPlan: Sendable {
-    /// One result that needs copies.
+    /// A result that needs replicas.
     package struct Item: Sendable {
-        /// Results with the same anchor go to the same nodes, so that the layers which they share move once.
+        /// Results with the same anchor go to the same nodes, so that their shared layers are transferred once.
         package var anchor: Digest
-        /// Nodes whose digests have its key.
+        /// The nodes whose digests contain the result's key.
         package var hinted: [PeerID]
 
-        /// Takes both as they are.
         package init(anchor: Digest, hinted: [PeerID]) {
             self.anchor = anchor
             self.hinted = hinted
         }
     }
 
-    /// Nodes that may refuse one result before it is given up.
+    /// The number of nodes that may refuse a result before the plan gives up on it.
     private static let refusalsMax = 4
 
-    /// For each result, the nodes that have said that they keep it.
+    /// The nodes that have confirmed a replica of each result.
     package private(set) var keepers: [[PeerID]]
-    /// Nodes that are asked no more.
+    /// The nodes that receive no more offers.
     package private(set) var failed: Set<PeerID> = []
     private var candidates: [ArraySlice<PeerID>]
     private let copies: Int
 
-    /// Begins to look for `copies` keepers of each result among `takers`.
+    /// Creates a plan for `copies` replicas of each result among `targets`.
     package init(_ results: [Item], copies: Int, among targets: [PeerID]) {
         self.copies = copies
         keepers = results.map { _ in [] }
@@ -41,9 +41,9 @@ package struct ReplicationPlan: Sendable {
         }
     }
 
-    /// The next round: each node with the positions of the results that it is asked to keep.
+    /// Returns the next round: each target with the indices of the results to offer it.
     ///
-    /// Empty when the plan is over. All answers of a round have to be there before the next one.
+    /// The round is empty when the plan is complete. All responses of a round must be recorded before the next one.
     package mutating func nextRound() -> [(target: PeerID, results: [Int])] {
         var round: [PeerID: [Int]] = [:]
         for index in keepers.indices {
@@ -57,26 +57,28 @@ package struct ReplicationPlan: Sendable {
         return round.sorted { $0.key < $1.key }.map { ($0.key, $0.value) }
     }
 
-    /// Notes that a node keeps the result at that position.
+    /// Records that a node stores the result at `index`.
     package mutating func markStored(_ index: Int, by target: PeerID) { keepers[index].append(target) }
 
-    /// Notes that a node takes nothing more.
+    /// Records that a node accepts no more replicas.
     package mutating func markFailed(on target: PeerID) { failed.insert(target) }
 }
 
-/// Which nodes keep a layer longest, of those that have it.
+/// Ranks the holders of a layer, to decide which of them keep it longest.
 ///
-/// Each layer has an order of all nodes, which everybody computes alike. A node lets its copy go sooner only for the sake of a
-/// node before it. So however late or wrong their news of each other is, the first one that has a layer keeps it as if it were
-/// the only one.
+/// All nodes compute the same order of nodes for each layer. A node evicts its replica early only because of a node
+/// that ranks before it. So the highest-ranked holder treats the layer as the only replica, however stale or wrong the
+/// nodes' digests are.
 package enum ReplicaRanking {
-    /// Nodes that are asked for one layer; each of them that has it can remove it only later.
+    /// The number of nodes that are asked for a lease on one layer.
+    ///
+    /// Each lease delays that node's own eviction.
     private static let preferredHoldersMax = 2
 
-    /// Those of `holders` before `own` in the order of `layer`, the first ones of all.
+    /// Returns the highest-ranked `holders` that rank before `own` for `layer`.
     ///
-    /// A holder has all records that need the layer, as far as is known; each has to be asked. None is named unless
-    /// there are `copies` of them: so many nodes keep the layer as if it were the only one.
+    /// A holder is believed to have all records that need the layer, and must still confirm that. The result is empty
+    /// unless at least `copies` holders rank before `own`, so that many nodes treat the layer as the only replica.
     package static func keepers(
         of layer: Digest, among holders: Set<PeerID>, before own: PeerID, copies: Int = 1
     ) -> [PeerID] {

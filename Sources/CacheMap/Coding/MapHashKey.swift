@@ -1,6 +1,8 @@
 internal import OCI
 
-/// The cluster's secret for hashing cache keys in digests: nobody without it can make keys that collide.
+/// The cluster's secret for hashing cache keys in digests.
+///
+/// It prevents outsiders from crafting colliding keys.
 package struct MapHashKey: Hashable, Sendable {
     private let low: UInt64
     private let high: UInt64
@@ -12,7 +14,7 @@ package struct MapHashKey: Hashable, Sendable {
         high = Self.word(bytes[8..<16])
     }
 
-    /// 64 hash bits of a cache key; a digest's pages and deltas hold nothing else of it.
+    /// Returns the 64-bit hash of a cache key, which is all that pages and deltas store of it.
     package func hash(_ key: CacheKey) -> UInt64 { hash(key.digest.bytes) }
 
     /// SipHash-2-4 (Aumasson, Bernstein 2012).

@@ -1,16 +1,16 @@
 internal import ClusterModel
 
-/// How an owner's hash space is split into pages: disjoint parts that cover it, in order.
+/// The division of an owner's hash space into pages: ordered, disjoint parts that cover it.
 struct DigestPartition: Sendable {
     struct Part: Hashable, Sendable {
         var prefix: DigestPrefix
         /// The owner's sequence at the last change.
         var version: UInt32
-        /// Short hashes in the part.
+        /// The number of short hashes in the part.
         var count: Int
     }
 
-    /// Two neighbours become one page when they fill this share of it.
+    /// Two sibling parts are merged when together they fill at most this percentage of a page.
     private static let mergePercent = 60
 
     private(set) var parts: [Part]
@@ -23,7 +23,9 @@ struct DigestPartition: Sendable {
         split(.whole, hashes[...], version: version, into: &parts)
     }
 
-    /// Counts changes in the parts they fall into, then splits and merges; `all` gives all hashes, ascending.
+    /// Counts changes in their parts, then splits and merges parts.
+    ///
+    /// `all` returns all hashes in ascending order.
     mutating func change(adds: [UInt32], removes: [UInt32], version: UInt32, all: () -> [UInt32]) {
         for (list, step) in [(adds, 1), (removes, -1)] {
             for hash in list {
@@ -91,7 +93,7 @@ struct DigestPartition: Sendable {
         return all[start..<firstIndex(all[...], atLeast: prefix.last + 1)]
     }
 
-    /// Index of the first short hash that does not begin below `bits`.
+    /// Returns the index of the first short hash at or above `bits`.
     private static func firstIndex(_ hashes: ArraySlice<UInt32>, atLeast bits: UInt64) -> Int {
         hashes.partitioningIndex { UInt64($0) << 32 >= bits }
     }
@@ -103,7 +105,7 @@ struct DigestPrefix: Hashable, Sendable {
     let bits: UInt64
     let depth: UInt8
 
-    /// Two to the 24th pages hold more keys than any node.
+    /// 2^24 pages hold more keys than any node has.
     static let depthMax: UInt8 = 24
     static let whole = DigestPrefix(bits: 0, depth: 0)
 
@@ -117,7 +119,7 @@ struct DigestPrefix: Hashable, Sendable {
         return (DigestPrefix(bits: bits, depth: depth + 1), DigestPrefix(bits: bits | bit, depth: depth + 1))
     }
 
-    /// The part of which this is a half; nil for the whole.
+    /// The prefix that is one bit shorter; nil for the whole hash space.
     var parent: DigestPrefix? {
         guard depth > 0 else { return nil }
         return DigestPrefix(bits: bits & ~(1 << (64 - UInt64(depth))), depth: depth - 1)
@@ -126,10 +128,10 @@ struct DigestPrefix: Hashable, Sendable {
     /// The last hash of the part.
     var last: UInt64 { bits | ~mask }
 
-    /// Bytes that the prefix takes in a frame.
+    /// The encoded size of the prefix.
     var byteCount: Int { (Int(depth) + 7) / 8 }
 
-    /// No bit is set behind the prefix.
+    /// Whether all bits after the prefix are zero.
     var isCanonical: Bool { bits & ~mask == 0 }
 
     private var mask: UInt64 { depth == 0 ? 0 : ~0 << (64 - UInt64(depth)) }

@@ -36,7 +36,7 @@ extension Node: LocalCache {
         let keepers = try await preferredHolders()
         let contexts = await coordinator.local.usage()
         let repositories = await executing.repositories.store.usage()
-        let awaited = await coordinator.solver.awaitedHere
+        let awaited = await coordinator.solver.neededLocalLayers
         // A large store takes a while: nobody else waits for it.
         return try await BlockingThread.run { [self] in
             let versions = executing.mounts.snapshotLayers
@@ -84,7 +84,7 @@ extension Node: LocalCache {
     private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {
         let snapshots = stores.snapshots
         let facts = try stores.records.layers()
-        let passing = executing.trial.probeLayer
+        let passing = executing.probe.probeLayer
         return try snapshots.list().filter { $0 != passing }.compactMap { layer in
             guard let created = facts[layer]?.created ?? snapshots.created(layer) else { return nil }
             let known = facts[layer] ?? LayerMetadata(bytes: 0, created: created)
@@ -198,7 +198,7 @@ extension Node: LocalCache {
                 id: Self.pullPrefix + layer.hex, kind: "regular", size: TreeDiskUsage(of: path).bytes,
                 created: facts.created * Self.second)
             usage.lastUsed = facts.lastUsed * Self.second
-            usage.text = "part of a layer of another node"
+            usage.text = "partially fetched layer"
             usage.isInUse = isInUse
             return usage
         }
@@ -213,7 +213,7 @@ extension Node: LocalCache {
         guard bytes >= Self.internalBytesMin else { return [] }
         let created = PersistentDirectory(path: settings.root + "/history").usage?.created ?? 0
         var usage = CacheUsage(id: "node", kind: "internal", size: bytes, created: created * Self.second)
-        usage.text = "records of builds and of the cache"
+        usage.text = "build history and cache records"
         usage.isInUse = true
         return [usage]
     }
@@ -301,9 +301,9 @@ extension Node {
         // On a full disk this fails, and must not keep the layers from going; the next garbage collection repeats it.
         try? stores.records.delete(stores.records.keysWithoutLayers(onlyStale: !isLast), layers: [])
         for start in stride(from: 0, to: layers.count, by: Self.removalBatchSize) {
-            let isLeasedOrEvicting = leasedUntil.map { ContinuousClock.now < $0 } ?? true
+            let areLeasesValid = leasedUntil.map { ContinuousClock.now < $0 } ?? true
             let some = await unneeded(Array(layers[start..<min(layers.count, start + Self.removalBatchSize)]))
-                .filter { isLeasedOrEvicting || usages[$0]?.isElsewhere != true }
+                .filter { areLeasesValid || usages[$0]?.isElsewhere != true }
             let gone = try await BlockingThread.run { [stores] in try Self.remove(some, from: stores) }
             for layer in gone {
                 if let usage = usages[layer] { try await removed(usage) }
@@ -324,7 +324,7 @@ extension Node {
 
     /// Those layers that no build of this node awaits, and no snapshot, transfer or promise needs.
     private func unneeded(_ layers: [Digest]) async -> [Digest] {
-        let awaited = await coordinator.solver.awaitedHere
+        let awaited = await coordinator.solver.neededLocalLayers
         return layers.filter {
             !stores.snapshots.isPinned($0) && !executing.records.isLeased($0) && !awaited.contains($0)
         }
@@ -365,7 +365,7 @@ extension Node {
         while !Task.isCancelled {
             if count % Self.flushesPerReconciliation == 0 {
                 do { try await reconcileLayerSizes() } catch is CancellationError { return } catch {
-                    logger.warning("layers cannot be counted", metadata: ["error": "\(error)"])
+                    logger.warning("cannot determine the sizes of layers", metadata: ["error": "\(error)"])
                 }
             }
             count += 1
@@ -376,7 +376,7 @@ extension Node {
 
     func flushUsageTimes() {
         do { try root.stores.records.flush() } catch {
-            logger.warning("cannot write times of use", metadata: ["error": "\(error)"])
+            logger.warning("cannot write last-used times", metadata: ["error": "\(error)"])
         }
     }
 

@@ -58,7 +58,7 @@ package final class RecordIndex: RecordProvider {
         do {
             record = try store.record(for: key)
         } catch {
-            logger.error("a cache record cannot be read", metadata: ["key": "\(key)", "error": "\(error)"])
+            logger.error("cannot read a cache record", metadata: ["key": "\(key)", "error": "\(error)"])
             return nil
         }
         guard let record else { return nil }
@@ -114,7 +114,7 @@ package final class RecordIndex: RecordProvider {
             let keys = try [record.key] + store.aliases(of: record.key)
             digests.used(keys.map { MapEntry(key: $0, cost: record.cost, lastUsed: now) })
         } catch {
-            logger.debug("cannot store a time of use", metadata: ["key": "\(key)", "error": "\(error)"])
+            logger.debug("cannot store a last-used time", metadata: ["key": "\(key)", "error": "\(error)"])
         }
     }
 
@@ -174,7 +174,7 @@ package final class RecordIndex: RecordProvider {
         for (peer, answer) in await query(refresher + peers.prefix(Self.queriedWithoutHintMax), for: key, areHinted: false)
         {
             // The question is a datagram, which may be lost.
-            guard answer != .denied, answer != .silent || refresher.contains(peer),
+            guard answer != .denied, answer != .timedOut || refresher.contains(peer),
                 let record = await confirm(key, at: peer), await accepts(record)
             else { continue }
             meters.update { $0.peerCacheHits += 1 }
@@ -227,7 +227,7 @@ package final class RecordIndex: RecordProvider {
     }
 
     private static func answer(_ answer: KeyQueryBatcher.Answer?) -> RecordSearch.Answer {
-        guard let answer else { return .silent }
+        guard let answer else { return .timedOut }
         return answer.bytes == nil ? .denied : .held(load: answer.load)
     }
 
@@ -241,7 +241,7 @@ package final class RecordIndex: RecordProvider {
                 return confirmed
             }
         } catch {
-            logger.debug("a peer did not confirm", metadata: ["peer": "\(dialer.name(of: peer))", "error": "\(error)"])
+            logger.debug("a peer did not confirm a cache hit", metadata: ["peer": "\(dialer.name(of: peer))", "error": "\(error)"])
         }
         counters.add(\.bloomHitsDenied, 1)
         return nil

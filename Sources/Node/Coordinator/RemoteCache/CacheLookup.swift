@@ -44,7 +44,7 @@ struct CacheLookup: Sendable {
         match.reads = Lineage(merging: inputs.filter { dependencies[$0] != .definition }.map { lineages[$0] })
         if let key {
             let results = (match.records[0] ?? []).sorted().lazy.flatMap { [cache] in cache.results(ofRecord: $0) }
-            match.lineage[key] = view.vertex.run(of: key, endedAt: results.first?.created ?? Lineage.Run.remote)
+            match.lineage[key] = view.vertex.operation.run(of: key, endedAt: results.first?.created ?? Lineage.Run.remote)
         }
         vertices[view.id] = match
     }
@@ -57,7 +57,7 @@ struct CacheLookup: Sendable {
                 guard !onlyByContent.contains(index) else { return contents }
                 return contents + [.init(selector: input.1.selector?.description ?? "", records: records(of: input.0))]
             }
-            for output in view.wantedOutputs.union(view.vertex.madeOutputs) {
+            for output in view.wantedOutputs.union(view.vertex.producedOutputs) {
                 found[output, default: []].formUnion(matches.records(key.record(output: output), inputs: inputs))
             }
         }
@@ -95,19 +95,19 @@ struct CacheMatches: Sendable {
     }
 
     let config: CacheConfig
-    private let places: [Digest: [Int]]
+    private let indexes: [Digest: [Int]]
 
     init(_ config: CacheConfig) {
         self.config = config
-        places = Dictionary(grouping: config.records.indices) { config.records[$0].digest }
+        indexes = Dictionary(grouping: config.records.indices) { config.records[$0].digest }
     }
 
     /// Whether any record has this digest, whatever its inputs.
-    func has(_ digest: Digest) -> Bool { places[digest] != nil }
+    func has(_ digest: Digest) -> Bool { indexes[digest] != nil }
 
     /// The records of a digest that depends on nothing: a source, or content.
     func roots(_ digest: Digest) -> Set<Int> {
-        Set((places[digest] ?? []).filter { config.records[$0].inputs.isEmpty })
+        Set((indexes[digest] ?? []).filter { config.records[$0].inputs.isEmpty })
     }
 
     /// The records of the content that matching records of one operation grew from, by input.
@@ -128,7 +128,7 @@ struct CacheMatches: Sendable {
     func records(_ digest: Digest, inputs: [[Term]]) -> Set<Int> {
         guard !inputs.isEmpty else { return roots(digest) }
         return Set(
-            (places[digest] ?? []).filter { index in
+            (indexes[digest] ?? []).filter { index in
                 let wanted = config.records[index].inputs
                 return wanted.count == inputs.count
                     && zip(wanted, inputs).allSatisfy { keys, terms in

@@ -21,8 +21,8 @@ extension Dispatcher {
     func constraints(of work: Work, hasSecrets: Bool) throws(VertexFailure) -> [PlacementConstraints] {
         let operation = work.vertex.operation
         // Where no other node may take the step, it runs without the optional devices that are not here.
-        let seeksDevices = work.assignment.seeksDevices && !hasSecrets && !dialer.livePeers.isEmpty
-        var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, seeksDevices: seeksDevices)
+        let requiresOptionalDevices = work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
+        var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
             var seen: Set<[LabelConstraint]> = []
@@ -52,13 +52,13 @@ extension Dispatcher {
     /// Whether the coordinator repeats an image pull that failed on a peer.
     ///
     /// The coordinator has resolved the image. The peer may lack the route, the name or the certificate of its registry.
-    func isLeftToCoordinator(_ work: Work, after outcome: Outcome) -> Bool {
+    func retriesAtCoordinator(_ work: Work, after outcome: Outcome) -> Bool {
         guard work.vertex.operation.imageReference != nil, !work.assignment.excluded.contains(dialer.selfID) else {
             return false
         }
         return switch outcome {
         case .failed: true
-        case .refused(let refusal): refusal.failure.blame == .unknown
+        case .refused(let refusal): refusal.failure.cause == .unknown
         case .finished, .lost, .unplaceable, .inputLost: false
         }
     }
@@ -70,7 +70,7 @@ extension Dispatcher {
         guard case .failed(var failure) = outcome, case .exec = work.vertex.operation.op else { return outcome }
         let lackedPlatform = wanted.platform?.os == "linux" && work.constraints.platform == nil
         let lackedNetwork = wanted.needsNetwork && !work.constraints.needsNetwork && failure.exitCode != nil
-        guard lackedPlatform || lackedNetwork, let reason = await placer.explain(wanted, reported: reported) else {
+        guard lackedPlatform || lackedNetwork, let reason = await scheduler.explain(wanted, reported: reported) else {
             return outcome
         }
         failure.message += "; " + reason

@@ -75,7 +75,7 @@ final class Doctor: Sendable {
     /// Starts an empty container, which needs the disk, overlayfs, cgroups and the runtime.
     private func diagnoseContainers() async -> [Finding] {
         var findings = [diagnoseDisk()].compactMap(\.self)
-        guard let lack = await executing.fitness.check() else {
+        guard let lack = await executing.health.check() else {
             return findings + [
                 Finding(.ok, .overlayfs, "layers can be mounted"), Finding(.ok, .runtime, "a container starts"),
             ]
@@ -92,7 +92,7 @@ final class Doctor: Sendable {
         let message = "\(disk.free / 1_000_000) MB are free"
         guard disk.free < DiskWatermark.lowBytes else { return Finding(.ok, .disk, message) }
         return Finding(
-            .warning, .disk, message + ", so steps go to other nodes",
+            .warning, .disk, message + ", so steps are scheduled on other nodes",
             remedy: "free space, run `peerbuild prune`, or move --root to a larger disk")
     }
 

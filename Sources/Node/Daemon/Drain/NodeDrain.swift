@@ -5,6 +5,7 @@ internal import Coordinator
 internal import Execution
 package import Interfaces
 internal import Logging
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 
@@ -57,8 +58,8 @@ final class NodeDrain: Sendable {
         if beforeStop { isStopping.store(true, ordering: .releasing) }
         admissionGate.refusal =
             isStopping.load(ordering: .acquiring)
-            ? "node \(name) is stopping and begins no more builds; use another node of its cluster"
-            : "node \(name) is drained and begins no builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
+            ? "node \(name) is stopping and accepts no new builds; use another node of its cluster"
+            : "node \(name) is drained and accepts no new builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
         await peers.cluster.setDraining(true)
         let replicator = Replicator(
             copies: 1, costMin: 0, stores: stores, records: executing.records, digests: peers.digests,
@@ -66,8 +67,8 @@ final class NodeDrain: Sendable {
         let timeout = timeout ?? self.timeout
         lastMessage.withLock { $0 = nil }
         let mounts = MountReplicator(executing.mounts)
-        let (sight, isLate) = try await drive(timeout, replicator, mounts, onProgress)
-        try await onProgress(remembering(await DrainFormatter(node: name, sight, replicator, mounts).last(after: isLate ? timeout : nil)))
+        let (status, timedOut) = try await drive(timeout, replicator, mounts, onProgress)
+        try await onProgress(remembering(await DrainFormatter(node: name, status, replicator, mounts).last(after: timedOut ? timeout : nil)))
     }
 
     private func remembering(_ progress: DrainProgress) -> DrainProgress {
@@ -80,32 +81,32 @@ final class NodeDrain: Sendable {
     /// Returns the last sight, and whether the limit has ended the drain.
     private func drive(
         _ timeout: Duration, _ replicator: Replicator, _ mounts: MountReplicator, _ onProgress: Listener
-    ) async throws -> (DrainState.Sight, isLate: Bool) {
+    ) async throws -> (DrainState.Status, timedOut: Bool) {
         try await withThrowingTaskGroup(of: Wakeup.self) { group in
             defer { group.cancelAll() }
             let began = ContinuousClock.now
-            var state = DrainState(limit: timeout)
-            var (isCopying, reportedAt, wakeup) = (false, began, Wakeup.poll)
+            var state = DrainState(timeout: timeout)
+            var (isReplicating, reportedAt, wakeup) = (false, began, Wakeup.poll)
             while true {
                 guard admissionGate.refusal != nil else { throw DrainError.uncordoned(name) }
-                let sight = sight(isCopying: isCopying)
-                for order in state.orders(for: sight, after: .now - began) {
-                    switch order {
-                    case .end(let isLate): return (sight, isLate)
-                    case .moveSteps: executing.executor.evictions.evict()
-                    case .handOver: admissionGate.migratesBuilds = true
-                    case .copy:
-                        isCopying = true
+                let status = status(isReplicating: isReplicating)
+                for action in state.actions(for: status, after: .now - began) {
+                    switch action {
+                    case .end(let timedOut): return (status, timedOut)
+                    case .evictSteps: executing.executor.evictions.evict()
+                    case .migrateBuilds: admissionGate.migratesBuilds = true
+                    case .replicate:
+                        isReplicating = true
                         group.addTask {
-                            await replicator.pass()
-                            await mounts.pass()
+                            await replicator.runPass()
+                            await mounts.runPass()
                             return .passEnded
                         }
                     }
                 }
                 if .now - reportedAt >= Self.progressInterval {
                     reportedAt = .now
-                    try await onProgress(remembering(await DrainFormatter(node: name, sight, replicator, mounts).underWay))
+                    try await onProgress(remembering(await DrainFormatter(node: name, status, replicator, mounts).underWay))
                 }
                 if wakeup == .poll {
                     group.addTask {
@@ -115,21 +116,21 @@ final class NodeDrain: Sendable {
                 }
                 wakeup = try await group.next() ?? .poll
                 try Task.checkCancellation()
-                if wakeup == .passEnded { isCopying = false }
+                if wakeup == .passEnded { isReplicating = false }
             }
         }
     }
 
-    private func sight(isCopying: Bool) -> DrainState.Sight {
-        var sight = DrainState.Sight()
-        sight.builds = max(builds.views.count, admissionGate.activeClients(at: .now))
+    private func status(isReplicating: Bool) -> DrainState.Status {
+        var status = DrainState.Status()
+        status.builds = max(builds.views.count, admissionGate.activeClients(at: .now))
         // Steps whose home was lost have a slot and no stream.
         let slots = executing.slots.current
-        sight.steps = max(work.count, slots.running + slots.queued)
-        sight.made = executing.counters.current.verticesExecuted
-        sight.hasTakers = !peers.cluster.peersInService.isEmpty
-        sight.isCopying = isCopying
-        return sight
+        status.steps = max(work.count, slots.running + slots.queued)
+        status.resultCount = executing.counters.current.verticesExecuted
+        status.hasTargets = !peers.cluster.peersInService.isEmpty
+        status.isReplicating = isReplicating
+        return status
     }
 }
 
@@ -143,10 +144,10 @@ enum DrainError: Error, CustomStringConvertible {
 
     var description: String {
         switch self {
-        case .stopping(let node): "node \(node) is stopping; it is in service again after its next start"
-        case .uncordoned(let node): "node \(node) was uncordoned before its drain was over"
+        case .stopping(let node): "node \(node) is stopping; it returns to service when it is restarted"
+        case .uncordoned(let node): "node \(node) was uncordoned before its drain finished"
         case .ambiguous(let node, let ids):
-            "several members are called \"\(node)\"; name one by its id: \(ids.map { "\($0)" }.joined(separator: ", "))"
+            "several nodes are named \"\(node)\"; select one by its ID: \(ids.map { "\($0)" }.joined(separator: ", "))"
         case .unanswered(let node, let cause):
             "node \(node) has stopped or is unreachable (\(cause)); "
                 + "see `peerbuild status`, or address it with --addr"
@@ -164,22 +165,22 @@ struct DrainFormatter {
     /// Why something has no copy.
     private let lastError: String?
 
-    init(node: String, _ sight: DrainState.Sight, _ results: Replicator, _ mounts: MountReplicator) async {
+    init(node: String, _ nodeStatus: DrainState.Status, _ results: Replicator, _ mounts: MountReplicator) async {
         self.node = node
         let (status, mountsLeft, mountError) = await (results.status, mounts.remaining, mounts.lastError)
         self.status = status
-        lastError = status.left > 0 ? status.lastError : mountsLeft > 0 ? mountError : nil
+        lastError = status.remaining > 0 ? status.lastError : mountsLeft > 0 ? mountError : nil
         remaining = [
-            (sight.builds, "build", ""), (sight.steps, "step", ""),
-            (status.left, "result", " without a copy on a node in service"),
-            (mountsLeft, "cache mount", " without a copy on a node in service"),
+            (nodeStatus.builds, "build", ""), (nodeStatus.steps, "step", ""),
+            (status.remaining, "result", " without a replica on a node in service"),
+            (mountsLeft, "cache mount", " without a replica on a node in service"),
         ].filter { $0.0 > 0 }.map { Self.count($0.0, $0.1) + $0.2 }
     }
 
     private static func count(_ count: Int, _ noun: String) -> String { "\(count) \(noun)\(count == 1 ? "" : "s")" }
 
     var underWay: DrainProgress {
-        let state = remaining.isEmpty ? "looks for results to hand over" : "has " + remaining.joined(separator: ", ")
+        let state = remaining.isEmpty ? "is looking for results to replicate" : "has " + remaining.joined(separator: ", ")
         return DrainProgress(.underWay, "node \(node) is draining: it \(state)")
     }
 
@@ -187,11 +188,11 @@ struct DrainFormatter {
     func last(after timeout: Duration?) -> DrainProgress {
         guard timeout != nil || !remaining.isEmpty else {
             let moved = status.bytes < 10_000_000 ? "\(status.bytes / 1_000) kB" : "\(status.bytes / 1_000_000) MB"
-            let results = "other nodes have its \(Self.count(status.kept, "result")), for which \(moved) moved"
-            return DrainProgress(.complete, "node \(node) is drained: \(status.kept == 0 ? "it has no results" : results)")
+            let results = "other nodes have its \(Self.count(status.complete, "result")) (\(moved) transferred)"
+            return DrainProgress(.complete, "node \(node) is drained: \(status.complete == 0 ? "it has no results" : results)")
         }
         var text = "node \(node) is not drained" + (timeout.map { " after \($0.components.seconds) s" } ?? "")
-        text += remaining.isEmpty ? ": it may have only copies of results" : ": it has " + remaining.joined(separator: ", ")
+        text += remaining.isEmpty ? ": some results may not be replicated" : ": it has " + remaining.joined(separator: ", ")
         if let lastError { text += " (\(lastError))" }
         return DrainProgress(.incomplete, text)
     }

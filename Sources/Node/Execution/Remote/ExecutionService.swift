@@ -16,7 +16,7 @@ internal import Telemetry
 package struct ExecutionService: Sendable {
     private static let inputsMax = 4_096
     /// More than a home has reason to name; it turns down a node beyond them itself.
-    private static let shunnedMax = 256
+    private static let excludedNodesMax = 256
     /// Trees that may come early for one step.
     static let prefetchMax = 64
 
@@ -51,7 +51,7 @@ package struct ExecutionService: Sendable {
                     try await executor.executeInSpan(execution, $0)
                 }
             } catch is Evictions.Evicted where request.movable {
-                try await stream.send(Self.event(.givenBack(for: dialer.selfID)))
+                try await stream.send(Self.event(.requeued(for: dialer.selfID)))
                 return await stream.finish()
             }
         }
@@ -90,12 +90,12 @@ package struct ExecutionService: Sendable {
                 return Self.event(outcome)
             }
             group.addTask {
-                try await link.watching { try await events.send(to: stream) }
+                try await link.detectingLoss { try await events.send(to: stream) }
                 return nil
             }
             group.addTask {
                 // An end or a reset means that nobody wants the result; a message, that the build moves.
-                if try await link.watching({ try await stream.receive() }) != nil { link.lose() }
+                if try await link.detectingLoss({ try await stream.receive() }) != nil { link.markLost() }
                 throw CancellationError()
             }
             group.addTask { throw try await executor.evictions.next() }
@@ -136,9 +136,9 @@ package struct ExecutionService: Sendable {
         execution.constraints = try PeerMessage.constraints(request.constraints)
         execution.resetMounts = Set(request.resetMounts)
         if request.movable {
-            execution.shunned = request.shunned.prefix(shunnedMax).map { PeerID(rawValue: $0) }
+            execution.excludedNodes = request.excludedNodes.prefix(excludedNodesMax).map { PeerID(rawValue: $0) }
         }
-        if request.hasOutlook { execution.outlook = PeerMessage.outlook(request.outlook) }
+        if request.hasEstimate { execution.estimate = PeerMessage.estimate(request.estimate) }
         if !request.keyInBuild.isEmpty {
             execution.keyInBuild = CacheKey(try PeerMessage.digest(request.keyInBuild))
         }
@@ -155,7 +155,7 @@ package struct ExecutionService: Sendable {
                 $0.finished.seconds = seconds
             case .failed(let failure): $0.failed = PeerMessage.failure(failure)
             case .inputLost(let index): $0.inputLost = UInt32(index)
-            case .givenBack(let node): $0.requeuedFor = node.rawValue
+            case .requeued(let node): $0.requeuedFor = node.rawValue
             case .rejected(let capabilities): $0.rejected = capabilities.rawValue
             }
         }
@@ -167,13 +167,13 @@ package final class Evictions: Sendable {
     /// The node has ended the step; that is no fault of either.
     struct Evicted: Error {}
 
-    private let coming = Mutex(Promise<Evicted>())
+    private let nextEviction = Mutex(Promise<Evicted>())
 
     /// Ends the steps that are here now.
-    package func evict() { coming.withLock { exchange(&$0, with: Promise()) }.fulfil(Evicted()) }
+    package func evict() { nextEviction.withLock { exchange(&$0, with: Promise()) }.fulfil(Evicted()) }
 
     /// Waits for the next eviction; throws `CancellationError`.
-    func next() async throws -> Evicted { try await coming.withLock { $0 }.value }
+    func next() async throws -> Evicted { try await nextEviction.withLock { $0 }.value }
 }
 
 /// What a step tells its home node, while that reads more slowly.

@@ -1,0 +1,85 @@
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Transfer
+
+/// The directory of a kept build context, with the layer against which its files are checked.
+///
+/// A client does not resend a file whose metadata is unchanged. Without the digests in that layer's manifest, a damaged
+/// file would be hashed again and taken for the client's.
+struct CachedContext {
+    private static let attribute = UserNamespace.attributePrefix + "layer"
+
+    let path: String
+
+    /// The layer that the directory was last imported as, or copied from; it survives a restart.
+    var baseline: Digest? {
+        let value = try? ExtendedAttributes.value(of: Self.attribute, at: path, shown: path)
+        return value.flatMap { Digest(bytes: $0) }
+    }
+
+    func setBaseline(_ layer: Digest) throws {
+        try ExtendedAttributes.setIfSupported(Self.attribute, to: layer.bytes, at: path, shown: path)
+    }
+
+    /// Deletes all files and the baseline, so that the client sends everything.
+    func clear() throws {
+        if let failure = FileTree.remove(path) { throw failure }
+        guard mkdir(path, 0o755) == 0 else { throw SystemError("mkdir", path, code: errno) }
+    }
+
+    /// Deletes files, so that the client sends them again.
+    func remove(_ files: [LayerEntry]) throws {
+        let root = try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY)
+        for file in files where unlinkat(root.number, file.path.map { CChar(bitPattern: $0) } + [0], 0) != 0 {
+            throw SystemError("unlinkat", path + file.displayPath, code: errno)
+        }
+    }
+
+    /// The files of `new` whose content differs from that in `old` although size and time are equal, with their hard links.
+    static func suspects(in new: LayerManifest, since old: LayerManifest) -> [LayerEntry] {
+        var suspects: [LayerEntry] = []
+        var paths: Set<[UInt8]> = []
+        var index = 0
+        for entry in new.entries {
+            if case .hardlink(let target) = entry.kind, paths.contains(target) { suspects.append(entry) }
+            guard case .file(let size, let content) = entry.kind else { continue }
+            while index < old.entries.count, old.entries[index].path != entry.path,
+                old.entries[index].path.lexicographicallyPrecedes(entry.path)
+            {
+                index += 1
+            }
+            guard index < old.entries.count, case .file(size, let before) = old.entries[index].kind, before != content,
+                old.entries[index].path == entry.path, old.entries[index].modified == entry.modified
+            else { continue }
+            suspects.append(entry)
+            paths.insert(entry.path)
+        }
+        return suspects
+    }
+}
+
+/// A second tree of the same files.
+enum HardLinkTree {
+    /// Gives all that is below `source`, except directories, a second name in the empty `directory`.
+    ///
+    /// Right only where files are replaced and never written to in place: then no tree sees what becomes of the other.
+    /// Directories are new, for their owner only. What cannot be linked, such as a file with as many names as the file
+    /// system allows, is left out.
+    static func make(of source: String, in directory: String) {
+        var pending = [""]
+        while let path = pending.popLast() {
+            for name in DirectoryListing.names(source + path) ?? [] {
+                let child = path + "/" + name
+                var status = stat()
+                guard lstat(source + child, &status) == 0 else { continue }
+                if status.st_mode & S_IFMT != S_IFDIR {
+                    // Of a symbolic link it is the link itself that gets the name.
+                    _ = link(source + child, directory + child)
+                } else if mkdir(directory + child, 0o700) == 0 {
+                    pending.append(child)
+                }
+            }
+        }
+    }
+}
