@@ -42,7 +42,7 @@ extension Node: LocalCache {
         let keepers = try await preferredHolders()
         let contexts = await coordinator.local.usage()
         let repositories = await executing.repositories.store.usage()
-        let awaited = await coordinator.solver.awaitedHere
+        let awaited = await coordinator.solver.neededLocalLayers
         // This takes a while for a large store, so it must not block other tasks.
         return try await BlockingThread.run { [self] in
             let versions = executing.mounts.snapshotLayers
@@ -90,7 +90,7 @@ extension Node: LocalCache {
     private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {
         let snapshots = stores.snapshots
         let facts = try stores.records.layers()
-        let passing = executing.trial.probeLayer
+        let passing = executing.probe.probeLayer
         return try snapshots.list().filter { $0 != passing }.compactMap { layer in
             guard let created = facts[layer]?.created ?? snapshots.created(layer) else { return nil }
             let known = facts[layer] ?? LayerMetadata(bytes: 0, created: created)
@@ -316,9 +316,9 @@ extension Node {
         // This fails on a full disk, which must not prevent the eviction. The next garbage collection repeats it.
         try? stores.records.delete(stores.records.keysWithoutLayers(onlyStale: !isLast), layers: [])
         for start in stride(from: 0, to: layers.count, by: Self.removalBatchSize) {
-            let isLeasedOrEvicting = leasedUntil.map { ContinuousClock.now < $0 } ?? true
+            let areLeasesValid = leasedUntil.map { ContinuousClock.now < $0 } ?? true
             let some = await unneeded(Array(layers[start..<min(layers.count, start + Self.removalBatchSize)]))
-                .filter { isLeasedOrEvicting || usages[$0]?.isElsewhere != true }
+                .filter { areLeasesValid || usages[$0]?.isElsewhere != true }
             let gone = try await BlockingThread.run { [stores] in try Self.remove(some, from: stores) }
             for layer in gone {
                 if let usage = usages[layer] { try await removed(usage) }
@@ -339,7 +339,7 @@ extension Node {
 
     /// Returns the layers that no build of this node awaits, and that are neither pinned nor leased.
     private func unneeded(_ layers: [Digest]) async -> [Digest] {
-        let awaited = await coordinator.solver.awaitedHere
+        let awaited = await coordinator.solver.neededLocalLayers
         return layers.filter {
             !stores.snapshots.isPinned($0) && !executing.records.isLeased($0) && !awaited.contains($0)
         }
