@@ -12,13 +12,13 @@ internal import Registry
 internal import Snapshots
 internal import Worker
 
-/// The parts of a node that lead the builds of its own clients.
+/// The components of a node that coordinate the builds of its own clients.
 package struct Coordinator: Sendable {
     let dialer: any PeerDialer
     package let solver: SolverShell
-    /// Finds free slots for the steps in this node's queue, whoever their home is.
+    /// Moves steps from this node's queue to free slots elsewhere, whichever node coordinates them.
     package let rebalancer: Rebalancer
-    /// Keeps and shares the run times of steps.
+    /// Shares step durations with other nodes.
     package let times: DurationSharing
     let snapshots: SnapshotStore
     let blobs: ContentStore
@@ -26,36 +26,36 @@ package struct Coordinator: Sendable {
     let integrity: StoreIntegrity
     let exports: PeerExportService
     let metadata: SourceMetadata
-    /// Digests of what operations read, for this node's builds and for peers that ask.
+    /// Computes content digests, for this node's builds and for peers.
     package let contents: ContentDigests
     package let local: LocalSources
-    /// Copies of them, for other homes.
+    /// Replicates build contexts for failover.
     package let contextReplicator: ContextReplicator
     package let downloads: HTTPSource
-    /// What made the inputs that builds give each other.
+    /// Tracks the requests that produced the inputs that builds pass to each other.
     let inputProvenance = InputProvenance()
     let platforms: [Platform]
-    /// Whether members may ask for secrets and logins of this node's clients: only those that have proved a cluster key.
+    /// Peers may request secrets and credentials of this node's clients only in a cluster with a key.
     let hasClusterKey: Bool
-    /// Containers that clients start by hand run beside the steps, with their tasks among the node's.
+    /// Runs gateway containers next to the steps.
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
     package let scheduler: SchedulerShell
     private let unplacedWaiter: UnplacedStepWaiter
     let disk: GarbageCollector
     let jobs: TaskRegistry
-    /// Makes the giver of copies for the build with a reference; nil if this node gives none.
+    /// Creates the checkpoint replicator for a build reference; nil if replication is disabled.
     let makeCheckpointReplicator: @Sendable (String) -> CheckpointReplicator?
     let logger: Logger
 
-    /// What the node's operator adds to the provenance of builds.
+    /// The operator's custom provenance fields.
     let provenanceFields: CustomProvenanceFields
     let frontends: FrontendRestrictions
 
-    /// Makes the directories of downloads and contexts below the root, if they are not there.
+    /// Creates the download and context directories below the root if they are missing.
     ///
-    /// `platforms` are those that this node runs steps for. Without `copiesContexts` it gives no other node a copy of a
-    /// client's directory or of a running build's results, and looks for none.
+    /// `platforms` are those that this node runs. Without `replicatesContexts`, the node neither replicates contexts
+    /// and running builds' results, nor looks for context replicas.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: TaskRegistry, platforms: [Platform],
         hasClusterKey: Bool, replicatesContexts: Bool, placementTimeout: Duration, provenanceFields: CustomProvenanceFields,
@@ -110,7 +110,7 @@ package struct Coordinator: Sendable {
     /// The steps of this node's builds that wait for a node, by the architecture that they need.
     package var unplacedSteps: [String: Int] { unplacedWaiter.waiting }
 
-    /// Answers questions of steps on other nodes for this node's clients.
+    /// Serves the sessions of this node's clients to steps on other nodes.
     package var sessions: SessionServer {
         SessionServer(session: { [solver] in await solver.session(of: $0) }, hasClusterKey: hasClusterKey)
     }

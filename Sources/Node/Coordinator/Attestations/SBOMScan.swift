@@ -8,15 +8,17 @@ internal import OCI
 internal import SwiftProtobuf
 internal import Telemetry
 
-/// Gives results the SBOMs that their build asks for, each made by a step of the build.
+/// Adds the SBOMs that a build requests to its result.
+///
+/// Each is produced by a step of the build.
 struct SBOMScan: Sendable {
     let build: Build
     /// The platform that the scanner runs on.
     let platform: Platform
 
-    /// The result with an SBOM of each tree that has something in it; one that has an SBOM stays as it is.
+    /// Returns the result with an SBOM for each non-empty snapshot, unless it already has an SBOM.
     ///
-    /// The scanner's steps run when somebody reads what they made. `targets` says by platform id what else is scanned.
+    /// The scanner runs when its output is first read. `targets` lists, by platform id, what is scanned in addition.
     func added(
         to result: BuildResult, attributes: [String: String], targets: [String: ScanTargets]? = nil
     ) async throws -> BuildResult {
@@ -41,7 +43,7 @@ struct SBOMScan: Sendable {
         return result
     }
 
-    /// What the attributes ask for, with mistakes as errors of the build.
+    /// Parses the SBOM request in the frontend attributes; nil if there is none.
     static func request(_ attributes: [String: String]) throws(BuildError) -> SBOMRequest? {
         do { return try SBOMRequest(attributes) } catch { throw BuildError(error.message) }
     }
@@ -76,30 +78,30 @@ struct SBOMScan: Sendable {
         guard config.config.entrypoint?.isEmpty == false || config.config.cmd?.isEmpty == false else {
             throw BuildError("scanner \(request.generator) does not have cmd")
         }
-        // A policy may have put another image in its place.
+        // A source policy may have replaced the image.
         var image = try found.source.imageName.map { try Reference(parsing: $0) } ?? request.generator
         image.digest = found.digest ?? image.digest
         return SBOMScanner(image: image, config: config, platform: platform, parameters: request.parameters)
     }
 }
 
-/// The step that runs a scanner image over trees, as BuildKit's SBOM scanning protocol has it (docs/attestations).
+/// The step that runs a scanner image, following BuildKit's SBOM scanning protocol (docs/attestations).
 struct SBOMScanner: Sendable {
     private static let sources = "/run/src"
     private static let destination = "/run/out"
-    /// The name of the result's own SBOM: the scanner names its file after the directory that it scans.
+    /// The name of the result's own SBOM; the scanner names each file after the directory that it scans.
     static let coreName = "sbom"
 
-    /// With its digest.
+    /// Pinned by digest.
     let image: Reference
     let config: ImageConfig
-    /// The platform that the scanner runs on, whatever the trees are for.
+    /// The platform that the scanner runs on, regardless of the platform of the scanned snapshots.
     let platform: Platform
     let parameters: [String: String]
 
-    /// The graph whose result is the directory that the scanner writes to.
+    /// Returns the graph whose result is the scanner's output directory.
     ///
-    /// `name` is for people; `extras` are scanned beside `core`, by name.
+    /// `name` appears in the step's name. `extras` are scanned in addition to `core`.
     func definition(
         name: String, core: Pb_Definition, extras: [String: Pb_Definition], ignoresCache: Bool
     ) throws -> Pb_Definition {

@@ -5,21 +5,23 @@ internal import OCI
 internal import Interfaces
 internal import Snapshots
 
-/// Reads what a result's attestations say, and makes statements of them that exporters finish.
+/// Reads a result's attestations and turns them into draft statements, which exporters complete.
 struct StatementReader: Sendable {
-    /// Longest file with an attestation, as BuildKit has it.
+    /// The largest attestation file, as in BuildKit.
     static let fileBytesMax: Int64 = 40 << 20
-    /// What all statements about a platform may hold together.
+    /// The limit for all statements of one platform together.
     static let totalBytesMax: Int64 = 256 << 20
-    /// Statements about a platform; each is a layer of a manifest, which registries limit to 4 MiB.
+    /// The most statements per platform.
+    ///
+    /// Each is a layer of a manifest, which registries limit to 4 MiB.
     static let statementsMax = 256
-    /// Only the node itself says how something was built.
+    /// Only the node may attest provenance.
     private static let provenance = "https://slsa.dev/provenance/"
 
     let build: Build
     let blobs: ContentStore
 
-    /// The trees with what the result states about them.
+    /// Returns the trees with their statements.
     func add(_ result: BuildResult, to trees: [Build.Tree]) async throws -> [Build.Tree] {
         guard !result.attestations.isEmpty else { return trees }
         let platforms = try ResultPlatforms(result.metadata).entries
@@ -45,7 +47,7 @@ struct StatementReader: Sendable {
                 drafts.append(draft)
             }
         }
-        // Readers of images take the first SBOM for that of the image.
+        // Consumers take the first SBOM to be that of the image.
         return drafts.filter(\.isCoreSBOM) + drafts.filter { !$0.isCoreSBOM }
     }
 
@@ -68,7 +70,7 @@ struct StatementReader: Sendable {
         }
     }
 
-    /// The statements in a directory, in the order of their names.
+    /// Reads the statements in a directory, sorted by name.
     private func bundle(
         _ bundle: Attestation, _ reader: ResultReader, _ chain: LayerChain
     ) throws -> [StatementDraft] {

@@ -7,7 +7,9 @@ internal import LLB
 internal import Synchronization
 internal import Worker
 
-/// Containers that a client starts by hand: they run on this node, wherever the trees that they show were made.
+/// Gateway containers.
+///
+/// They run on the coordinator, wherever their mounts were built.
 extension Build {
     func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
         try await untilStopped { [self] in
@@ -51,9 +53,9 @@ extension Build {
     }
 }
 
-/// The containers that the client of a build has started and not released.
+/// The gateway containers that a build's client has created and not released.
 final class OpenContainers: Sendable {
-    /// How many there may be at once: each holds mounts, and what a client forgets stays until its build ends.
+    /// Each container holds mounts, and one that the client forgets stays until the build ends.
     static let containersMax = 64
 
     private struct State {
@@ -63,7 +65,7 @@ final class OpenContainers: Sendable {
 
     private let state = Mutex(State())
 
-    /// Keeps a container for the end; false when there are too many, or the build is over.
+    /// Tracks a container until `end`; false if there are too many or the build has ended.
     func add(_ container: GatewayContainer) -> Bool {
         state.withLock { state in
             guard !state.isOver, state.containers.count < Self.containersMax else { return false }
@@ -76,7 +78,7 @@ final class OpenContainers: Sendable {
         state.withLock { $0.containers[ObjectIdentifier(container)] = nil }
     }
 
-    /// Releases all, and takes no more.
+    /// Releases all containers and accepts no more.
     func end() async {
         let containers = state.withLock { state in
             state.isOver = true

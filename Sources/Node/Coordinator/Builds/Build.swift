@@ -16,18 +16,18 @@ internal import SourcePolicies
 internal import Synchronization
 internal import Tasks
 
-/// A build at its home node, from its registration to its exporter response.
+/// A build on its coordinator, from its registration to its exporter response.
 final class Build: BuildHandle {
     let request: BuildRequest
     let progress = BuildProgress()
-    /// Lost when the build moves to another home.
+    /// Marked as lost when the build migrates to another coordinator.
     let link = RequesterConnection()
 
-    /// Caches outside the cluster that the build reads, each once, and what was made of them.
+    /// The remote caches that the build imports, without duplicates.
     private let caches = Mutex<(options: Set<CacheOption>, imports: [RemoteCacheImports])>(([], []))
-    /// Which requests its results came from, for their provenance.
+    /// Tracks which request produced each result, for provenance.
     let requests: RequestLog
-    /// What the client runs by hand, and what it may look into.
+    /// The client's gateway containers.
     let containers = OpenContainers()
     let debugSnapshots: DebugSnapshots
 
@@ -38,17 +38,17 @@ final class Build: BuildHandle {
     private let onEnd: @Sendable (Build) async -> Void
     private let isOver = Atomic(false)
     private let exports = Mutex<[Int: [String: String]]>([:])
-    /// Nil until somebody has begun to write it.
+    /// Nil until writing has started.
     private let provenance = Mutex<Promise<[String: RecordedStatement]>?>(nil)
-    /// Made at the end, for the build's record.
+    /// Captured at the end of the build, for the history record.
     private let inputs = Mutex<InputRecording?>(nil)
-    /// Caches that a client may name, one definition after the other.
+    /// The most remote caches per build; a client may add some with each definition.
     private static let cachesMax = 256
-    /// Longest wait for a provenance that only the build's record needs.
+    /// The timeout for provenance that only the history record needs.
     private static let recordTimeout = Duration.seconds(3)
-    /// Blobs that it has touched are not collected until it is over.
+    /// Protects the blobs that the build has used from garbage collection until it ends.
     private let blobs: BlobLease
-    /// Why this node ended the build, for its client; pending unless it did.
+    /// The reason why this node stopped the build; pending unless it did.
     private let stopReason = Promise<String>()
 
     init(_ request: BuildRequest, node: Coordinator, onEnd: @escaping @Sendable (Build) async -> Void) {
@@ -66,14 +66,13 @@ final class Build: BuildHandle {
 
     var id: BuildID { request.identity.id }
 
-    // MARK: Caches
+    // MARK: Remote caches
 
-    /// Caches outside the cluster that the build reads.
     var imports: [RemoteCacheImports] { caches.withLock(\.imports) }
 
-    /// Takes those caches up that the build does not read yet; nil when there are none.
+    /// Starts importing the caches that are new to the build; nil if there are none.
     ///
-    /// Clients name the same ones for the build, for its frontend, and with each definition.
+    /// Clients name the same caches for the build, for its frontend, and with each definition.
     func open(_ options: [CacheOption]) -> RemoteCacheImports? {
         caches.withLock { caches in
             let new = options.filter { caches.options.insert($0).inserted }
@@ -97,7 +96,7 @@ final class Build: BuildHandle {
     func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
         guard !definition.def.isEmpty else { return .scratch }
         let graph = try await untilStopped { [policy] in try await policy.evaluate(definition, policies) }
-        // Before any lookup: a cached result, or another build's run, is no way around --allow.
+        // Checked before any lookup, so that a cached or shared result cannot bypass --allow.
         for vertex in graph.vertices {
             guard case .exec(let exec) = vertex.operation.op,
                 let name = exec.requiredEntitlements.first(where: { !request.identity.entitlements.contains($0) })
@@ -119,7 +118,7 @@ final class Build: BuildHandle {
         _ = try await untilStopped { try await self.tree(of: reference) }
     }
 
-    /// The tree of a reference, wherever its layers are; scratch for the empty one.
+    /// Solves a reference and returns its snapshot, whose layers may be on other nodes.
     func tree(of reference: BuildReference) async throws -> Assignment.Input {
         guard !reference.isScratch else { return Assignment.Input(chain: .scratch, holders: [node.dialer.selfID]) }
         guard let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target else {
@@ -132,7 +131,7 @@ final class Build: BuildHandle {
         }
     }
 
-    /// The edge that a reference stands for; nil for scratch, and for a reference of another build.
+    /// The graph edge of a reference; nil for scratch and for a reference of another build.
     func target(of reference: BuildReference) -> Edge? {
         references.withLock { $0[reference.id]?.graph.target }
     }
@@ -149,13 +148,13 @@ final class Build: BuildHandle {
                 return value
             }
         } catch {
-            // The part itself may have failed first, of what it stood on.
+            // `body` may have failed first, as a consequence of the stop.
             guard let reason = try? stopReason.outcome?.get() else { throw error }
             throw BuildError(reason)
         }
     }
 
-    /// A failure with the places in the sources that its vertex came from.
+    /// Converts a failure, adding the source locations of its vertex.
     private func buildError(_ failure: SolveFailure) -> BuildError {
         let graphs = references.withLock { $0.values.map(\.graph) }
         let sources =
@@ -177,7 +176,7 @@ final class Build: BuildHandle {
         return error
     }
 
-    /// The tree of a reference with all its layers on this node, where `held` keeps them.
+    /// Solves a reference and fetches all its layers to this node, where `held` pins them.
     func localTree(of reference: BuildReference, in held: LayerPins) async throws -> LayerChain {
         for _ in 0..<Solver.resultsLostMax {
             let incidents = node.integrity.incidents
@@ -191,7 +190,7 @@ final class Build: BuildHandle {
                     }
                 }
                 progress.addExport(moved)
-                // A holder that sent wrong bytes may have revoked this result.
+                // A holder that sent corrupt data may have revoked this result.
                 guard node.integrity.incidents == incidents else { continue }
                 if let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target {
                     await node.solver.adopt(
@@ -199,7 +198,7 @@ final class Build: BuildHandle {
                 }
                 return tree.chain
             } catch let error as LayersUnavailable {
-                // The holder died after it had answered: another one is found, or the tree is made anew.
+                // The holder died after the lookup: find another holder, or build the result again.
                 node.logger.warning("a result was lost; looking it up again", metadata: ["error": "\(error)"])
                 guard let target = references.withLock({ $0[reference.id]?.graph.target }) else { throw error }
                 await node.solver.resultLost(target, for: id)
@@ -222,12 +221,12 @@ final class Build: BuildHandle {
         try await reading(reference) { try $0.list(path, pattern: pattern, of: $1) }
     }
 
-    /// The latest time of the files of a result, in seconds since 1970; nil when it has none.
+    /// The newest modification time of a result's files, in seconds since 1970; nil if it has none.
     func newestFileTime(of reference: BuildReference) async throws -> Int64? {
         try await reading(reference) { try $0.newestFileTime(of: $1) }
     }
 
-    /// Reads of a result's tree, whose layers are on this node meanwhile.
+    /// Runs `body` while the layers of a reference are pinned on this node.
     func reading<Value>(
         _ reference: BuildReference, _ body: (ResultReader, LayerChain) throws -> Value
     ) async throws -> Value {
@@ -243,7 +242,9 @@ final class Build: BuildHandle {
         try await resolve(query, policies: policies, shownBy: nil)
     }
 
-    /// What a source, as policies leave it, is now; waits are shown at the vertex `shownBy`.
+    /// Applies the source policies and resolves a source.
+    ///
+    /// Waits are shown in the vertex `shownBy`.
     func resolve(
         _ query: SourceQuery, policies: [SourcePolicy] = [], shownBy vertex: Digest?
     ) async throws -> ResolvedSource {
@@ -254,7 +255,6 @@ final class Build: BuildHandle {
         return resolved
     }
 
-    /// What the policies of this build make of its sources.
     private var policy: SourcePolicyEvaluator {
         SourcePolicyEvaluator(request: request) { try await self.resolveAdmitted($0, shownBy: nil) }
     }
@@ -283,7 +283,7 @@ final class Build: BuildHandle {
         try await provenance.withLock { $0 }?.value ?? [:]
     }
 
-    /// Keeps the provenance that the client asked for, by platform id, for the build's record.
+    /// Keeps the provenance that the client requested, by platform id, for the history record.
     func keep(provenance texts: [String: [UInt8]], _ predicateType: String, of result: BuildResult) {
         let kept = Promise<[String: RecordedStatement]>()
         kept.fulfil(Self.statements(texts, predicateType, of: result))
@@ -299,7 +299,9 @@ final class Build: BuildHandle {
         }
     }
 
-    /// The record of a build has a provenance though its client asked for none; without one it is a record all the same.
+    /// Starts writing provenance for the history record if the client requested none.
+    ///
+    /// A failure is ignored.
     private func startHistoryProvenance(of result: BuildResult) async {
         guard !request.isInternal, provenance.withLock({ $0 == nil }),
             let write = try? await withTimeout(
@@ -308,7 +310,7 @@ final class Build: BuildHandle {
         else { return }
         let written = Promise<[String: RecordedStatement]>()
         provenance.withLock { $0 = written }
-        // Beside the end of the build and the other parts of its record, for all of which the client waits.
+        // Runs concurrently with the end of the build and the rest of its record, for which the client waits.
         BlockingThread.detach {
             written.fulfil(
                 Self.statements((try? write()) ?? [:], ProvenanceOptions().version.predicateType, of: result))
@@ -339,7 +341,7 @@ final class Build: BuildHandle {
         return result
     }
 
-    // MARK: The end
+    // MARK: Export and end
 
     func run(exporting result: BuildResult) async throws -> [String: String] {
         debugSnapshots.close()
@@ -366,19 +368,19 @@ final class Build: BuildHandle {
 
     func recordExport(_ index: Int, _ response: [String: String]) { exports.withLock { $0[index] = response } }
 
-    /// One platform's result, wherever its layers are.
+    /// One platform's result, whose layers may be on other nodes.
     struct Tree: Sendable {
-        /// Empty for a result without platforms.
+        /// Empty for a single-platform result.
         var platform: String
         var reference: BuildReference
         var tree: Assignment.Input
-        /// What is stated about it.
+        /// Its attestations.
         var statements: [StatementDraft] = []
     }
 
-    /// The trees of a result, by platform id.
+    /// Solves a result and returns one tree per platform, in the requested order.
     func trees(of result: BuildResult) async throws -> [Tree] {
-        // A scanner that fails is no failure of an exporter.
+        // Evaluated first, so that a scanner's failure is not reported as an exporter's.
         if !result.attestations.isEmpty { try await evaluateAll(result) }
         switch result.references {
         case .none: return []
@@ -401,7 +403,7 @@ final class Build: BuildHandle {
         }
     }
 
-    /// The same trees with all their layers on this node, where `held` keeps them.
+    /// Fetches all layers of the trees to this node, where `held` pins them.
     func fetch(_ trees: [Tree], in held: LayerPins) async throws -> [Tree] {
         var local: [Tree] = []
         for var tree in trees {
@@ -412,14 +414,14 @@ final class Build: BuildHandle {
         return local
     }
 
-    /// Throws `DamagedData` if a tree is no longer the result of its reference, as after a revocation.
+    /// Throws `CorruptDataError` if a tree is no longer the result of its reference, as after a revocation.
     func checkCurrent(_ trees: [Tree]) async throws {
         for known in trees {
             guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw CorruptDataError() }
         }
     }
 
-    /// Runs everything that the result and its attestations need; the trees stay where they are.
+    /// Runs all steps that the result and its attestations need, without fetching layers.
     func evaluateAll(_ result: BuildResult) async throws {
         try await withThrowingTaskGroup(of: Void.self) { group in
             for reference in result.allReferences { group.addTask { try await self.evaluate(reference) } }
@@ -434,7 +436,7 @@ final class Build: BuildHandle {
         await stop(reason: "node \(node.dialer.name(of: node.dialer.selfID)) is draining and has migrated the build")
     }
 
-    /// Ends the build for a reason of this node's; its client hears it.
+    /// Ends the build on the node's initiative; the client gets `reason` as its error.
     func stop(reason: String) async {
         stopReason.fulfil(reason)
         await end(failure: reason)

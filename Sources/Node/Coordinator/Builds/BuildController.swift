@@ -12,21 +12,21 @@ internal import Solver
 internal import Synchronization
 internal import Telemetry
 
-/// The builds of this node's clients: those that run, and reports of the last ones that are over.
+/// Tracks the builds that this node coordinates: the running ones, and reports of the last finished ones.
 package final class BuildController: BuildBackend {
-    /// Reports of builds that are over and kept for `explain`.
+    /// The number of reports of finished builds that are kept for `explain`.
     private static let reportsMax = 100
-    /// Builds that run at once: each holds a graph, and has steps that wait.
+    /// The limit of concurrent builds; each holds a graph and waiting steps.
     private static let buildsMax = 4_096
 
     private struct State {
         var running: [String: Build] = [:]
-        /// Why no build may begin any more; nil while they may.
+        /// The reason why new builds are rejected; nil while they are accepted.
         var stopReason: String?
         var reports: [BuildReport] = []
     }
 
-    /// Devices, emulators and peers come and go while the node runs.
+    /// Computed on each call, because devices, emulators and peers change while the node runs.
     package var worker: WorkerDescription {
         var worker = description
         worker.devices = devices()
@@ -37,14 +37,13 @@ package final class BuildController: BuildBackend {
     private let description: WorkerDescription
     private let devices: @Sendable () -> [WorkerDescription.Device]
     private let coordinator: Coordinator
-    /// What this node is called in reports.
+    /// The node's name in reports.
     private let name: String
     private let state = Mutex(State())
-    /// The live page; pending where there is none.
+    /// The dashboard; stays pending on a node without one.
     package let observer = Promise<any BuildObserver>()
 
-    /// `name` is what this node is called; `worker` describes the node to clients, and `devices` are those that its steps
-    /// may have now.
+    /// `worker` describes the node to clients, and `devices` returns the devices that are currently available.
     package init(
         coordinator: Coordinator, name: String, worker: WorkerDescription,
         devices: @escaping @Sendable () -> [WorkerDescription.Device]
@@ -57,12 +56,12 @@ package final class BuildController: BuildBackend {
         self.name = name
     }
 
-    /// Registers a build; nothing of it runs yet.
+    /// Registers a build without running anything.
     ///
-    /// - Throws: `BuildError` when it asks for an entitlement that no node allows, when its reference is in use, when its
-    ///   priority or limit means nothing, or when the node stops or leads too many builds.
+    /// - Throws: `BuildError` if no node allows one of its entitlements, its reference is in use, an option is invalid,
+    ///   or the node is stopping or has too many builds.
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
-        // A node's devices are for steps, if the client of the build agrees.
+        // Devices need only the client's consent.
         for name in request.identity.entitlements.sorted() where !name.isDevice && !coordinator.scheduler.isAllowed(name) {
             var constraints = PlacementConstraints()
             constraints.entitlements = NodeCapabilities.restrictedEntitlements.filter { $0 == name }
@@ -123,7 +122,7 @@ package final class BuildController: BuildBackend {
 
     private static func timeoutJob(of build: Build) -> String { "timeout of build " + build.request.reference }
 
-    /// The builds that run, as the live page shows them.
+    /// The running builds, for the dashboard.
     package var timelines: [BuildTimeline] { state.withLock { Array($0.running.values) }.compactMap(\.timeline) }
 
     private func ended(_ build: Build) {
@@ -150,7 +149,7 @@ package final class BuildController: BuildBackend {
         build.progress.report(reference: build.request.reference, coordinator: name, name: coordinator.dialer.name(of:))
     }
 
-    /// Ends all builds for a reason that their clients hear, and lets none begin any more.
+    /// Stops all builds, with `reason` as their error, and rejects new ones.
     package func stop(reason: String) async {
         let running = state.withLock { state in
             state.stopReason = reason
@@ -159,7 +158,7 @@ package final class BuildController: BuildBackend {
         for build in running { await build.stop(reason: reason) }
     }
 
-    /// The builds that run, without probes of clients, the oldest first.
+    /// The running builds, oldest first, without clients' probes.
     package var views: [BuildView] {
         let running = state.withLock { Array($0.running.values) }
         return running.filter { !$0.request.isInternal }.map {
@@ -167,7 +166,7 @@ package final class BuildController: BuildBackend {
         }.sorted { $0.started < $1.started }
     }
 
-    /// Where the build's vertices ran, and why; without a reference that of the build that ended last.
+    /// Returns the placement report of a build, by default of the one that finished last.
     package func report(of reference: String?) -> BuildReport? {
         state.withLock { state in
             guard let reference, !reference.isEmpty else { return state.reports.last }

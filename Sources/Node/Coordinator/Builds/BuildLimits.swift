@@ -3,9 +3,9 @@ internal import Interfaces
 internal import Scheduler
 internal import Solver
 
-/// The limits and the constraints that a client gives its build; none is part of a cache key.
+/// The limits and placement constraints that a client sets for its build; none is part of a cache key.
 struct BuildLimits: Hashable, Sendable {
-    /// `RUN` steps of the build at once in the whole cluster; nil for no limit.
+    /// The most concurrent `RUN` steps of the build in the whole cluster; nil for no limit.
     var stepsMax: Int?
     /// Conditions on the labels of the nodes that run its `RUN` steps.
     var labels: [LabelConstraint] = []
@@ -14,9 +14,9 @@ struct BuildLimits: Hashable, Sendable {
 
     init() {}
 
-    /// Reads frontend options, or else build arguments, which are all that `docker buildx` can send.
+    /// Reads the limits from the frontend attributes; see `BuildOption`.
     ///
-    /// - Throws: `BuildError` for a value that means nothing.
+    /// - Throws: `BuildError` for an invalid value.
     init(options: [String: String]) throws(BuildError) {
         if let option = BuildOption("max-parallelism", argument: "PEERBUILD_MAX_PARALLELISM", in: options) {
             guard let steps = Int(option.text), steps > 0 else {

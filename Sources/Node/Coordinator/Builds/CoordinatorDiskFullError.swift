@@ -3,9 +3,9 @@ internal import ClusterModel
 internal import Execution
 internal import Files
 
-/// The home node of a build has no room for what only it can take: what its client sends and gets.
+/// The coordinator lacks disk space for data that only it can hold: what its client sends and receives.
 struct CoordinatorDiskFullError: Error, CustomStringConvertible {
-    /// With less free space than this an error is one of the disk, whatever it says.
+    /// With less free space than this, any error is attributed to the disk.
     private static let fullBytes: UInt64 = 1 << 20
 
     var part: String
@@ -18,7 +18,7 @@ struct CoordinatorDiskFullError: Error, CustomStringConvertible {
             + "run `peerbuild prune --node NODE`, free space there, or submit the build to another node (\(cause))"
     }
 
-    /// Runs `body`, and says what helps where it fails for want of room on the disk of `path`.
+    /// Runs `body`, and converts its error if the disk of `path` is full.
     static func explaining<Value: Sendable>(
         _ part: String, at path: String, _ body: @Sendable () async throws -> Value
     ) async throws -> Value {

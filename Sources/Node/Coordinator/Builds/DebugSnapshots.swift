@@ -8,11 +8,11 @@ internal import Snapshots
 internal import Solver
 internal import Synchronization
 
-/// The trees that failed steps of a build had and left behind, by the ids under which its client may mount them.
+/// The inputs and outputs of a build's failed steps, by the ids under which its client can mount them.
 ///
-/// A client can do so until it has given its result back: what fails later is not kept.
+/// The client can mount them until it returns its result. Snapshots of later failures are not kept.
 final class DebugSnapshots: Sendable {
-    /// More failures than that many trees have are told without ids.
+    /// Beyond this number of snapshots, failures are reported without ids.
     static let treesMax = 1_024
 
     private struct State {
@@ -21,19 +21,19 @@ final class DebugSnapshots: Sendable {
     }
 
     private let state = Mutex(State())
-    /// Keeps what is on this node.
+    /// Pins the snapshots that are on this node.
     private let held: LayerPins?
 
-    /// Without `held` nothing is kept from being collected here.
+    /// Without `held`, local snapshots are not protected from garbage collection.
     init(_ held: LayerPins? = nil) { self.held = held }
 
-    /// Whether somebody may still look into a failure.
+    /// Whether the client can still inspect a failure.
     var isOpen: Bool { state.withLock(\.isOpen) }
 
-    /// The client has given its result back.
+    /// Called when the client has returned its result.
     func close() { state.withLock { $0.isOpen = false } }
 
-    /// The build is over.
+    /// Called when the build has ended.
     func end() {
         state.withLock { state in
             state.isOpen = false
@@ -42,9 +42,9 @@ final class DebugSnapshots: Sendable {
         held?.release()
     }
 
-    /// Keeps the trees of a failure and gives their ids, in the places where clients expect them.
+    /// Keeps the snapshots of a failure and returns their ids, in the order that clients expect.
     func details(of failure: VertexFailure, operation: Pb_Op) -> (inputs: [String], mounts: [String]) {
-        // Only that input counts then; nothing was mounted.
+        // Nothing was mounted, so only the unreadable input is relevant.
         if failure.unreadInput != nil { return ([keep(failure.inputs.first)], []) }
         func ids(_ trees: [Assignment.Input?], _ places: some Sequence<Int>) -> [String] {
             places.map { keep(trees.indices.contains($0) ? trees[$0] : nil) }
@@ -52,7 +52,7 @@ final class DebugSnapshots: Sendable {
         switch operation.op {
         case .exec(let exec):
             let inputs = ids(failure.inputs, exec.mounts.map { Int($0.input) })
-            // A step that never ran has left everything as it was.
+            // A step that never started has not changed its inputs.
             return (inputs, failure.left.isEmpty ? inputs : ids(failure.left, exec.mounts.indices))
         case .file(let file):
             return (ids(failure.inputs, operation.inputs.indices), ids(failure.left, file.actions.indices))
@@ -60,7 +60,7 @@ final class DebugSnapshots: Sendable {
         }
     }
 
-    /// Empty for what there is nothing to see of; equal trees have one id.
+    /// Returns the snapshot's id, which equal snapshots share; empty if it is empty or cannot be kept.
     private func keep(_ tree: Assignment.Input?) -> String {
         guard let tree, !tree.chain.layers.isEmpty else { return "" }
         let id = "failure-\(tree.chain.id.hex)"
@@ -71,7 +71,7 @@ final class DebugSnapshots: Sendable {
         }
     }
 
-    /// Layers that other nodes have to keep for this build.
+    /// The layers that other nodes must keep for this build, by node.
     func awaited(from selfID: PeerID) -> [PeerID: [Digest]] {
         var layers: [PeerID: [Digest]] = [:]
         for tree in state.withLock({ Array($0.trees.values) }) {
@@ -82,7 +82,7 @@ final class DebugSnapshots: Sendable {
         return layers
     }
 
-    /// Brings a tree here, where `held` keeps it.
+    /// Fetches a snapshot to this node, where `held` pins it.
     func localTree(_ id: String, in held: LayerPins, _ fetcher: LayerFetcher) async throws -> LayerChain {
         guard let tree = state.withLock({ $0.trees[id] }) else { throw BuildError("no such ref: \(id)") }
         do {

@@ -6,9 +6,9 @@ internal import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// Runs a frontend for a build.
+/// Runs the built-in Dockerfile frontend for a build.
 ///
-/// The Dockerfile frontend is the only one; another one is told to the caller by name, who may run its image.
+/// For any other frontend it throws an error that names the image, which the caller may then run.
 struct FrontendRun: Sendable {
     private static let builtIn = "dockerfile.v0"
 
@@ -110,7 +110,7 @@ struct FrontendRun: Sendable {
         }
     }
 
-    /// One range a line, as BuildKit's clients know it.
+    /// One range per line, as BuildKit's clients expect.
     private static func ranges(_ lines: LineRange) -> [Pb_Range] {
         (lines.start...max(lines.start, lines.end)).map { line in
             .with {
@@ -127,7 +127,7 @@ extension BuildResult {
         var Platforms: [Entry]
     }
 
-    /// The place of each platform id in the request, as the frontend tells it; empty when it does not.
+    /// The position of each platform id in the frontend's platform list; empty if there is no list.
     var platformOrder: [String: Int] {
         guard let bytes = metadata["refs.platforms"],
             let list = try? JSONDecoder().decode(PlatformList.self, from: Data(bytes))
@@ -136,14 +136,14 @@ extension BuildResult {
     }
 }
 
-/// What the Dockerfile frontend asks for, answered by the build that it works for.
+/// Serves the Dockerfile frontend's requests from its build.
 private final class Environment: FrontendEnvironment {
 
     private let build: Build
     let buildPlatforms: [Platform]
-    /// An image reference means one digest for the whole build, however often it is named.
+    /// An image reference resolves to one digest for the whole build, however often it is used.
     private let resolved = Mutex<[String: ResolvedSource]>([:])
-    /// Why the client's policy refused a source; the frontend passes only the error's text on.
+    /// The deny messages of the client's policy, kept here because the frontend passes on only an error's text.
     private let denials = Mutex<[String]>([])
 
     init(build: Build, buildPlatforms: [Platform]) {

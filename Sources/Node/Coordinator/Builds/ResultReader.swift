@@ -6,16 +6,19 @@ internal import Interfaces
 internal import Snapshots
 internal import Transfer
 
-/// Reads files of a result that is on this node.
+/// Reads files of a result whose layers are on this node.
 ///
-/// Paths are resolved in the manifests, where a link cannot lead out of the tree; what is opened then has no links.
+/// Paths are resolved in the manifests, where a symbolic link cannot escape the snapshot. The path that is opened has
+/// no links.
 struct ResultReader: Sendable {
-    /// Longest file that is read for a client: a gRPC message is at most 16 MiB.
+    /// The largest read for a client; a gRPC message is at most 16 MiB.
     static let fileBytesMax: Int64 = 15 << 20
 
     let snapshots: SnapshotStore
 
-    /// The verified bytes of a regular file; the error for more than `bytesMax` of them ends with `remedy`.
+    /// Returns the verified bytes of a regular file.
+    ///
+    /// The error for more than `bytesMax` bytes ends with `remedy`.
     func readFile(
         _ path: String, range: Range<Int64>?, bytesMax: Int64 = fileBytesMax, remedy: String = "read it in ranges",
         of chain: LayerChain
@@ -67,7 +70,7 @@ struct ResultReader: Sendable {
         }.sorted { $0.path < $1.path }
     }
 
-    /// The latest time of a regular file, in seconds since 1970; nil when there is none.
+    /// The newest modification time of a regular file, in seconds since 1970; nil if there is none.
     func newestFileTime(of chain: LayerChain) throws -> Int64? {
         var newest: Int64?
         var pending = [try snapshots.tree(of: chain).root]

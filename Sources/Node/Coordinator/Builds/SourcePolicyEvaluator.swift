@@ -4,21 +4,21 @@ internal import OCI
 internal import Interfaces
 internal import SourcePolicies
 
-/// What the policies of a build make of its sources: rules in the request, then the client's own decisions.
+/// Applies a build's source policies: first the rules in the request, then the client's policy session.
 ///
-/// They are asked at the home node before anything is known of a source, so that no cache key, record or other node
-/// ever sees one that they refuse or replace.
+/// The coordinator evaluates them before it resolves a source, so that no cache key, cache record or other node ever
+/// sees a source that is denied or replaced.
 struct SourcePolicyEvaluator: Sendable {
-    /// Most questions about one source, conversions included; a policy may go round in circles.
+    /// The most policy requests per source, including conversions, because a policy may loop.
     static let requestsMax = 10
-    /// Most sources of a graph that the client is asked about at once.
+    /// The most sources of a graph that are checked concurrently.
     static let concurrentChecksMax = 64
 
     let request: BuildRequest
-    /// Finds out what a policy wants to know of a source.
+    /// Resolves the source metadata that a policy requests.
     let resolve: @Sendable (SourceQuery) async throws -> ResolvedSource
 
-    /// The checked graph of a definition, with the sources that its policies and `more` leave in it.
+    /// Validates a definition and returns its graph, with the build's policies and `more` applied to its sources.
     func evaluate(_ definition: Pb_Definition, _ more: [SourcePolicy]) async throws -> DefinitionGraph {
         let graph = try DefinitionGraph(definition)
         let rules = SourcePolicyEngine(request.sourcePolicies + more)
@@ -55,7 +55,7 @@ struct SourcePolicyEvaluator: Sendable {
         }
     }
 
-    /// What is read in place of a source that is asked for by itself.
+    /// Applies the policies to a single source and returns the source to read.
     func evaluate(_ query: SourceQuery, _ more: [SourcePolicy]) async throws -> Pb_SourceOp {
         let rules = SourcePolicyEngine(request.sourcePolicies + more)
         guard isNeeded(rules) else { return query.source }
@@ -80,7 +80,7 @@ struct SourcePolicyEvaluator: Sendable {
             switch try await client.checkPolicy(of: source, platform: query.platform, known: known) {
             case .allow: return source
             case .deny(let action, let messages):
-                // Clients look for these words.
+                // Clients match this text.
                 var error = BuildError("source \"\(source.identifier)\" not allowed by policy: action \(action)")
                 error.denyMessages = messages
                 throw error
@@ -109,21 +109,21 @@ struct SourcePolicyEvaluator: Sendable {
         return session
     }
 
-    /// What the rules make of a source by each of its names: one that refuses it is enough.
+    /// Applies the rules to each spelling of a source; a denial of any spelling denies the source.
     private static func apply(_ rules: SourcePolicyEngine, to source: Pb_SourceOp) throws -> Pb_SourceOp {
         var names = spellings(of: source)
         let last = names.removeLast()
         for name in names {
             let ruled = try rules.apply(to: name)
-            // The rest of the rules is for what is read instead.
+            // The remaining evaluation applies to the replacement.
             if ruled != name { return try rules.apply(to: spellings(of: ruled).last ?? ruled) }
         }
         return try rules.apply(to: last)
     }
 
-    /// Images by their full names, and repositories by what is read of them: rules name them so.
+    /// Returns the identifiers by which rules may name a source: an image's full name, or a repository's URL.
     ///
-    /// - Returns: at least one; the last is the same however the client writes the host.
+    /// There is at least one. The last is canonical, however the client writes the host.
     private static func spellings(of source: Pb_SourceOp) -> [Pb_SourceOp] {
         var result = source
         if let name = source.imageName {
@@ -137,7 +137,7 @@ struct SourcePolicyEvaluator: Sendable {
                 var result = source
                 result.identifier = name
                 let renamed = try? GitRequest(identifier: name, attributes: source.attrs)
-                // A transport or login in the name itself.
+                // The identifier itself has a transport or credentials.
                 if renamed?.remote != request.remote { result.attrs["git.fullurl"] = request.remote.url }
                 return result
             }

@@ -3,9 +3,9 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// The directory of a kept build context, with the layer against which its files are checked.
+/// The directory of a cached build context, with the layer against which its files are verified.
 ///
-/// A client does not resend a file whose metadata is unchanged. Without the digests in that layer's manifest, a damaged
+/// A client does not resend a file whose metadata is unchanged. Without the digests in that layer's manifest, a corrupt
 /// file would be hashed again and taken for the client's.
 struct CachedContext {
     private static let attribute = UserNamespace.attributePrefix + "layer"
@@ -36,7 +36,7 @@ struct CachedContext {
         }
     }
 
-    /// The files of `new` whose content differs from that in `old` although size and time are equal, with their hard links.
+    /// The files of `new` whose content differs from `old` although size and time are equal, with their hard links.
     static func suspects(in new: LayerManifest, since old: LayerManifest) -> [LayerEntry] {
         var suspects: [LayerEntry] = []
         var paths: Set<[UInt8]> = []
@@ -59,13 +59,12 @@ struct CachedContext {
     }
 }
 
-/// A second tree of the same files.
+/// Copies a directory tree with hard links.
 enum HardLinkTree {
-    /// Gives all that is below `source`, except directories, a second name in the empty `directory`.
+    /// Hard-links everything below `source`, except directories, into the empty `directory`.
     ///
-    /// Right only where files are replaced and never written to in place: then no tree sees what becomes of the other.
-    /// Directories are new, for their owner only. What cannot be linked, such as a file with as many names as the file
-    /// system allows, is left out.
+    /// This is safe only if files are replaced and never written in place. New directories have mode 0700. Files that
+    /// cannot be linked, for example at the file system's link limit, are skipped.
     static func make(of source: String, in directory: String) {
         var pending = [""]
         while let path = pending.popLast() {
@@ -74,7 +73,7 @@ enum HardLinkTree {
                 var status = stat()
                 guard lstat(source + child, &status) == 0 else { continue }
                 if status.st_mode & S_IFMT != S_IFDIR {
-                    // Of a symbolic link it is the link itself that gets the name.
+                    // For a symbolic link, this links the link itself.
                     _ = link(source + child, directory + child)
                 } else if mkdir(directory + child, 0o700) == 0 {
                     pending.append(child)

@@ -16,24 +16,23 @@ internal import Synchronization
 internal import Tasks
 internal import Telemetry
 
-/// Copies of clients' directories on other nodes: a build whose home has died goes on elsewhere, and its client sends only
-/// what has changed since.
+/// Replicates build contexts to other nodes, so that after a failover the client sends only what has changed.
 ///
-/// Copies are only advice. Whoever has none asks the client for everything, as for a new directory.
+/// Replicas are an optimisation. Without one, the client sends the whole directory.
 package final class ContextReplicator: Sendable {
-    /// Directories of other homes that are remembered; the one that was named longest ago goes first.
+    /// The most replicas that a node tracks; the least recently offered one is dropped first.
     static let entriesMax = 512
-    /// A larger tree stays where it is: its copy would cost more than it is likely to save.
+    /// A larger context is not replicated, because that would cost more than it is likely to save.
     static let replicaBytesMax: Int64 = 4 << 30
-    /// A copy takes at most this part of the room that a node has left.
+    /// A replica may use at most the free disk space divided by this.
     static let freeSpaceDivisor: Int64 = 10
-    /// Copies that come here at once; others are left out.
+    /// The most concurrent replica pulls; further offers are declined.
     static let pullsMax = 4
-    /// How long nodes that may have a copy are waited for; the client is there to be asked.
+    /// Short, because the client can send the files instead.
     static let responseTimeout = Duration.seconds(1)
-    /// How long a copy may take to come to a build; then the client sends the files.
+    /// The timeout for fetching a replica; the client then sends the files.
     static let restoreTimeout = Duration.seconds(60)
-    /// A build that is over sooner needs no copy, and one that loses its home sooner soon has sent its files again.
+    /// A shorter build needs no replica, and an earlier failover can quickly resend its files.
     static let replicationDelay = Duration.seconds(5)
 
     private struct Entry {
@@ -64,9 +63,9 @@ package final class ContextReplicator: Sendable {
         self.logger = logger
     }
 
-    // MARK: The home's side
+    // MARK: Coordinator side
 
-    /// Has another node take a copy of a directory's tree if the client is still there after a while; nobody waits for it.
+    /// Replicates a context in the background, if the client is still connected after `replicationDelay`.
     func replicate(_ layer: LayerDescriptor, of directory: Digest, while session: any ClientSession) {
         guard layer.bytes <= Self.replicaBytesMax else { return }
         jobs.start(for: .current) { [self] in
@@ -78,7 +77,7 @@ package final class ContextReplicator: Sendable {
         }
     }
 
-    /// Has another node take a copy of a directory's tree now.
+    /// Asks another node to pull a replica of a context now.
     func replicate(_ layer: LayerDescriptor, of directory: Digest) async {
         let members = dialer.livePeers.map(\.id)
         guard let keeper = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members) else { return }
@@ -91,9 +90,9 @@ package final class ContextReplicator: Sendable {
         }
     }
 
-    /// Fills the empty `path` with the files of the copy that some node has, if one does.
+    /// Fills the empty directory `path` from a replica, if some node has one.
     ///
-    /// `progress` shows what the build waits for. Returns the layer of the copy; nil when there is none.
+    /// `progress` shows the wait. Returns the replica's layer, or nil.
     @discardableResult
     func restore(
         _ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress
@@ -115,7 +114,7 @@ package final class ContextReplicator: Sendable {
             snapshots.invalidateDiskUsage(of: layer.id)
             return layer.id
         } catch {
-            // The client has it all.
+            // The client will send everything.
             logger.debug("cannot fetch the replica of a build context", metadata: ["error": "\(error)"])
             return nil
         }
@@ -152,14 +151,14 @@ package final class ContextReplicator: Sendable {
         return response.hasReplica ? try PeerMessage.layer(response.replica) : nil
     }
 
-    // MARK: The keeper's side
+    // MARK: Replica side
 
-    /// The tree that is here of a directory that another home, or this node, has named.
+    /// This node's replica of a directory, if it has one.
     func replica(of directory: Digest) -> LayerDescriptor? {
         state.withLock { $0.entries[directory]?.layer }.flatMap { snapshots.contains($0.id) ? $0 : nil }
     }
 
-    /// Answers a peer, or takes the copy that it offers.
+    /// Responds with this node's replica, and pulls the one that the peer offers, if any.
     package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_ContextRequest.self)
         let directory = try PeerMessage.digest(request.directory)

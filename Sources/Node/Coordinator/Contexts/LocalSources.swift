@@ -10,16 +10,18 @@ internal import Tasks
 internal import Transfer
 internal import Worker
 
-/// Trees of clients' directories, kept between builds so that only differences are sent.
+/// Caches clients' directories between builds, so that only differences are transferred.
 package actor LocalSources {
-    /// Directories that are kept; beyond it, the one that was unused longest goes.
+    /// The most cached directories; the least recently used one is evicted.
     static let entriesMax = 64
-    /// Trees that clients without a key may use at once for one name and set of patterns; further ones send everything.
+    /// The most cached directories per name and pattern set for clients without a shared key.
+    ///
+    /// Further concurrent builds send everything.
     static let keylessMax = 2
-    /// A smaller tree of a client without a key is not kept: sending it again is quick, and leaves no doubt.
+    /// A smaller directory of a client without a shared key is not cached: resending it is fast and safe.
     static let keylessEntriesMin = 256
     static let keylessBytesMin: Int64 = 4 << 20
-    /// Begins the names of trees that no later process uses.
+    /// The name prefix of directories that a later process does not reuse.
     private static let temporaryPrefix = "passing-"
 
     private struct Entry {
@@ -31,9 +33,9 @@ package actor LocalSources {
 
     private let root: String
     private let snapshots: SnapshotStore
-    /// Trees on other nodes; nil for a node without any.
+    /// Nil if contexts are not replicated.
     private let contextReplicator: ContextReplicator?
-    /// Is told of damaged files; nil outside a node.
+    /// Receives reports of corrupt files; nil outside a node.
     private let integrity: StoreIntegrity?
     private var directories: [String: Entry] = [:]
     private var uses: UInt64 = 0
@@ -45,7 +47,7 @@ package actor LocalSources {
         self.contextReplicator = contextReplicator
         self.snapshots = snapshots
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
-        // Those of earlier runs count too.
+        // Directories of earlier runs are reused.
         for name in try FileManager.default.contentsOfDirectory(atPath: root) {
             if name.hasPrefix(Self.temporaryPrefix) {
                 FileTree.remove(root + "/" + name)
@@ -55,15 +57,16 @@ package actor LocalSources {
         }
     }
 
-    /// Brings the client's directory here and returns it as a layer.
+    /// Syncs a client's directory and returns it as a layer.
     ///
-    /// The tree is kept and shared only within a client's shared key. Clients without one, such as `buildctl`, share large
-    /// trees among themselves; their session doubts the metadata, since two directories may agree in it and yet differ.
+    /// The cached directory is shared only within a client's shared key. Clients without one, such as `buildctl`, share
+    /// large directories with each other; their sync also samples file content, because two directories may have equal
+    /// metadata and still differ.
     ///
-    /// Each set of patterns has a tree of its own, with just what they select, so that builds with other patterns can
-    /// run at once. One that is new begins with the files of the same directory's tree that was used last: after one
-    /// more `COPY` or ignored path, only what is not in that tree is sent. When this node has none, it begins with the
-    /// copy that a build's earlier home gave to another node; `waits` shows when that takes a while.
+    /// Each set of patterns has its own cached directory, so that builds with different patterns can run concurrently.
+    /// A new one starts from the most recently used directory of the same source, so that after a changed `COPY` or
+    /// ignored path only the missing files are sent. If there is none, it starts from a replica on another node;
+    /// `waits` shows that wait.
     func tree(
         _ request: DirectoryRequest, hint: String, session: any ClientSession,
         waits: @escaping OperationContext.Progress = { _ in },
@@ -102,9 +105,9 @@ package actor LocalSources {
         return LayerChain([layer])
     }
 
-    /// Brings a tree that the caller has entered up to date, and returns its layer.
+    /// Updates a directory that the caller has locked, and returns its layer.
     ///
-    /// The client sends those files again that may have been damaged here.
+    /// Files that may be corrupt are transferred again.
     private func receive(
         _ request: DirectoryRequest, into name: String, session: any ClientSession,
         progress: @escaping @Sendable (Int64) -> Void
@@ -123,13 +126,13 @@ package actor LocalSources {
         guard layer.id != old?.id else { return layer }
         if let old, request.comparison == .metadata {
             let suspects = try await BlockingThread.run { [snapshots, id = layer.id] in
-                // The caller notices a layer that is gone or damaged, and asks again.
+                // The caller notices a missing or corrupt layer and retries.
                 let suspects = CachedContext.suspects(in: (try? snapshots.manifest(of: id)) ?? old, since: old)
                 try context.remove(suspects)
                 return suspects
             }
             if let first = suspects.first {
-                // It shares the files, unless the client has replaced them.
+                // The old layer shares the files, unless the client has replaced them.
                 try await integrity?.verify([old.id])
                 let doubted = layer.id
                 layer = try await sync(request, into: name, session: session, progress: progress)
@@ -142,13 +145,13 @@ package actor LocalSources {
         return layer
     }
 
-    /// Receives the client's changes to a tree and imports it.
+    /// Receives the client's changes to a directory and imports it as a layer.
     private func sync(
         _ request: DirectoryRequest, into name: String, session: any ClientSession,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerDescriptor {
         let directory = root + "/" + name
-        // A failure leaves a tree that is not the layer's any more.
+        // After a failure the directory no longer matches the layer.
         let last = directories[name]?.imported.take()
         let writes = try snapshots.beginWrites()
         let changes = try await session.receiveDirectory(request, into: directory) { bytes in
@@ -159,7 +162,7 @@ package actor LocalSources {
             directories[name]?.imported = last
             return last.layer
         }
-        // Not on this actor: the directories of other builds would wait for the disk.
+        // Runs off this actor, so that other builds' directories do not wait for the disk.
         let imported = try await BlockingThread.run { [snapshots] in
             try snapshots.importDirectory(directory, previous: last?.digests, writes: writes)
         }
@@ -167,7 +170,9 @@ package actor LocalSources {
         return imported.layer
     }
 
-    /// The directory of a client without a key; of a small one only the layer stays.
+    /// Syncs the directory of a client without a shared key.
+    ///
+    /// Of a small directory, only the layer is kept.
     private func keylessTree(
         _ request: DirectoryRequest, name shared: String, session: any ClientSession,
         progress: @escaping @Sendable (Int64) -> Void
@@ -184,7 +189,7 @@ package actor LocalSources {
                     "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
                 unlock(name)
             } else {
-                // What cannot be removed now goes at the next start.
+                // Anything that cannot be removed now is removed at the next start.
                 FileTree.remove(directory)
                 directories[name] = nil
             }
@@ -193,7 +198,7 @@ package actor LocalSources {
         let layer = try await receive(request, into: name, session: session, progress: progress)
         if free != nil, let entries = try? snapshots.manifest(of: layer.id).entries {
             let isLarge = entries.count >= Self.keylessEntriesMin || layer.bytes >= Self.keylessBytesMin
-            // A sync never takes extended attributes away.
+            // A sync never removes extended attributes.
             stays = isLarge && entries.allSatisfy(\.attributes.isEmpty)
         }
         return LayerChain([layer])
@@ -203,13 +208,13 @@ package actor LocalSources {
         Digest.of(Array(parts.joined(separator: "\u{0}").utf8)).hex
     }
 
-    /// The tree of a directory that was used last, whatever its patterns, among those that no sync changes now.
+    /// The most recently used directory of a source, with any patterns, that is not being synced.
     private func lastIdle(of source: String) -> String? {
         directories.filter { $0.key.hasPrefix(source + "-") && !$0.value.isBusy }
             .max { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }?.key
     }
 
-    /// One sync of a directory at a time.
+    /// Serialises the syncs of a directory.
     private func lock(_ name: String) async {
         if directories[name, default: Entry()].isBusy {
             await withCheckedContinuation { directories[name, default: Entry()].waiting.append($0) }
@@ -236,14 +241,14 @@ package actor LocalSources {
                 return
             }
             directories[oldest.key] = nil
-            // What cannot be removed now is found again at the next start.
+            // Anything that cannot be removed now is found again at the next start.
             FileTree.remove(root + "/" + oldest.key)
         }
     }
 
     // MARK: Usage
 
-    /// A tree that is kept, whether a sync changes it now, and the layer that shares its files.
+    /// A cached directory, whether it is being synced, and the layer that shares its files.
     package typealias Usage = (name: String, directory: PersistentDirectory, isInUse: Bool, layer: Digest?)
 
     package func usage() -> [Usage] {
@@ -252,10 +257,10 @@ package actor LocalSources {
         }
     }
 
-    /// Removes a tree unless a sync changes it; returns whether it is gone.
+    /// Removes a directory unless it is being synced; returns whether it is gone.
     package func remove(_ name: String) async -> Bool {
         guard let tree = directories[name], !tree.isBusy else { return directories[name] == nil }
-        // Out of the way first: other syncs do not wait until it is gone, and what a crash leaves goes at the next start.
+        // Renamed first, so that other syncs need not wait and the next start cleans up after a crash.
         let aside = root + "/" + Self.temporaryPrefix + UUID().uuidString
         guard rename(root + "/" + name, aside) == 0 || errno == ENOENT else { return false }
         directories[name] = nil

@@ -7,9 +7,9 @@ internal import Cluster
 internal import Interfaces
 internal import Solver
 
-/// A build as the live page shows it.
+/// The build's timeline for the dashboard.
 extension Build {
-    /// Nil for probes of clients, and for references that no record can have.
+    /// Nil for clients' probes and for references that are invalid in the history.
     var timeline: BuildTimeline? {
         guard isShown else { return nil }
         var summary = BuildTimeline.Summary(
@@ -23,7 +23,7 @@ extension Build {
 
     var timelineText: [UInt8]? { timeline?.text }
 
-    /// Notes what only the solver knows, before it forgets the build.
+    /// Copies the solver's data into the timeline, before the solver forgets the build.
     func closeTimeline(failure: String?) async {
         guard isShown else { return }
         let outcomes = await node.solver.outcomes(for: id)
@@ -36,7 +36,7 @@ extension Build {
                     if notes.kinds[digest] == .source { others.insert(blob.digest) }
                 }
             }
-            // A cached step spares its image, whose blobs are then only known as the lowest layers of results.
+            // A cache hit skips its image, whose blobs are then known only as the lowest layers of results.
             if notes.kinds.values.contains(.image) {
                 notes.imageBytes = blobs.filter { !others.contains($0.key) }.values.reduce(0, &+)
             }
@@ -45,14 +45,14 @@ extension Build {
     }
 }
 
-/// The things that a build keeps for its story alone.
+/// The data that a build keeps only for its timeline.
 struct TimelineNotes: Sendable {
     var kinds: [Digest: StepTimeline.Kind] = [:]
     var activities: [Digest: StepActivity] = [:]
     /// Nanoseconds since 1970.
     var ended: Int64?
     var failure: String?
-    /// Of the blobs of registries that it has used.
+    /// The size of the registry blobs that the build used.
     var imageBytes: Int64 = 0
 
     mutating func record(_ vertex: Vertex) {
@@ -66,7 +66,7 @@ struct TimelineNotes: Sendable {
 }
 
 extension BuildTimeline {
-    /// Bytes that registries sent for the steps that ran for this build.
+    /// The bytes pulled from registries for the steps that ran for this build.
     var registryBytes: Int64 {
         steps.filter { $0.state(in: summary.reference) == .ran }.reduce(0) { $0 &+ ($1.report?.moved.registry ?? 0) }
     }

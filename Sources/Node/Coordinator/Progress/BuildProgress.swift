@@ -9,7 +9,7 @@ internal import CacheMiss
 internal import Synchronization
 internal import Telemetry
 
-/// The state of a build's vertices as clients and reports see it.
+/// The state of a build's vertices, for clients and reports.
 package final class BuildProgress: Sendable {
     private struct State {
         var vertices: [Digest: VertexProgress] = [:]
@@ -17,7 +17,7 @@ package final class BuildProgress: Sendable {
         var reports: [Digest: BuildReport.Vertex] = [:]
         var exportMoved = TransferredBytes()
         var notes = TimelineNotes()
-        /// Until it is shown.
+        /// The dashboard URL, until it is shown.
         var link: String?
     }
 
@@ -29,7 +29,7 @@ package final class BuildProgress: Sendable {
 
     init() { started = UnixTime.now() }
 
-    /// Shows the vertices of a graph, once each.
+    /// Announces the vertices of a graph, each only once.
     func announce(_ graph: DefinitionGraph) {
         for vertex in graph.vertices {
             var progress = VertexProgress(
@@ -46,7 +46,7 @@ package final class BuildProgress: Sendable {
         }
     }
 
-    /// Shows a vertex that is no LLB op, such as an export, and runs it.
+    /// Runs `body` and shows it as a vertex that is not an LLB operation, such as an export.
     func around<T: Sendable>(_ name: String, _ body: (Digest) async throws -> T) async throws -> T {
         let digest = Digest.of(Array("\(name)\(started)\(UUID().uuidString)".utf8))
         let progress = VertexProgress(digest: digest, inputs: [], name: name)
@@ -65,7 +65,7 @@ package final class BuildProgress: Sendable {
         }
     }
 
-    /// Shows something that the client should know, where the build goes on as it is.
+    /// Shows a warning in a vertex of its own.
     func warn(_ name: String, _ text: String) {
         let digest = Digest.of(Array("\(name)\(started)".utf8))
         state.withLock { state in
@@ -77,12 +77,12 @@ package final class BuildProgress: Sendable {
         complete(digest, isCached: false)
     }
 
-    /// Takes the address of the build's page for `showLink`.
+    /// Stores the URL of the build's dashboard page for `showLink`.
     func keep(link: String) { state.withLock { $0.link = link } }
 
-    /// Shows that address once, as a vertex: the only kind of line that all clients show in its place.
+    /// Shows the dashboard URL once, as a vertex, which is the only kind of line that all clients print in order.
     ///
-    /// Only frontends ask for it. A client that makes its graph itself knows each vertex, and expects no other.
+    /// Only frontend builds show it: a client that builds its own graph expects no other vertices.
     func showLink() async {
         guard let link = state.withLock({ $0.link.take() }) else { return }
         try? await around(Self.linkPrefix + link) { _ in }
@@ -120,7 +120,7 @@ package final class BuildProgress: Sendable {
         }
     }
 
-    /// Ends what is still running, as after a cancellation.
+    /// Marks the vertices that are still running as cancelled.
     func closeOpenVertices() {
         let open = state.withLock { state in
             state.order.filter { state.vertices[$0]?.started != nil && state.vertices[$0]?.completed == nil }
@@ -151,7 +151,7 @@ package final class BuildProgress: Sendable {
         state.withLock { $0.reports[digest] = vertex }
     }
 
-    /// What became of a vertex, and at which node.
+    /// The outcome of a vertex, and its node.
     func outcome(of digest: Digest) -> (StepRecord.Outcome, String) {
         let (vertex, report) = state.withLock { ($0.vertices[digest], $0.reports[digest]) }
         let node = report?.node ?? ""
@@ -165,7 +165,7 @@ package final class BuildProgress: Sendable {
 
     func addExport(_ moved: TransferredBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }
 
-    /// `name` is what a node is called.
+    /// `name` maps node ids to names.
     func report(reference: String, coordinator: String, name: (PeerID) -> String) -> BuildReport {
         var report = state.withLock { state in
             var report = BuildReport(
@@ -182,7 +182,7 @@ package final class BuildProgress: Sendable {
         state.withLock { body(&$0.notes) }
     }
 
-    /// The build for the live page; `summary` has what the request says.
+    /// Returns the dashboard's timeline; `summary` has the data from the request.
     func timeline(_ summary: BuildTimeline.Summary) -> BuildTimeline {
         var timeline = BuildTimeline(summary, steps: [])
         state.withLock { state in

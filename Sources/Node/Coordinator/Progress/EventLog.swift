@@ -2,22 +2,22 @@ internal import OCI
 internal import Interfaces
 internal import Synchronization
 
-/// What happened in one build, kept from the beginning, for clients that come late.
+/// The events of one build, kept from the start for clients that attach late.
 ///
-/// A build that says more than is kept loses its oldest output, never its newest, and never the states of vertices, of
-/// which there are a handful a vertex. Who reads along misses nothing unless it falls that far behind.
+/// At its limits the log drops the oldest output and statuses. It never drops vertex states, of which there are few per
+/// vertex. A reader misses events only if it falls that far behind.
 ///
-/// Readers are woken outside the lock: to resume a task takes a lock of the task's own, which is held while it is cancelled
-/// and comes back for this one.
+/// Readers are resumed outside the lock: resuming takes the task's own lock, which a cancellation holds while it waits
+/// for this one.
 final class EventLog: Sendable {
-    /// Log pieces and progress that are kept; a build of 100 steps with clipped logs stays far below.
+    /// The most log chunks and statuses; a build of 100 steps with clipped logs stays far below it.
     static let detailsMax = 100_000
-    /// Bytes of step output that are kept: 32 steps with all the output that a step may have.
+    /// The most bytes of step output: 32 steps at their output limit.
     static let logBytesMax = 64 << 20
     static let truncationNotice = Array("[earlier output of this step was truncated]\n".utf8)
 
     private struct Reader {
-        /// Index of the event that it is told next.
+        /// The index of its next event.
         var next = 0
         var waiter: CheckedContinuation<Void, Never>?
     }
@@ -26,7 +26,7 @@ final class EventLog: Sendable {
         var events: [BuildEvent] = []
         var details = 0
         var logBytes = 0
-        /// Vertices without their earliest output.
+        /// The vertices whose earliest output was dropped.
         var truncatedVertices: Set<Digest> = []
         var isEnded = false
         var readers: [UInt64: Reader] = [:]
@@ -58,7 +58,7 @@ final class EventLog: Sendable {
         for waiter in waiters { waiter.resume() }
     }
 
-    /// Drops the older half of all details, so that this happens rarely.
+    /// Drops the older half of the logs and statuses, so that trimming is rare.
     private func trim(_ state: inout State) {
         var kept: [BuildEvent] = []
         var indexes: [Int: Int] = [:]
@@ -73,7 +73,7 @@ final class EventLog: Sendable {
                     state.details -= 1
                     continue
                 }
-                // Its text tells of the gap, and takes the place of the first piece.
+                // The notice replaces the first chunk.
                 let text = VertexLog(
                     vertex: log.vertex, timestamp: log.timestamp, stream: log.stream, bytes: Self.truncationNotice)
                 state.logBytes += text.bytes.count
@@ -97,7 +97,7 @@ final class EventLog: Sendable {
         for waiter in waiters { waiter.resume() }
     }
 
-    /// Everything from the first event on; ends with the build.
+    /// Streams all events from the first one, and ends with the build.
     func events() -> AsyncStream<BuildEvent> {
         let number = state.withLock { state in
             state.count += 1
@@ -138,7 +138,7 @@ final class EventLog: Sendable {
         }
     }
 
-    /// Waits for news, the end, or a cancellation.
+    /// Waits for an event, the end, or cancellation.
     private func wait(_ number: UInt64) async {
         await withTaskCancellationHandler {
             await withCheckedContinuation { continuation in

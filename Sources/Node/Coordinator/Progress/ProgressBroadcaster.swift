@@ -4,23 +4,23 @@ internal import OCI
 internal import Interfaces
 internal import Synchronization
 
-/// What a vertex has shown so far, told to every build that waits for it, whenever it comes.
+/// Broadcasts a vertex's progress to every build that waits for it, and replays it to builds that join later.
 ///
-/// Builds are told under the lock, so that each hears one order. What they do with it takes other locks, none of which is
-/// held by anybody who comes here.
+/// Builds are notified under the lock, so that all see the same order. They take other locks then, none of which a
+/// caller may hold.
 final class ProgressBroadcaster: Sendable {
     private struct State {
         var builds: [BuildProgress] = []
-        /// Feeds of equal vertices, which show the same.
+        /// The broadcasters of equivalent vertices, which mirror this one.
         ///
-        /// They relay nothing back: no circle of locks.
+        /// They never relay back, so locks cannot form a cycle.
         var relays: [ProgressBroadcaster] = []
         var started: Int64?
-        /// The node that clients are told of; empty for none.
+        /// The node name shown to clients; empty for none.
         var node = ""
-        /// The latest word on each thing inside the vertex.
+        /// The latest status of each item in the vertex.
         var statuses: [VertexStatus] = []
-        /// Bounded by what a step's output may be.
+        /// Bounded by the step's output limit.
         var logs: [VertexLog] = []
         var end: (isCached: Bool, error: String)?
         var report: BuildReport.Vertex
@@ -37,7 +37,7 @@ final class ProgressBroadcaster: Sendable {
             State(report: BuildReport.Vertex(digest: "\(digest)", name: name, node: "", outcome: .cachedLocal)))
     }
 
-    /// Shows a build everything so far, and what is to come.
+    /// Replays the progress to a build and subscribes it.
     func join(_ build: BuildProgress) {
         state.withLock { state in
             guard !state.builds.contains(where: { $0 === build }) else { return }
@@ -49,7 +49,7 @@ final class ProgressBroadcaster: Sendable {
             for log in state.logs { build.log.append(.log(log)) }
             if state.hasReport {
                 var report = state.report
-                // It is the one that came first that had it run.
+                // The vertex ran for an earlier build.
                 if report.outcome == .executed, state.end != nil { report.outcome = .merged }
                 build.report(report, for: digest)
             }
@@ -57,7 +57,7 @@ final class ProgressBroadcaster: Sendable {
         }
     }
 
-    /// Shows in another vertex's feed what this one has shown and will.
+    /// Replays the progress to another vertex's broadcaster and subscribes it.
     func relay(to other: ProgressBroadcaster) {
         state.withLock { state in
             state.relays.append(other)
@@ -89,7 +89,7 @@ final class ProgressBroadcaster: Sendable {
 
     func begin() {
         state.withLock { state in
-            // A vertex that runs once more, elsewhere, begins anew.
+            // A vertex that is retried elsewhere starts again.
             guard state.started == nil || state.end != nil else { return }
             let now = UnixTime.now()
             state.started = now
@@ -103,7 +103,7 @@ final class ProgressBroadcaster: Sendable {
         state.withLock { state in
             guard state.end == nil || !error.isEmpty else { return }
             state.end = (isCached, error)
-            // Those that followed it have an end of their own, and may be the ones that are followed next.
+            // The followers complete on their own, and this vertex may follow one of them next.
             state.relays = []
             for build in state.builds { build.complete(digest, isCached: isCached, error: error) }
         }
@@ -118,11 +118,11 @@ final class ProgressBroadcaster: Sendable {
         }
     }
 
-    /// Shows progress of one thing inside the vertex; the vertex has begun then, whatever it waits for.
+    /// Updates one item within the vertex, and marks the vertex as started.
     func status(_ update: ProgressStatus) {
         begin()
         let id = update.id
-        // Waits count nothing.
+        // A status without counters is a wait.
         if update.action.isEmpty, update.current == 0, update.total == 0 {
             updateActivity { $0.wait = update.isDone ? ($0.wait == id ? nil : $0.wait) : id }
         }

@@ -1,11 +1,13 @@
 internal import Foundation
 package import Provenance
 
-/// Reads what a node's operator adds to provenance, as buildkitd does from `provenance.d`.
+/// Reads the operator's custom provenance fields, as buildkitd does from `provenance.d`.
 package enum ProvenanceFieldFiles {
-    /// Merges all files `*.json` of a directory in the order of their names; none if it does not exist.
+    /// Merges a directory's `*.json` files, sorted by name.
     ///
-    /// - Throws: `ProvenanceError.fields` with the file that cannot be used.
+    /// A missing directory has no fields.
+    ///
+    /// - Throws: `ProvenanceError.fields` with the invalid file.
     package static func read(_ directory: String?) throws -> CustomProvenanceFields {
         var fields = CustomProvenanceFields()
         guard let directory, FileManager.default.fileExists(atPath: directory) else { return fields }

@@ -9,29 +9,32 @@ internal import Provenance
 internal import Solver
 internal import Telemetry
 
-/// Writes down how the results of a build came to be.
+/// Writes the SLSA provenance of a build's results.
 struct ProvenanceWriter: Sendable {
-    /// Longest graph with its source files that is told whole, and most steps of one.
+    /// The limits of a graph, with its source files, for `mode=max`.
     ///
-    /// Whoever reads the provenance of an image has to take all of it.
+    /// Consumers of an image's provenance must download all of it.
     static let graphBytesMax = 8 << 20
     static let stepsMax = 10_000
-    /// Lookups of cache records at peers that are in flight at once.
+    /// The most concurrent lookups of cache records at peers.
     private static let concurrentLookupsMax = 32
 
     let build: Build
     let node: Coordinator
-    /// Longest provenance of one platform.
+    /// The largest provenance of one platform.
     var bytesMax = 32 << 20
-    /// Whether the client hears that a provenance is shorter than it has asked for.
+    /// Whether the client requested the provenance, and so gets a warning if it falls back to `mode=min`.
     var isRequested = true
 
-    /// Gives the predicate of each platform's result as JSON, by platform id; it needs nothing of the solver any more.
+    /// Returns each platform's predicate as JSON, by platform id.
+    ///
+    /// It no longer depends on the solver.
     typealias Writing = @Sendable () throws -> [String: [UInt8]]
 
-    /// The result with the provenance that the client asked for, if it did.
+    /// Returns the result with the provenance that the client requested, if any.
     ///
-    /// - Throws: `BuildError` when the provenance is too long even as `mode=min`, or has to name sources without a digest.
+    /// - Throws: `BuildError` if the provenance is too large even with `mode=min`, or must list a source that has no
+    ///   digest.
     func attested(_ result: BuildResult) async throws -> BuildResult {
         guard let options = try Self.options(of: build.request) else { return result }
         let span = Span.begin("create provenance attestation")
@@ -56,14 +59,14 @@ struct ProvenanceWriter: Sendable {
         return result
     }
 
-    /// What a request says of provenance; nil when it wants none.
+    /// Parses a request's provenance options; nil if it requests no provenance.
     ///
-    /// - Throws: `BuildError` for an option that makes no sense.
+    /// - Throws: `BuildError` for an invalid option.
     static func options(of request: BuildRequest) throws(BuildError) -> ProvenanceOptions? {
         do { return try ProvenanceOptions.of(request.attributes) } catch { throw BuildError("\(error)") }
     }
 
-    /// The provenance that the record of a build keeps, whatever the client asked for.
+    /// Prepares the provenance for the history record, regardless of the client's options.
     func recorded(of result: BuildResult) async throws -> Writing {
         var (writer, options) = (self, ProvenanceOptions())
         writer.isRequested = false
@@ -71,9 +74,9 @@ struct ProvenanceWriter: Sendable {
         return try await writer.writing(of: result, as: options)
     }
 
-    /// Gathers the facts of each platform's result.
+    /// Captures the data of each platform's result.
     ///
-    /// An empty file system has none. The results have to be there.
+    /// The results must be solved; an empty one has no provenance.
     private func writing(of result: BuildResult, as options: ProvenanceOptions) async throws -> Writing {
         if case .none = result.references { return { [:] } }
         let platforms = try ResultPlatforms(result.metadata).entries
@@ -93,7 +96,9 @@ struct ProvenanceWriter: Sendable {
         return { [known] in try known.mapValues { try text($0.facts, of: $0.reference, journal, as: options) } }
     }
 
-    /// With `mode=max`, what would be too long is told as with `mode=min`, and the build's progress says so.
+    /// Encodes one predicate.
+    ///
+    /// If `mode=max` would be too large, it falls back to `mode=min` with a warning.
     private func text(
         _ facts: ProvenanceCapture, of reference: BuildReference, _ journal: BuildRecord, as options: ProvenanceOptions
     ) throws -> [UInt8] {
@@ -140,16 +145,16 @@ struct ProvenanceWriter: Sendable {
         return bytes <= graphBytesMax && steps <= stepsMax
     }
 
-    // MARK: Facts
+    // MARK: Capture
 
-    /// What the results of a build have in common.
+    /// The data that all results of a build share.
     private struct BuildRecord: Sendable {
         var run: BuildInvocation
-        /// What the build read, by reference, for those that were carried out.
+        /// The sources that the build read, by solved reference.
         var facts: [String: ProvenanceCapture] = [:]
     }
 
-    /// `isWhole` asks for what only `mode=max` tells.
+    /// `isModeMax` includes the layers of each step.
     private func journal(isModeMax: Bool) async -> BuildRecord {
         var run = BuildInvocation(
             id: build.request.reference, started: build.progress.started, finished: UnixTime.now(),
@@ -201,7 +206,7 @@ struct ProvenanceWriter: Sendable {
         }
     }
 
-    /// What a source was when the build read it, as its session remembers; nil for what needs no pin, or has none.
+    /// The digest or commit that a source resolved to, from the session's cache; nil if it needs no pin or has none.
     private func pin(of vertex: Vertex) async -> ProvenanceCapture.Pin? {
         guard let source = vertex.source, source.imageName != nil || source.isHTTP || source.isGit,
             !source.identifier.hasPrefix("http://buildkit-session/"), Digest(inNameOf: source) == nil
@@ -219,7 +224,7 @@ struct ProvenanceWriter: Sendable {
     ) -> ProvenanceCapture {
         let origin = build.requests.origin(of: reference.id)
         var facts = journal.facts[reference.id] ?? ProvenanceCapture()
-        // Other results of the build have a provenance of their own.
+        // The build's other results have their own provenance.
         let results = Set(result.allReferences.map(\.id))
         for id in Set(origin.references).subtracting(results).sorted() {
             if let other = journal.facts[id] { facts.merge(other) }
@@ -231,7 +236,7 @@ struct ProvenanceWriter: Sendable {
         facts.sources.removePinnedDuplicates()
         guard let call = origin.call else { return facts }
         facts.request = call.description(facts.sources)
-        // The client's own request, where a frontend that it ran made the result.
+        // Includes the client's own request if a frontend that it ran produced the result.
         let root = build.requests.root.description(facts.sources)
         if root != facts.request, !root.isEmpty { facts.request.request.root = .request(root) }
         return facts
@@ -239,7 +244,7 @@ struct ProvenanceWriter: Sendable {
 }
 
 extension Digest {
-    /// The digest in the name of an image, `NAME@sha256:…`.
+    /// Parses the digest in an image name, `NAME@sha256:…`.
     fileprivate init?(inNameOf source: Pb_SourceOp) {
         guard let at = source.identifier.lastIndex(of: "@") else { return nil }
         self.init(String(source.identifier[source.identifier.index(after: at)...]))

@@ -5,15 +5,15 @@ internal import Provenance
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// Which request of a build made which of its references, and which images were looked up for it.
+/// Tracks which request of a build produced each reference, and which images it resolved.
 final class RequestLog: Sendable {
-    /// What a frontend was asked for, and the requests that made its inputs.
+    /// A frontend request, with the requests that produced its inputs.
     struct Call: Sendable {
         var frontend: String
         var attributes: [String: String]
         var inputs: [String: RequestDescription]?
 
-        /// The call as a predicate has it; `sources` give its context a digest.
+        /// The call as provenance describes it; `sources` provide the digest of its context.
         func description(_ sources: ProvenanceSources = ProvenanceSources()) -> RequestDescription {
             var description = RequestDescription(frontend: frontend, attributes: attributes, sources: sources)
             description.request.inputs = inputs
@@ -21,7 +21,7 @@ final class RequestLog: Sendable {
         }
     }
 
-    /// One run of a frontend, or the build itself, whose client may make graphs without any.
+    /// One frontend run, or the build itself, whose client may load graphs without a frontend.
     struct Scope: Sendable {
         /// Nil for the build itself.
         var call: Call?
@@ -36,16 +36,16 @@ final class RequestLog: Sendable {
         let number: Int
     }
 
-    /// Where the present task works; nil outside frontends.
+    /// The scope of the current task; nil outside frontends.
     @TaskLocal private static var position: Position?
 
-    /// What the client itself asked for.
+    /// The client's own request.
     let root: Call
     private let scopes = Mutex([Scope()])
 
     init(_ root: Call) { self.root = root }
 
-    /// Runs a frontend; what is loaded and looked up meanwhile belongs to its call.
+    /// Runs a frontend, and attributes the definitions and images that it requests to `call`.
     func recording<Value: Sendable>(_ call: Call, _ body: () async throws -> Value) async rethrows -> Value {
         let number = scopes.withLock { scopes in
             scopes.append(Scope(call: call, parent: current))
@@ -54,7 +54,7 @@ final class RequestLog: Sendable {
         return try await Self.$position.withValue(Position(log: self, number: number), operation: body)
     }
 
-    /// The scope that what is loaded and looked up now belongs to.
+    /// The index of the current scope.
     private var current: Int {
         guard let position = Self.position, position.log === self else { return 0 }
         return position.number
@@ -62,7 +62,9 @@ final class RequestLog: Sendable {
 
     func record(reference id: String) { scopes.withLock { $0[current].references.append(id) } }
 
-    /// Notes an image that was looked up; a layout is noted where a graph reads it.
+    /// Records a resolved image.
+    ///
+    /// OCI layouts are recorded when a graph reads them.
     func record(_ source: ResolvedSource, platform: Platform) {
         guard let name = source.source.imageName, let digest = source.digest,
             let reference = try? Reference(parsing: name)
@@ -71,9 +73,9 @@ final class RequestLog: Sendable {
         scopes.withLock { $0[current].images.append(image) }
     }
 
-    /// The request that made a reference, and everything that was loaded and looked up on the way to it.
+    /// Returns the scope that produced a reference, merged with its nested scopes.
     ///
-    /// What a frontend returned counts for the frontend. For a client's own graph it is all that the client had made.
+    /// For a graph that the client loaded itself, that is everything that the client requested.
     func origin(of reference: String) -> Scope {
         scopes.withLock { scopes in
             let owner = scopes.lastIndex { $0.references.contains(reference) } ?? 0
@@ -91,7 +93,7 @@ final class RequestLog: Sendable {
     }
 }
 
-/// Requests of this node's running builds by what they made, for builds that take it as an input.
+/// Maps the results of this node's running builds to their requests, for builds that use them as inputs.
 final class InputProvenance: Sendable {
     private struct Entry {
         var build: String
@@ -107,16 +109,16 @@ final class InputProvenance: Sendable {
         }
     }
 
-    /// The request that a graph came from; nil when none did, or several that differ.
+    /// Returns the request that produced a graph; nil if there is none, or several that differ.
     func request(for definition: Pb_Definition) -> RequestDescription? {
         guard let result = Self.result(of: definition) else { return nil }
         let found = entries.withLock { Set(($0[result] ?? []).map(\.request)) }
         return found.count == 1 ? found.first : nil
     }
 
-    /// The requests that some inputs came from, by the inputs' names; nil when there are none, or too many in each other.
+    /// Returns the requests that produced the inputs, by input name; nil if there are none or they are too large.
     ///
-    /// A client may have each request take the last one twice: whoever follows them all never ends.
+    /// The limit is needed because a client can nest each request twice in the next, which grows exponentially.
     func requests(for inputs: [String: Pb_Definition]) -> [String: RequestDescription]? {
         let found = inputs.compactMapValues(request(for:))
         var rest = RequestDescription.bytesMax

@@ -1,12 +1,12 @@
 internal import RemoteCache
 internal import OCI
 
-/// Makes a `CacheConfig` record by record; equal records and layers become one.
+/// Builds a `CacheConfig` record by record, merging equal records and layers.
 ///
-/// Whatever the order in which they come, equal caches have equal configs: an image with an inline cache keeps its
+/// Equal caches get equal configs regardless of insertion order, so that an image with an inline cache keeps its
 /// digest.
 struct CacheConfigBuilder: Sendable {
-    /// A tree as its blobs, the lowest first.
+    /// A snapshot as its blobs, lowest first.
     struct Result: Sendable, Hashable {
         var blobs: [Digest]
         /// Nanoseconds since 1970; nil if unknown.
@@ -30,9 +30,9 @@ struct CacheConfigBuilder: Sendable {
     private var recordIndexes: [RecordName: Int] = [:]
 
 
-    /// Adds a record; `inputs` has the keys of each input, and none of them may be empty.
+    /// Adds a record and returns its index.
     ///
-    /// - Returns: its index, for records that are made of it.
+    /// `inputs` has the keys of each input; none of these lists may be empty.
     mutating func add(_ digest: Digest, inputs: [[CacheConfig.Input]] = [], result: Result? = nil) -> Int {
         precondition(inputs.allSatisfy { !$0.isEmpty }, "an input of \(digest) has no key")
         let sorted = inputs.map { keys in
@@ -50,7 +50,7 @@ struct CacheConfigBuilder: Sendable {
         return index
     }
 
-    /// The index of the highest layer; nil for an empty tree, which has none.
+    /// Adds the layers and returns the index of the top one; nil for an empty snapshot.
     private mutating func layer(of blobs: [Digest]) -> Int? {
         var parent: Int?
         for blob in blobs {
@@ -65,7 +65,7 @@ struct CacheConfigBuilder: Sendable {
         return parent
     }
 
-    /// The config in its one order.
+    /// The config in canonical order.
     var config: CacheConfig {
         var config = CacheConfig()
         let layerOrder = Self.order(layers.indices) { left, right in
@@ -115,7 +115,9 @@ struct CacheConfigBuilder: Sendable {
         return chain
     }
 
-    /// A name for each record that does not depend on when it came: inputs are added before what is made of them.
+    /// A digest of each record that is independent of insertion order.
+    ///
+    /// Inputs always precede their dependents.
     private var recordNames: [Digest] {
         var names: [Digest] = []
         for record in records {

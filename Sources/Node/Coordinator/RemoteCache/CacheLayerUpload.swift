@@ -10,19 +10,21 @@ internal import Scheduler
 internal import Snapshots
 internal import Solver
 
-/// The layers of a cache on their way out: each goes from a node that has it.
+/// Uploads the layers of a cache export, each from a node that holds it.
 struct CacheLayerUpload: Sendable {
     let build: Build
     let node: Coordinator
     let cache: CacheOption
-    /// Whether the place is open to this node alone: a directory of the client's, or a server on loopback.
+    /// Whether only this node reaches the backend: a client directory, or a server on loopback.
     let isCoordinatorOnly: Bool
 
     private var pushes: CachePushService { CachePushService(node.exports) }
 
-    /// Writes them; returns the blob of each layer, without those that no node gives, which the client is told.
+    /// Uploads the layers and returns their blobs.
     ///
-    /// Without a cluster key all go through this node: others do not hear the client's logins.
+    /// Layers that no node holds are omitted with a warning.
+    ///
+    /// Without a cluster key, this node uploads all layers, because peers may not use the client's credentials.
     func write(
         _ layers: [(layer: LayerDescriptor, holders: [PeerID])], progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
@@ -73,8 +75,10 @@ struct CacheLayerUpload: Sendable {
         return blobs
     }
 
-    /// What a holder does not do, as it is lost, of an earlier version, without the layer or unable to reach the place,
-    /// this node does; so it does with blobs that it does not find: `localhost` is another machine there.
+    /// Has a holder upload its share, and uploads the rest from this node.
+    ///
+    /// The holder may be lost, lack a layer or be unable to reach the backend. Blobs that this node cannot find
+    /// afterwards are uploaded again, because `localhost` is another machine for the holder.
     private func write(
         _ request: CachePush.Request, from holder: PeerID, _ progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
@@ -98,20 +102,20 @@ struct CacheLayerUpload: Sendable {
     }
 }
 
-/// A blob of one cache that goes on to another, which is of use without it, too.
+/// A blob of an imported cache that is copied to an exported one.
+///
+/// The export succeeds without it.
 struct ForwardedBlob: Sendable {
-    /// Blobs that are written at once.
+    /// The most concurrent uploads.
     private static let writesMax = 4
 
-    /// With its diff id and time (`FoundCache`).
+    /// Annotated with its diff id and time; see `ImportedCache`.
     let descriptor: Descriptor
     let source: @Sendable () async throws -> BlobSource
 
     private struct Lost: Error {}
 
-    /// Writes the pieces that the place lacks.
-    ///
-    /// - Returns: those that cannot be read any more.
+    /// Uploads the blobs that the backend lacks, and returns those that can no longer be read.
     static func write(
         _ pieces: [ForwardedBlob], to writer: any CacheWriter, _ progress: @escaping OperationContext.Progress
     ) async throws -> Set<Digest> {
@@ -126,7 +130,7 @@ struct ForwardedBlob: Sendable {
         }
     }
 
-    /// Returns false when the piece could not be read.
+    /// Returns false if the blob could not be read.
     private func write(
         to writer: any CacheWriter, _ progress: @escaping OperationContext.Progress
     ) async throws -> Bool {

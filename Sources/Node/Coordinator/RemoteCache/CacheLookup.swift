@@ -5,13 +5,13 @@ internal import Solver
 
 /// Matches the vertices of a build with the records of one remote cache, inputs first.
 struct CacheLookup: Sendable {
-    /// What the cache knows of one vertex.
+    /// The cache's data for one vertex.
     struct Match: Sendable {
-        /// The records that stand for each output.
+        /// The matching records, by output.
         var records: [Int: Set<Int>] = [:]
         /// The runs that the cache's result derives from.
         var lineage = Lineage()
-        /// The part of them that made files which the step read, and which were not compared by content.
+        /// The part of `lineage` that produced files which the step read and which were not compared by content.
         var reads = Lineage()
     }
 
@@ -24,12 +24,13 @@ struct CacheLookup: Sendable {
         matches = CacheMatches(cache.config)
     }
 
-    /// The records that stand for one output of a vertex that was added.
+    /// The matching records of one output of a vertex that was added.
     func records(of edge: LiveEdge) -> Set<Int> { vertices[edge.vertex]?.records[edge.output] ?? [] }
 
     /// Matches a vertex whose inputs were added; `key` is its cache key in the cluster.
     ///
-    /// A match by the content of what the step reads is preferred: it holds for any run of the steps that made the files.
+    /// A match by the content that the step reads is preferred, because it holds for any run of the steps that produced
+    /// the files.
     mutating func add(_ view: Solver.View, key: CacheKey?, _ keys: VertexKeys.Keys) {
         var byContent = Set(keys.contents.keys)
         var match = Match(records: records(of: view, keys, onlyByContent: byContent))
@@ -66,10 +67,11 @@ struct CacheLookup: Sendable {
 }
 
 extension Lineage {
-    /// The lineage of a remote cache's result with the current generations; nil if a step was refreshed after its run.
+    /// Returns the lineage of a remote result with the current generations; nil if one of its steps was refreshed
+    /// since.
     ///
-    /// Remote caches have times, not generations. `created` is the time of the result in Unix nanoseconds; it stands in
-    /// for runs of which the cache has no time.
+    /// Remote caches store times, not generations. `created`, the result's time in Unix nanoseconds, is used for runs
+    /// that have no time.
     func current(in table: InvalidationTable, created: Int64?) -> Lineage? {
         var runs = runs
         for index in runs.indices {
@@ -81,14 +83,14 @@ extension Lineage {
     }
 }
 
-/// Finds the records that stand for an operation in somebody else's cache.
+/// Finds the records of a remote cache that match an operation.
 ///
-/// A record matches when it has the operation's digest and, for each input, names one of the keys by which that input
-/// is known: its own record with the part that counts, or the record of its content.
+/// A record matches if it has the operation's digest and links, for each input, to one of that input's keys: its own
+/// record with a selector, or the record of its content.
 struct CacheMatches: Sendable {
-    /// Keys by which an input is known.
+    /// The keys of an input.
     struct Term: Sendable, Hashable {
-        /// Which part of the input counts; empty for all.
+        /// The selected part of the input; empty for all of it.
         var selector = ""
         var records: Set<Int>
 
@@ -102,20 +104,20 @@ struct CacheMatches: Sendable {
         indexes = Dictionary(grouping: config.records.indices) { config.records[$0].digest }
     }
 
-    /// Whether any record has this digest, whatever its inputs.
+    /// Whether any record has this digest, regardless of its inputs.
     func has(_ digest: Digest) -> Bool { indexes[digest] != nil }
 
-    /// The records of a digest that depends on nothing: a source, or content.
+    /// The records of a digest without inputs: a source, or content.
     func roots(_ digest: Digest) -> Set<Int> {
         Set((indexes[digest] ?? []).filter { config.records[$0].inputs.isEmpty })
     }
 
-    /// The records of the content that matching records of one operation grew from, by input.
+    /// The digests of the content records that the matching records link to, by input.
     func contents(of matches: [Int], inputs: [BuildKitKey.Input]) -> [Int: Set<Digest>] {
         var contents: [Int: Set<Digest>] = [:]
         for (index, input) in inputs.enumerated() where input.content != nil {
             for record in matches.map({ config.records[$0] }) where record.inputs.indices.contains(index) {
-                // A part of the input's own key has a selector, and its content has none.
+                // A link to the input's own key has a selector; a link to its content has none.
                 for key in record.inputs[index] where key.selector.isEmpty && config.records[key.link].inputs.isEmpty {
                     contents[index, default: []].insert(config.records[key.link].digest)
                 }

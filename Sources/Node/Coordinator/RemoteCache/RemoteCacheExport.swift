@@ -15,7 +15,7 @@ internal import RemoteCache
 internal import Snapshots
 internal import Solver
 
-/// Gives a build's results to others: as a cache beside the image (`--cache-to`), or as records in it.
+/// Exports a build's results as one remote cache (`--cache-to`), or as an inline cache in the image.
 struct RemoteCacheExport: Sendable {
     let build: Build
     let node: Coordinator
@@ -26,10 +26,12 @@ struct RemoteCacheExport: Sendable {
         var view: Solver.View
         var keys: VertexKeys.Keys
         var result: VertexResult?
-        /// Outputs that only a cache has which the build read.
+        /// The outputs that exist only in an imported cache.
         var imported: [Int: RemoteCacheImports.Result] = [:]
 
-        /// Takes the vertex's own result, or else that of a cache: those layers are here if a tree begins with them.
+        /// Uses the vertex's own result, or else an imported one.
+        ///
+        /// Its layers are in the cluster if they are a prefix of a tree.
         mutating func take(_ results: [Int: RemoteCacheImports.Result], from trees: [Build.Tree]) {
             result = view.result
             for (output, found) in results.sorted(by: { $0.key < $1.key }) {
@@ -47,7 +49,7 @@ struct RemoteCacheExport: Sendable {
             }
         }
 
-        /// Drops results that are no part of the trees.
+        /// Drops results that are not a prefix of one of the trees.
         mutating func keepLayers(of trees: [Build.Tree]) {
             imported = [:]
             let outputs = result?.outputs ?? []
@@ -58,13 +60,11 @@ struct RemoteCacheExport: Sendable {
         }
     }
 
-    /// Writes the records and layers of a result to a place.
+    /// Writes the records and layers of a result to a backend, and returns the additions to the exporter response.
     ///
-    /// With `mode=max` the results of all steps go there; else only those whose layers are in the result. Each layer goes
-    /// from a node that has it. What came from other caches goes on to this one by way of this node, and is read only when
-    /// the place lacks it.
-    ///
-    /// - Returns: what the place adds to the exporter response.
+    /// `mode=max` exports the results of all steps; `mode=min` only those whose layers are in the result. Each layer is
+    /// uploaded by a node that holds it. Layers of imported caches pass through this node, and are read only if the
+    /// backend lacks them.
     func write(
         _ trees: [Build.Tree], to destination: CacheDestination, progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
@@ -84,9 +84,9 @@ struct RemoteCacheExport: Sendable {
         let own = try await layers.write(
             Self.layers(of: entries).filter { wanted.contains($0.layer.id) }, progress: progress)
         let imported = try await forwardBlobs(&entries, without: Set(own.values.map(\.digest)), to: writer, progress)
-        // A holder that found damage while it packed may have revoked some of these results.
+        // A holder that found corrupt data while it packed layers may have revoked some of these results.
         try await build.checkCurrent(trees)
-        // A tree with a layer that nobody has any more is left out.
+        // A result with a missing layer is omitted.
         let config = draft(entries) { chain in
             let digests = chain.layers.compactMap { own[$0.id]?.digest }
             return digests.count == chain.layers.count ? digests : nil
@@ -95,7 +95,7 @@ struct RemoteCacheExport: Sendable {
             config, blobs: Dictionary((own.values + imported).map { ($0.digest, $0) }) { first, _ in first })
     }
 
-    /// All layers of results, each once, with the nodes that have it, by name.
+    /// The distinct layers of the results with their holders, sorted by id.
     private static func layers(of entries: [Entry]) -> [(layer: LayerDescriptor, holders: [PeerID])] {
         var layers: [Digest: (layer: LayerDescriptor, holders: Set<PeerID>)] = [:]
         for result in entries.compactMap(\.result) {
@@ -106,11 +106,11 @@ struct RemoteCacheExport: Sendable {
         return layers.values.sorted { $0.layer.id < $1.layer.id }.map { ($0.layer, $0.holders.sorted()) }
     }
 
-    // MARK: Results of other caches
+    // MARK: Imported results
 
-    /// Writes the blobs that only other caches have; a result that has lost one is left out.
+    /// Uploads the blobs that only imported caches have, and returns them.
     ///
-    /// - Returns: the blobs that are there now.
+    /// A result with a missing blob is omitted.
     private func forwardBlobs(
         _ entries: inout [Entry], without own: Set<Digest>, to writer: any CacheWriter,
         _ progress: @escaping OperationContext.Progress
@@ -140,7 +140,9 @@ struct RemoteCacheExport: Sendable {
         return pieces.map(\.descriptor).filter { !lost.contains($0.digest) }
     }
 
-    /// Brings results here whose layers have to be packed anew; one that does not come is left out.
+    /// Loads the imported results whose layers must be recompressed.
+    ///
+    /// A result that cannot be loaded is omitted.
     private func load(
         _ entries: inout [Entry], unless compression: LayerCompression, in held: LayerPins,
         _ progress: @escaping OperationContext.Progress
@@ -165,13 +167,13 @@ struct RemoteCacheExport: Sendable {
         }
     }
 
-    // MARK: Inline
+    // MARK: Inline cache
 
-    /// The records whose results are layers of the tree itself, as JSON for the image's config; nil when there are none.
+    /// Returns the records whose results are layers of the tree, as JSON for the image config; nil if there are none.
     func inlineRecords(of tree: Build.Tree) async throws -> [UInt8]? {
         let image = tree.tree.chain.layers.map(\.id)
-        // The image may be made and pushed elsewhere: its layers stay where they are. What steps read of each other comes
-        // here, so that the records are the same at each node, and with them the image.
+        // The image may be pushed by another node, so its layers are not fetched. The files that steps read are
+        // fetched, so that every node writes the same records and the same image.
         let held = LayerPins(node.snapshots)
         defer { held.release() }
         let entries = try await entries(of: [tree], everything: false, in: held)
@@ -186,9 +188,9 @@ struct RemoteCacheExport: Sendable {
         return config.records.contains { !$0.results.isEmpty } ? config.inlineRecords : nil
     }
 
-    // MARK: The graph
+    // MARK: Graph
 
-    /// The vertices that the trees come from, inputs first; what they read of each other is brought here.
+    /// Returns the vertices that the trees depend on, inputs first, and fetches the files that they read.
     private func entries(of trees: [Build.Tree], everything: Bool, in held: LayerPins) async throws -> [Entry] {
         var views: [VertexID: Solver.View] = [:]
         var order: [VertexID] = []
@@ -199,7 +201,7 @@ struct RemoteCacheExport: Sendable {
                 views[view.id] = view
                 order.append(view.id)
             }
-            // The build has its target by now, and no longer asks for it.
+            // The build has solved its target and no longer requests it.
             if let last = views.values.first(where: { $0.vertex.digest == target.vertex })?.id {
                 views[last]?.wantedOutputs.insert(target.output)
             }
@@ -228,7 +230,7 @@ struct RemoteCacheExport: Sendable {
         return entries
     }
 
-    /// The records of all vertices; `blobs` gives those of a tree.
+    /// Builds the records of all vertices; `blobs` maps a snapshot to its blobs.
     private func draft(_ entries: [Entry], blobs: (LayerChain) -> [Digest]?) -> CacheConfigBuilder {
         var draft = CacheConfigBuilder()
         var records: [LiveEdge: [Int]] = [:]
@@ -254,7 +256,7 @@ struct RemoteCacheExport: Sendable {
                         }
                         return links
                     }
-                    // What depends on a key that nobody else can have is of no use to them.
+                    // A record whose input has no portable key is useless to importers.
                     guard inputs.allSatisfy({ !$0.isEmpty }) else { return nil }
                     return draft.add(key.record(output: output), inputs: inputs, result: result)
                 }
@@ -265,7 +267,7 @@ struct RemoteCacheExport: Sendable {
 }
 
 extension Solver.View {
-    /// Whether its result may go to caches; sources are read again where they are.
+    /// Whether its result may be exported; importers read sources themselves.
     fileprivate var isExported: Bool {
         !inputs.isEmpty && (!vertex.metadata.hasExportCache || vertex.metadata.exportCache.value)
     }

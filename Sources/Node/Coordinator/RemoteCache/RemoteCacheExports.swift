@@ -8,14 +8,14 @@ internal import OCI
 internal import Registry
 internal import RemoteCache
 
-/// All that a build has to leave in caches outside the cluster: each `--cache-to`, in their order.
+/// All remote cache exports of a build: each `--cache-to`, in order.
 struct RemoteCacheExports: Sendable {
     let build: Build
     let node: Coordinator
     let keys: VertexKeys
     private let destinations: [CacheDestination]
 
-    /// Checks what the client wants, before anything runs for it.
+    /// Validates the options before any export runs.
     init(build: Build, node: Coordinator, keys: VertexKeys) throws {
         self.build = build
         self.node = node
@@ -33,7 +33,7 @@ struct RemoteCacheExports: Sendable {
 
     private var export: RemoteCacheExport { RemoteCacheExport(build: build, node: node, keys: keys) }
 
-    /// The result with the records that its images carry in their configs, if the client wants that.
+    /// Adds the inline cache records to the result's metadata, if the client requested them.
     func inlining(_ result: BuildResult) async throws -> BuildResult {
         guard destinations.contains(where: \.isInline) else { return result }
         var result = result
@@ -48,15 +48,13 @@ struct RemoteCacheExports: Sendable {
         return result
     }
 
-    /// Writes the caches once the result is exported.
+    /// Writes the caches after the result was exported, and returns the additions to the exporter response.
     ///
-    /// With `ignore-error=true` the client sees the error, and the build is a success.
-    ///
-    /// - Returns: what they add to the exporter response.
+    /// With `ignore-error=true`, a failure is only a warning.
     func run(_ result: BuildResult) async throws -> [String: String] {
         var response: [String: String] = [:]
         for destination in destinations where !destination.isInline {
-            // BuildKit's one key would give every directory the manifest of the last export.
+            // With BuildKit's single key, every directory would get the manifest of the last export.
             let ownKey =
                 destinations.count > 1 ? destination.option.attributes["dest"].map { "cache.manifest:" + $0 } : nil
             if let ownKey { response[ownKey] = "" }
@@ -79,7 +77,7 @@ struct RemoteCacheExports: Sendable {
                 let held = LayerPins(node.snapshots)
                 defer { held.release() }
                 var trees = try await build.trees(of: result)
-                // Replaces the layers that were quarantined, which would otherwise be left out.
+                // Replaces quarantined layers, which would otherwise be omitted.
                 if isRetry { trees = try await build.fetch(trees, in: held) }
                 return try await export.write(trees, to: destination, progress: build.progress.reporter(for: vertex))
             }
@@ -87,7 +85,7 @@ struct RemoteCacheExports: Sendable {
     }
 }
 
-/// One `--cache-to`, checked.
+/// One validated `--cache-to`.
 struct CacheDestination: Sendable {
     let option: CacheOption
     let target: CacheTarget
@@ -95,7 +93,6 @@ struct CacheDestination: Sendable {
     let isCoordinatorOnly: Bool
     private let stores: CacheBackends
 
-    /// Validates the option, before anything runs for it.
     init(_ option: CacheOption, stores: CacheBackends, sharesLoopback: Bool) throws {
         (self.option, self.stores) = (option, stores)
         target = try CacheTarget(exporting: option)
@@ -115,13 +112,12 @@ struct CacheDestination: Sendable {
     }
 }
 
-/// The places that `--cache-from` and `--cache-to` name.
 extension Coordinator {
     func cacheStores(for session: (any ClientSession)?) -> CacheBackends {
         CacheBackends(registry: exports.runner.registry, session: session)
     }
 
-    /// Caches that a build reads.
+    /// Creates the importer for these `--cache-from` options.
     func imports(
         _ options: [CacheOption], session: (any ClientSession)?, keys: VertexKeys, progress: BuildProgress
     ) -> RemoteCacheImports {
@@ -148,7 +144,7 @@ extension CacheTarget.Backend {
         }
     }
 
-    /// What progress calls an export there (the words of BuildKit).
+    /// The name of the export's vertex, as in BuildKit.
     fileprivate var exportTitle: String {
         switch self {
         case .registry: "exporting cache to registry"

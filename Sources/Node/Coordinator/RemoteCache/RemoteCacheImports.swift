@@ -11,22 +11,23 @@ internal import RemoteCache
 internal import Solver
 internal import Synchronization
 
-/// The caches outside the cluster that a build reads (`--cache-from`): finds results there, and loads those that are
-/// wanted.
+/// The remote caches that a build imports (`--cache-from`).
+///
+/// Looks results up in them and loads those that are needed.
 actor RemoteCacheImports {
     /// One `--cache-from`.
     struct Backend: Sendable {
-        /// What progress and reports call it.
+        /// The name in progress and reports.
         let name: String
         let open: @Sendable () throws -> any CacheReader
     }
 
     private struct Cache {
-        /// What the backend is called.
+        /// The backend's name.
         let backend: String
         let reader: any CacheReader
         let found: ImportedCache
-        /// When the highest layer of each tree was made, by the tree's name.
+        /// The creation time of each snapshot's top layer, by the snapshot's name.
         let times: [Digest: Int64]
 
         init(backend: String, reader: any CacheReader, found: ImportedCache) {
@@ -43,7 +44,7 @@ actor RemoteCacheImports {
             self.times = times
         }
 
-        /// Names of the trees up to each layer.
+        /// A name for the snapshot up to each layer.
         static func names(of layers: [Descriptor]) -> [Digest] {
             layers.reduce(into: []) { names, layer in
                 names.append(Digest.of((names.last?.bytes ?? []) + layer.digest.bytes))
@@ -51,20 +52,20 @@ actor RemoteCacheImports {
         }
     }
 
-    /// A tree that a cache has.
+    /// A snapshot that a cache has.
     private struct Offer {
         let cache: Int
-        /// Blobs with the digests of their uncompressed bytes, the lowest first.
+        /// The blobs with their diff ids, lowest first.
         let layers: [(Descriptor, Digest)]
-        /// When each layer was made.
+        /// The creation time of each layer.
         let times: [Int64?]
-        /// When the step ended; a step with an empty layer has a later time than the highest layer.
+        /// The end of the step, which is later than the top layer's time if the step's own layer is empty.
         let created: Int64?
 
         var diffIDs: [Digest] { layers.map(\.1) }
     }
 
-    /// Longest wait of a whole build for sources, and how often they are looked at.
+    /// The timeout of a whole build's wait for its sources, and the polling interval.
     private static let sourcesTimeout = Duration.seconds(60)
     private static let sourcesPollInterval = Duration.milliseconds(250)
 
@@ -74,21 +75,21 @@ actor RemoteCacheImports {
     private let fetcher: LayerFetcher
     private let invalidations: any InvalidationProvider
     private let progress: BuildProgress
-    /// What the places have, once they were read.
+    /// The caches of all backends, once they were read.
     private let caches = Promise<[Cache]>()
     private var offers: [VertexID: [Int: Offer]] = [:]
     /// The runs that the offered results derive from.
     private var lineages: [VertexID: Lineage] = [:]
-    /// When the wait for sources ends, once a step has waited.
+    /// Set when the first step waits for sources.
     private var sourcesDeadline: ContinuousClock.Instant?
-    /// Vertices whose offered result could not be loaded: they run.
+    /// The vertices whose offered result could not be loaded; they run instead.
     private var failed: Set<VertexID> = []
-    /// For each cache, the vertices that were matched so far: a look-up needs only the matches of its inputs.
+    /// For each cache, the vertices matched so far; a lookup needs only the matches of its inputs.
     private var lookups: [CacheLookup] = []
     private let matched = Mutex<[VertexID: CacheKey]>([:])
-    /// Vertices that a cache knows and has no result of, with the runs whose files they read there.
+    /// The vertices that a cache has a record but no result of, with the runs whose files they read.
     private var knownOnly: [VertexID: Lineage] = [:]
-    /// What builds want, as it was found last, and after which requests and failures that was.
+    /// The last computed set of needed vertices, with the request and failure counts at that time.
     private var wanted: (requests: Int, failures: Int, vertices: Set<VertexID>)?
 
     init(_ backends: [Backend], keys: VertexKeys, node: Coordinator, progress: BuildProgress) {
@@ -98,16 +99,18 @@ actor RemoteCacheImports {
         self.progress = progress
     }
 
-    /// Vertices whose inputs need not be shown again, as long as they have these keys.
+    /// The vertices whose inputs need not be matched again while they have these keys.
     nonisolated var matchedVertices: [VertexID: CacheKey] { matched.withLock(\.self) }
 
-    /// Whether it is known what the places have.
+    /// Whether the backends have been read.
     nonisolated var isRead: Bool { caches.outcome != nil }
 
-    /// Ends the wait for places that are not read yet: they have nothing.
+    /// Ends the wait for backends that have not been read, treating them as empty.
     nonisolated func close() { caches.fulfil([]) }
 
-    /// Reads what the places have; one that cannot be read is shown as an error, and the build goes on without it.
+    /// Reads the backends' manifests.
+    ///
+    /// A failure is shown as an error, and the build continues without that backend.
     func read() async {
         let found = await withTaskGroup(of: (Int, [Cache]).self) { group in
             for (index, backend) in backends.enumerated() {
@@ -126,10 +129,10 @@ actor RemoteCacheImports {
         caches.fulfil(found.sorted { $0.0 < $1.0 }.flatMap(\.1))
     }
 
-    /// The result that a cache has for the last vertex of `lineage`, whose key is `key`.
+    /// Looks up the last vertex of `lineage`, whose key is `key`.
     ///
-    /// `lineage` has all that the vertex is made of, as far as that is not matched yet. Results are passed over if they
-    /// derive from a step that was refreshed since, or if `admits` refuses their runs.
+    /// `lineage` has the vertex's dependencies that are not matched yet. A result is skipped if it derives from a step
+    /// that was refreshed since, or if `admits` rejects its runs.
     func offer(
         _ lineage: [Solver.View], key: CacheKey, admits: @Sendable (Lineage) async -> Bool
     ) async -> RemoteCacheHit? {
@@ -162,7 +165,7 @@ actor RemoteCacheImports {
         return nil
     }
 
-    /// Matches the last vertex of `lineage`, and those above it that are new or have another key by now.
+    /// Matches the last vertex of `lineage`, and its dependencies that are new or have a new key.
     private func match(_ lineage: [Solver.View], key: CacheKey, in caches: [Cache]) async {
         if lookups.isEmpty { lookups = caches.map { CacheLookup($0.found) } }
         let views = Dictionary(lineage.map { ($0.id, $0) }) { first, _ in first }
@@ -173,7 +176,7 @@ actor RemoteCacheImports {
             guard isLast || view.key == nil || matched.withLock({ $0[view.id] }) != view.key else { continue }
             let inputs = views.inputs(of: view)
             var known = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories)
-            // Files that a step reads come from other nodes only if a cache has that operation at all.
+            // The files that a step reads are fetched from other nodes only if a cache has that operation at all.
             if lookups.contains(where: { lookup in
                 known.operations.contains { lookup.matches.has($0.record(output: 0)) }
             }) {
@@ -186,7 +189,7 @@ actor RemoteCacheImports {
         }
     }
 
-    /// Bytes that have to come of the highest layers of trees: a step makes one on top of each.
+    /// The bytes to download for the top layers of the snapshots, which are the layers that the step adds.
     private func ownBytes(of trees: [[(Descriptor, Digest)]]) -> Int64 {
         var own: [Digest: Int64] = [:]
         for layers in trees {
@@ -196,7 +199,7 @@ actor RemoteCacheImports {
         return own.values.reduce(0, &+)
     }
 
-    /// The keys of the vertices of a whole graph.
+    /// Computes the keys of all vertices of a graph.
     private func known(_ graph: [Solver.View]) async -> [(view: Solver.View, keys: VertexKeys.Keys)] {
         let views = Dictionary(graph.map { ($0.id, $0) }) { first, _ in first }
         var known: [(view: Solver.View, keys: VertexKeys.Keys)] = []
@@ -207,16 +210,16 @@ actor RemoteCacheImports {
         return known
     }
 
-    /// For a vertex that a cache knows without its result, the runs whose files it read there; nil for other vertices.
+    /// For a vertex that a cache has a record but no result of, the runs whose files it read; otherwise nil.
     func reads(ofKnown id: VertexID) -> Lineage? { knownOnly[id] }
 
-    /// Whether a cache has the results of all that is made of a vertex, so that nobody will want its own.
+    /// Checks whether caches have the results of all dependents of a vertex, so that its own result is not needed.
     ///
-    /// Caches of `mode=min` and those in images know the steps of other stages, and have no results of them. `graph` has
-    /// all vertices of the builds as they stand; it is asked until the sources of `build` are read, and again after further
+    /// Inline and `mode=min` caches have records of other stages' steps, but no results. `graph` returns the current
+    /// vertices of all builds. It is polled until the sources of `build` are read, and called again after further
     /// requests.
     ///
-    /// - Returns: the runs whose files the vertex read in that cache; nil if its result is needed.
+    /// - Returns: the runs whose files the vertex read according to the cache; nil if its result is needed.
     func spares(
         _ id: VertexID, for build: BuildID, after requests: Int, in graph: @Sendable () async -> [Solver.View]
     ) async -> Lineage? {
@@ -225,7 +228,7 @@ actor RemoteCacheImports {
             return wanted.vertices.contains(id) ? nil : reads
         }
         var views = await graph()
-        // What another build's client still sends is no reason to wait.
+        // Only this build's sources are waited for.
         while views.contains(where: { $0.isUnreadSource && $0.builds.contains(build) }) {
             let deadline = sourcesDeadline ?? ContinuousClock.now + Self.sourcesTimeout
             sourcesDeadline = deadline
@@ -241,7 +244,7 @@ actor RemoteCacheImports {
         return found.contains(id) ? nil : reads
     }
 
-    /// The vertices whose results it takes to give the builds theirs, with those that the caches have.
+    /// The vertices whose results are needed for the builds' targets, given the results that the caches have.
     private func wanted(
         of known: [(view: Solver.View, keys: VertexKeys.Keys)], from caches: [Cache]
     ) -> Set<VertexID> {
@@ -256,12 +259,12 @@ actor RemoteCacheImports {
         return wanted
     }
 
-    /// Matches a whole graph with a cache.
+    /// Matches a whole graph against a cache.
     private static func lookup(_ known: [(view: Solver.View, keys: VertexKeys.Keys)], in cache: Cache) -> CacheLookup {
         known.reduce(into: CacheLookup(cache.found)) { $0.add($1.view, key: nil, $1.keys) }
     }
 
-    /// The wanted outputs of a vertex that a cache has.
+    /// The requested outputs of a vertex that a cache has.
     private static func offers(
         of view: Solver.View, in cache: Cache, _ index: Int, _ lookup: CacheLookup
     ) -> [Int: Offer] {
@@ -273,7 +276,7 @@ actor RemoteCacheImports {
         return found
     }
 
-    /// The newest result of a record whose layers say what they are uncompressed.
+    /// The newest result of a record whose layers all have diff ids.
     private static func offer(_ record: Int, in cache: Cache, _ index: Int) -> Offer? {
         for result in cache.found.results(ofRecord: record) {
             let layers = result.layers.compactMap { blob in blob.diffID.map { (blob, $0) } }
@@ -284,18 +287,19 @@ actor RemoteCacheImports {
         return nil
     }
 
-    /// A result of a cache as its blobs, which are where they were.
+    /// An imported result as its blobs, which are still in the backend.
     struct Result: Sendable {
-        /// With diff ids and times, the lowest first.
+        /// With diff ids and times, lowest first.
         let layers: [Descriptor]
         /// Nanoseconds since 1970; nil if unknown.
         let created: Int64?
         let reader: any CacheReader
     }
 
-    /// What the caches have of a build whose vertices came to no result: it can be given away without being loaded.
+    /// Returns the imported results of vertices that the build has no result of, so that they can be re-exported
+    /// without loading them.
     ///
-    /// `VertexKeys` learns on the way what content the results of the caches grew from, as nobody has it here.
+    /// It also passes the content digests of their inputs to `VertexKeys`, because no node has those files.
     func results(in graph: [Solver.View]) async -> [VertexID: [Int: Result]] {
         guard let caches = try? await caches.value, !caches.isEmpty else { return [:] }
         let known = await self.known(graph)
@@ -306,7 +310,7 @@ actor RemoteCacheImports {
             for (view, keys) in known where !view.inputs.isEmpty && !seen.contains(view.id) {
                 let records = view.wantedOutputs.flatMap { lookup.records(of: LiveEdge(vertex: view.id, output: $0)) }
                 let found = Self.offers(of: view, in: cache, index, lookup)
-                // A step that ran may have made something else.
+                // A step that ran may have produced a different result.
                 guard !records.isEmpty, view.result == nil || view.isMade(of: found.mapValues(\.diffIDs)) else {
                     continue
                 }
@@ -323,10 +327,10 @@ actor RemoteCacheImports {
         return results
     }
 
-    /// Brings an offered result here.
+    /// Loads an offered result to this node.
     ///
-    /// - Returns: the result, the backend that it is from, and the bytes that came; nil when that does not give it, which the
-    ///   client is told.
+    /// - Returns: the result, its backend's name and the downloaded bytes; nil, with a warning to the client, if
+    ///   loading fails.
     func load(
         _ id: VertexID, name: String, at node: PeerID, otherwise: String = "the step runs instead",
         progress show: @escaping OperationContext.Progress

@@ -12,14 +12,16 @@ internal import Solver
 internal import Tasks
 internal import Transfer
 
-/// The keys by which BuildKit knows the vertices of one build; each is found out once.
+/// Computes and caches BuildKit's cache keys for the vertices of one build.
 ///
-/// Only caches that are exchanged with a buildkitd need them: they cost a second reading of what steps copy.
+/// Only remote caches need them. They cost a second read of the files that steps copy.
 actor VertexKeys {
     struct Keys: Sendable {
-        /// An image has one by its manifest and one by its layers; what is known by its content alone has none.
+        /// An image has one key by its manifest and one by its layers.
+        ///
+        /// A source that is keyed by content has none.
         var operations: [BuildKitKey] = []
-        /// Records of what is read of the inputs, by input, as far as that is known.
+        /// The known content records of the inputs, by input.
         var contents: [Int: [Digest]] = [:]
     }
 
@@ -27,9 +29,9 @@ actor VertexKeys {
     private let snapshots: SnapshotStore
     private let session: (any ClientSession)?
     private var operations: [VertexID: [BuildKitKey]] = [:]
-    /// By input, each with the id of the tree that was read: an input may get another result.
+    /// By input, each with the id of the snapshot that was read, because an input's result may change.
     private var contents: [VertexID: [Int: (tree: Digest, digest: Digest)]] = [:]
-    /// What caches say of inputs whose trees are not here.
+    /// The content records that caches report for inputs whose snapshots are not on this node.
     private var learned: [VertexID: [Int: Set<Digest>]] = [:]
 
     init(metadata: SourceMetadata, snapshots: SnapshotStore, session: (any ClientSession)?) {
@@ -38,9 +40,9 @@ actor VertexKeys {
         self.session = session
     }
 
-    /// The keys of a vertex; `trees` has those of its inputs that exist, by input.
+    /// Returns the keys of a vertex; `trees` has the snapshots of its solved inputs.
     ///
-    /// `bring` gets what is read of a tree that is elsewhere; nil when it does not come.
+    /// `fetch` pulls the selected files of a snapshot from another node, or returns nil.
     func keys(
         of view: Solver.View, trees: [Int: Assignment.Input], directories: Set<Int>,
         fetch: @Sendable (SnapshotSelection) async -> LayerChain? = { _ in nil }
@@ -57,7 +59,7 @@ actor VertexKeys {
             guard let read = input.content, let tree = trees[index] else { continue }
             var part: LayerChain? = tree.chain
             if !tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
-                // Nothing has to come for what a cache has said.
+                // Nothing is fetched if a cache has reported the content.
                 part = learned[view.id]?[index] == nil ? await fetch(SnapshotSelection(tree: tree, selections: read)) : nil
             }
             guard let part else { continue }
@@ -70,7 +72,7 @@ actor VertexKeys {
         return keys
     }
 
-    /// Notes the records of content that a cache has for a vertex, by input: a result that came from there grew from it.
+    /// Stores the content records that a cache has for a vertex's inputs, from which its imported result was built.
     func learn(_ records: [Int: Set<Digest>], of id: VertexID) {
         learned[id, default: [:]].merge(records) { $0.union($1) }
     }
@@ -80,7 +82,7 @@ actor VertexKeys {
         if source.isGit { return await findRepository(source) }
         guard source.isImage else { return [] }
         let platform = vertex.platform ?? .host
-        // The build has resolved it before: the answer is known, and a failure is not this one's to tell.
+        // The build has resolved the image already, so the result is cached and any failure was reported there.
         guard
             let image = try? await metadata.resolve(
                 source, platform: platform, resolveMode: "", needsConfig: true, session: session),
@@ -108,12 +110,12 @@ actor VertexKeys {
         return [BuildKitKey.git(checkout)]
     }
 
-    /// Nil when what is read is not there: the vertex is known by its other keys then.
+    /// Nil if the selected files do not exist; the vertex then has only its other keys.
     private func digest(
         _ read: [ContentSelection], of chain: LayerChain, isLocalSource: Bool
     ) async -> Digest? {
         try? await BlockingThread.run { [snapshots] in
-            // Images have programs with hundreds of names: each is read once.
+            // Images have programs with hundreds of hard links; each file is read once.
             var known: [FileContent: Digest] = [:]
             let digests = BuildKitDigest(try snapshots.tree(of: chain), isLocalSource: isLocalSource) {
                 guard case .file(_, let content) = $0.kind else {
@@ -129,13 +131,13 @@ actor VertexKeys {
         }
     }
 
-    /// What the digest of a file depends on.
+    /// The inputs of a file's digest.
     private struct FileContent: Hashable {
         var header: [UInt8]
         var content: ChunkedContent
     }
 
-    /// Bytes of a file that are in memory at once.
+    /// The read buffer size.
     private static let pieceBytes = 1 << 20
 
     private static func digest(
@@ -160,10 +162,10 @@ actor VertexKeys {
 }
 
 extension Solver.View {
-    /// Whether its files count and are not known yet.
+    /// Whether it is a source that is keyed by its files and has no key yet.
     var isUnreadSource: Bool { key == nil && vertex.source?.isImage == false }
 
-    /// Whether its outputs have these layers and no others, by the digests of their archives.
+    /// Whether its outputs have exactly these layers, by diff id.
     func isMade(of outputs: [Int: [Digest]]) -> Bool {
         !outputs.isEmpty
             && outputs.allSatisfy { output, diffIDs in
@@ -172,12 +174,12 @@ extension Solver.View {
             }
     }
 
-    /// Whether it is a directory of the client's.
+    /// Whether it is a client's directory.
     var isLocalSource: Bool { vertex.source?.identifier.hasPrefix("local://") == true }
 }
 
 extension [VertexID: Solver.View] {
-    /// The trees of a vertex's inputs that exist, and which inputs are directories of the client's.
+    /// The snapshots of a vertex's solved inputs, and the inputs that are client directories.
     func inputs(of view: Solver.View) -> (trees: [Int: Assignment.Input], directories: Set<Int>) {
         var trees: [Int: Assignment.Input] = [:]
         var directories: Set<Int> = []

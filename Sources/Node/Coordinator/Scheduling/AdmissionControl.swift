@@ -6,14 +6,14 @@ internal import Scheduler
 internal import Solver
 internal import Tasks
 
-/// Bounds the vertices that a home gives to nodes at once, in all and for each build.
+/// Limits the vertices that a coordinator dispatches at once, in total and per build.
 ///
-/// The rest waits here, where builds take turns as they do for slots, and fills no node's queue.
+/// The others wait here, where builds share the capacity as they share slots, and not in the nodes' queues.
 struct AdmissionControl: Sendable {
-    /// With the spare places fewer than the streams of one link, and than `SlotQueue.waitingMaxDefault`.
+    /// Together with the spare slots, this is below the stream limit of one link and `SlotQueue.waitingMaxDefault`.
     static let verticesMax = 512
 
-    /// The home's builds and their graphs bound the vertices that wait.
+    /// Has no queue limit, because the builds and their graphs bound the waiting vertices.
     private let slots: Slots
 
     init(clock: any NodeClock) {
@@ -22,10 +22,10 @@ struct AdmissionControl: Sendable {
             clock: clock)
     }
 
-    /// Calls `body` when it is the work's turn; throws `CancellationError` when the task is cancelled before.
+    /// Runs `body` once the work is admitted; throws `CancellationError` if the task is cancelled before.
     func admitting<T: Sendable>(_ work: Dispatcher.Work, _ body: @Sendable () async -> T) async throws -> T {
         var request = SlotRequest(build: work.parallelism.build, priority: work.build.priority)
-        // Only steps count against the build's limit.
+        // Only `RUN` steps count against the build's limit.
         if case .exec = work.vertex.operation.op {
             request.stepsMax = work.parallelism.stepsMax
         } else {

@@ -20,7 +20,7 @@ extension Dispatcher {
     /// Returns the constraints under which the vertex may run; a later entry applies if no node satisfies the earlier ones.
     func constraints(of work: Work, hasSecrets: Bool) throws(VertexFailure) -> [PlacementConstraints] {
         let operation = work.vertex.operation
-        // Where no other node may take the step, it runs without the optional devices that are not here.
+        // If no other node may run the step, it runs without the optional devices that this node lacks.
         let requiresOptionalDevices = work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
         var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
@@ -42,7 +42,7 @@ extension Dispatcher {
         let preferred = withBuildLabels(own)
         own.platform = nil
         let isLoopback = operation.imageReference.map { RegistryClient.isLoopback($0.host) } ?? false
-        // A coordinator without slots does them itself if no other node does.
+        // A coordinator without slots runs them itself as a last resort.
         var lastResort = coordinatorOnly
         lastResort.labels = own.labels
         return (isLoopback && !dialer.sharesLoopback ? [coordinatorOnly] : preferred) + [own]
@@ -63,7 +63,7 @@ extension Dispatcher {
         }
     }
 
-    /// Adds to the failure of a step that it ran without a platform or a network that no node offers.
+    /// Adds to a step's failure that it ran without a platform or network that no node offers.
     func explaining(
         _ outcome: Outcome, of work: Work, wanted: PlacementConstraints, _ reported: [PeerID: NodeCapabilities]
     ) async -> Outcome {

@@ -27,21 +27,21 @@ package struct Dispatcher: Sendable {
         var parallelism: (build: BuildID, stepsMax: Int?)
         var session: (any StepSession)?
         var feed: ProgressBroadcaster
-        /// Names of the segment's vertices from this one on.
+        /// The names of the segment's vertices from this one on.
         var segment: [String]
-        /// What the rest of the segment reads beside its own results, as far as it exists.
+        /// Returns the existing snapshots that the rest of the segment reads, other than its own results.
         var prefetch: @Sendable () async -> [SnapshotSelection]
-        /// Other ways to the result that were weighed before the step was placed, for the report.
+        /// The alternatives to running the step that were considered, for the report.
         var alternatives: [BuildReport.Candidate] = []
-        /// Whether a client may look into what a failure leaves behind.
+        /// Whether a client may inspect the snapshots of a failure.
         var isDebuggable = false
-        /// Names of nodes that get it only if no other takes it.
+        /// The names of nodes that get the step only if no other node can.
         var antiAffinity: Set<String> = []
         /// As in `StepRequest`.
         var excludedNodes: [PeerID]?
         /// As in `StepRequest`.
         var constraints = PlacementConstraints()
-        /// The label constraints of each build that wants it.
+        /// The label constraints of each build that shares it.
         var buildLabels: [[LabelConstraint]] = []
         /// As in `StepRequest`.
         var link: RequesterConnection?
@@ -49,13 +49,13 @@ package struct Dispatcher: Sendable {
         var generation: Int64 = 0
         /// As in `StepRequest`.
         var resetMounts: Set<String> = []
-        /// Hears of the step if it runs at this node.
+        /// Replicates the step's result if it runs on this node.
         var checkpoints: CheckpointReplicator?
-        /// The times that the home expects; nil for operations that are no steps.
+        /// Nil for operations other than `RUN` steps.
         var estimate: DurationEstimate?
-        /// Those of all builds that want it.
+        /// The crash counters of all builds that share it.
         var crashes: [StepCrashes] = []
-        /// Hears the seconds that it ran.
+        /// Receives its duration in seconds.
         var timed: @Sendable (Double) async -> Void = { _ in }
     }
 
@@ -63,17 +63,17 @@ package struct Dispatcher: Sendable {
         case finished(VertexResult, VertexOutcome)
         case failed(VertexFailure)
         case lost(PeerID)
-        /// The node failed it for a reason that may not be its own.
+        /// The step failed for a reason that may be the node's.
         case refused(Refusal)
-        /// No node is left for it; the text names the requirements that nodes do not meet, if any.
+        /// No node can run it; the text names the unmet requirements, if any.
         case unplaceable(String?)
         case inputLost(Int)
     }
 
-    /// What came of one placement.
+    /// The outcome of one placement.
     private enum Attempt {
         case ended(Outcome)
-        /// It has not begun, and that node has a free slot; or that node had it, and drains.
+        /// The step has not started and that node has a free slot; or that node had the step and is draining.
         case requeued(for: PeerID)
         /// As in `StepRequest.Outcome`.
         case rejected(NodeCapabilities)
@@ -135,7 +135,7 @@ package struct Dispatcher: Sendable {
         return .failed(refusal.failure.pinnedToCoordinator)
     }
 
-    /// Places the vertex, and anew whenever a node gives it back from its queue.
+    /// Places the vertex, and places it again whenever a node requeues or rejects it.
     private func run(
         _ work: Work, within constraints: PlacementConstraints, placed: @Sendable (PeerID) async -> Void
     ) async -> Outcome {
@@ -196,16 +196,16 @@ package struct Dispatcher: Sendable {
         return await scheduler.place(request, reported: reported)
     }
 
-    /// Whether the work asks the client for what nobody else may hear: secrets, an agent, or a registry login.
+    /// Whether the work needs the client's secrets, SSH agent or registry credentials.
     private func usesSecrets(_ work: Work) async -> Bool {
         let operation = work.vertex.operation
         guard let image = operation.imageReference else { return operation.usesSecrets }
-        // Nobody is there who could have it: the client need not be asked again.
+        // Without peers the answer makes no difference, so the client is not asked.
         if dialer.livePeers.isEmpty { return true }
         return await executor.runner.hasCredentials(for: image, session: work.session)
     }
 
-    /// Lets a node that runs a step fetch what a later one reads.
+    /// Asks a node that runs a step to prefetch the input of a later step.
     func prefetch(_ reading: SnapshotSelection, at node: PeerID) async {
         guard node != dialer.selfID else { return executor.runner.prefetch([reading]) }
         do {
@@ -233,7 +233,7 @@ package struct Dispatcher: Sendable {
     }
 
     private func execute(_ work: Work, on node: PeerID) async -> Attempt {
-        // Known only now: what comes to be later is told to the node when it does.
+        // Computed as late as possible; later results are announced to the node as they appear.
         let prefetch = await work.prefetch()
         var execution = StepRequest(
             requester: .vertex(work.assignment.vertex), build: work.build,
@@ -325,7 +325,7 @@ package struct Dispatcher: Sendable {
 }
 
 extension VertexFailure {
-    /// The failure of work that no other node may try, as the cluster has no key.
+    /// The failure with a note that no other node may retry it, because the cluster has no key.
     var pinnedToCoordinator: VertexFailure {
         var failure = self
         failure.message +=
@@ -337,12 +337,12 @@ extension VertexFailure {
 }
 
 extension Pb_Op {
-    /// The image of a registry that the op pulls; nil when it does something else.
+    /// The registry image that the operation pulls; nil for other operations.
     var imageReference: Reference? {
         source.imageName.flatMap { try? Reference(parsing: $0) }
     }
 
-    /// Whether it asks the client for what nobody else may see.
+    /// Whether it uses the client's secrets or SSH agent.
     var usesSecrets: Bool {
         guard case .exec(let exec) = op else { return false }
         return !exec.secretenv.isEmpty || exec.mounts.contains { $0.mountType == .secret || $0.mountType == .ssh }

@@ -7,7 +7,7 @@ internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 
-/// Shares the run times of steps with the nodes that keep them: carries out what `EstimateOwners` decides.
+/// Shares step durations with the nodes that own their estimates; the shell of `EstimateOwners`.
 package actor DurationSharing {
     private let scheduler: SchedulerShell
     private let dialer: any PeerDialer
@@ -20,7 +20,7 @@ package actor DurationSharing {
         self.jobs = jobs
     }
 
-    /// A step of this home has run: its keeper hears of that later, or never.
+    /// Sends a step's duration to its owner in the background, without retries.
     nonisolated func publish(_ name: String, seconds: Double) {
         jobs.start { [dialer] in
             let (name, members) = (RunTimeEstimates.normalize(name), dialer.livePeers.map(\.id) + [dialer.selfID])
@@ -29,7 +29,7 @@ package actor DurationSharing {
         }
     }
 
-    /// Learns the times of these coarse names from their keepers; false when none of them knows one, or answers in time.
+    /// Fetches the estimates of these coarse names from their owners; false if none responds with one in time.
     func learn(_ names: [String]) async -> Bool {
         let calls = PeerClient(dialer: dialer)
         let queries = owners.queries(for: names, coordinator: dialer.selfID, peers: dialer.livePeers.map(\.id))
@@ -45,7 +45,7 @@ package actor DurationSharing {
         }
     }
 
-    /// Serves "times".
+    /// Serves the peer service `times`.
     package func serve(_ request: Peerbuild_Peer_V1_TimesRequest) async throws -> Peerbuild_Peer_V1_TimesResponse {
         let count = request.observed.count + request.wanted.count
         guard count <= EstimateOwners.namesMax else { throw PeerCallError.malformed("\(count) names of steps") }

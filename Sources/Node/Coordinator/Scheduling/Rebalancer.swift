@@ -6,7 +6,7 @@ internal import Scheduler
 internal import Solver
 package import Tasks
 
-/// Looks for free slots elsewhere while steps wait in this node's queue: carries out what `RebalancePolicy` decides.
+/// Looks for free slots on other nodes while steps wait in this node's queue; the shell of `RebalancePolicy`.
 package struct Rebalancer: Sendable {
     let waiting: WaitingSteps
     let slots: Slots
@@ -19,7 +19,9 @@ package struct Rebalancer: Sendable {
         self.clock = clock
     }
 
-    /// Looks until the task is cancelled; a node without a queue asks nobody.
+    /// Runs until the task is cancelled.
+    ///
+    /// It sends no queries while the queue is empty.
     package func run() async {
         var policy = RebalancePolicy(node: dialer.selfID)
         for await _ in waiting.arrivals {
@@ -31,7 +33,7 @@ package struct Rebalancer: Sendable {
         }
     }
 
-    /// What the round hears next; nil when it is over.
+    /// Performs the effects and returns the next event of the round; nil when the round is over.
     private func perform(_ effects: [RebalancePolicy.Effect]) async -> RebalancePolicy.Event? {
         for effect in effects {
             switch effect {
@@ -44,7 +46,7 @@ package struct Rebalancer: Sendable {
         return nil
     }
 
-    /// The wait that the step still has here, if the question asks for it.
+    /// This node's offer with the step's remaining wait, if the query includes this node.
     private func ownOffer(_ query: OfferQuery) async -> [Candidate] {
         guard query.includesCoordinator, let step = query.estimate else { return [] }
         let load = slots.current

@@ -9,7 +9,7 @@ internal import Scheduler
 internal import Solver
 package import Tasks
 
-/// Chooses nodes for segments: carries out what `PlacementQueue` decides.
+/// Chooses nodes for segments; the shell of `PlacementQueue`.
 package actor SchedulerShell {
     private let dialer: any ClusterMembership
     private let clock: any NodeClock
@@ -19,9 +19,10 @@ package actor SchedulerShell {
     private let steps: WaitingSteps
     private var queue: PlacementQueue
     private var count = 0
-    /// Recent negative answers of `canPlace`: hundreds of waiting steps ask the same about hundreds of nodes.
+    /// Recent negative results of `canPlace`, because hundreds of waiting steps check the same against hundreds of
+    /// nodes.
     private var unplaceable: (constraints: Set<PlacementConstraints>, since: Duration) = ([], .zero)
-    /// Placements whose turn has not come.
+    /// The placements that wait for their turn.
     private var waiting: [PlacementID: CheckedContinuation<PlacementQueue.Action, Never>] = [:]
 
     /// `executor` is this node's, whose load and capabilities the scheduler reads.
@@ -32,7 +33,7 @@ package actor SchedulerShell {
         queue = PlacementQueue(coordinator: dialer.selfID)
     }
 
-    /// Decides, and counts the vertex as given to that node until `ended`; nil when no node qualifies.
+    /// Chooses a node and counts the vertex as its load until `ended`; nil if no node qualifies.
     ///
     /// `reported` are capabilities that nodes have reported directly; they replace those from gossip.
     func place(_ request: PlacementRequest, reported: [PeerID: NodeCapabilities] = [:]) async -> PlacementDecision? {
@@ -51,14 +52,16 @@ package actor SchedulerShell {
         }
     }
 
-    /// Says which of the constraints each node does not meet; nil if all nodes meet them.
+    /// Describes the constraints that each node does not meet; nil if all nodes meet them.
     func explain(_ constraints: PlacementConstraints, reported: [PeerID: NodeCapabilities]) -> String? {
         guard let text = constraints.explanation(among: [coordinator] + peers(reported)) else { return nil }
         let stalled = dialer.upPeers.count - dialer.livePeers.count
         return stalled > 0 ? text + "; nodes excluded because their transfers stall: \(stalled)" : text
     }
 
-    /// Whether some node takes a vertex with these constraints; a negative answer may be `NodeWait.period` old.
+    /// Whether some node satisfies the constraints.
+    ///
+    /// A negative result is cached for `UnplacedStepWaiter.pollInterval`.
     func canPlace(_ constraints: PlacementConstraints) -> Bool {
         if clock.elapsed - unplaceable.since >= UnplacedStepWaiter.period { unplaceable = ([], clock.elapsed) }
         guard !unplaceable.constraints.contains(constraints) else { return false }
@@ -88,32 +91,32 @@ package actor SchedulerShell {
         }
     }
 
-    /// The vertex came back from its node.
+    /// Records that a vertex has left its node.
     func ended(on node: PeerID) { _ = queue.handle(.ended(on: node)) }
 
-    /// The step came back from its node, and no longer uses its cache mounts there.
+    /// Records that a step no longer uses its cache mounts on its node.
     func releaseMounts(of vertex: VertexID) { queue.releaseMounts(of: vertex) }
 
-    /// Learns how long a step took.
+    /// Records a step's duration.
     func ran(_ name: String, seconds: Double) { _ = queue.handle(.ran(name, seconds: seconds)) }
 
-    /// The seconds of those steps of the graph that this node knows, and the coarse names of the others.
+    /// The known durations of a graph's steps, and the coarse names of the other steps.
     func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
         queue.expected(of: graph)
     }
 
-    /// The seconds of those coarse names that this node knows.
+    /// The known durations of these coarse names.
     func known(_ names: [String]) -> [String: Double] { queue.known(names) }
-    /// The time that steps of this name took before; nil when none has run for this home.
+    /// The estimated duration of a step with this name; nil if it is unknown.
     func expectedSeconds(of name: String) -> Double? { queue.knownSeconds(of: name) }
 
-    /// Learns how fast content comes from outside the cluster.
+    /// Records the download rate from outside the cluster.
     func downloaded(bytes: Int64, seconds: Double) { _ = queue.handle(.downloaded(bytes: bytes, seconds: seconds)) }
 
-    /// The offer of a cache with the times that this node expects.
+    /// Adds this node's fetch and run time estimates to a remote cache hit.
     func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit { queue.withEstimates(offer, step: name) }
 
-    /// Hands out what placements need next and returns what this one does, which may have to wait for its turn.
+    /// Handles an event, resumes other placements, and returns this placement's next order once it is its turn.
     private func next(for id: PlacementID, after event: PlacementQueue.Event) async -> PlacementQueue.Action {
         var own: PlacementQueue.Action?
         for effect in queue.handle(event) {
@@ -146,7 +149,7 @@ package actor SchedulerShell {
         return node
     }
 
-    /// The offers that come in time, in the order of the question.
+    /// Collects the offers that arrive in time, this node's first.
     private func offers(_ query: OfferQuery) async -> [Candidate] {
         let here =
             query.includesCoordinator
@@ -154,7 +157,7 @@ package actor SchedulerShell {
         return here + (await Self.offers(of: query, dialer, within: PeerClient.offerTimeout))
     }
 
-    /// The offers of the question's peers that come within the limit, in its order.
+    /// Collects the peers' offers that arrive within `limit`, in the order of the query.
     static func offers(
         of query: OfferQuery, _ dialer: any PeerDialer, within limit: Duration
     ) async -> [Candidate] {
@@ -209,7 +212,7 @@ package actor SchedulerShell {
         return response
     }
 
-    /// What the peer says that the segment would cost it; nil when it says nothing in time, or drains.
+    /// Requests a peer's offer; nil if it does not respond in time or is draining.
     private static func offer(
         of peer: PeerID, _ query: OfferQuery, _ calls: PeerClient, _ limit: Duration
     ) async -> Candidate? {

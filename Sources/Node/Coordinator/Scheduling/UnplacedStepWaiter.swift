@@ -10,11 +10,11 @@ internal import Tasks
 
 /// Lets steps wait for a node that can run them (`--placement-timeout`), and counts them for autoscalers.
 final class UnplacedStepWaiter: Sendable {
-    /// Time between two checks of a waiting step.
+    /// The interval between checks of a waiting step.
     static let period = Duration.milliseconds(250)
-    /// A node that has failed the step is expected to be declared dead within this time, if it is.
+    /// A node that failed the step and has crashed is declared dead within this time.
     ///
-    /// If it is still there afterwards, the step stops waiting and reports that failure.
+    /// If it is still alive afterwards, the step stops waiting and reports that failure.
     private static let failureDetectionTimeout = Duration.seconds(15)
 
     enum Outcome {
@@ -41,7 +41,7 @@ final class UnplacedStepWaiter: Sendable {
 
     /// Returns when some node satisfies one of the `choices`, or after the timeout.
     func wait(for work: Dispatcher.Work, _ choices: [PlacementConstraints]) async -> Outcome {
-        // Optional devices are not waited for, nor is another node for a step that has to stay at its coordinator.
+        // A step does not wait for optional devices, or if it must stay at its coordinator.
         guard timeout > .zero, case .exec = work.vertex.operation.op, !work.assignment.requiresOptionalDevices,
             let first = choices.first, first.coordinator == nil, (first.platform ?? .host).os == "linux"
         else { return .notNeeded }

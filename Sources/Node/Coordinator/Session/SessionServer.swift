@@ -6,15 +6,16 @@ internal import Interfaces
 internal import Solver
 internal import SwiftProtobuf
 
-/// Answers what steps on other nodes ask of the clients of this node's builds.
+/// Serves the sessions of this node's clients to steps on other nodes.
 package struct SessionServer: Sendable {
-    /// The clients that are behind a requester at this home node: a vertex that it gave away, or a build; nil when they have
-    /// gone.
+    /// Returns the sessions of a requester; nil if its clients have disconnected.
     let session: @Sendable (Requester) async -> (any StepSession)?
-    /// Whether members hear secrets and logins and talk to agents: only those that have proved a cluster key.
+    /// Secrets, credentials and SSH agents are served only in a cluster with a key.
     let hasClusterKey: Bool
 
-    /// Answers one question, or carries an agent's connection or an output until it ends.
+    /// Serves one request.
+    ///
+    /// For an SSH agent or an export, it relays the stream until it ends.
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_SessionRequest.self)
         guard let session = await session(try PeerMessage.requester(request.requester)) else {
@@ -24,14 +25,15 @@ package struct SessionServer: Sendable {
             return
         }
         switch request.ask {
-        // What needs them stays at home then. A step of another node that this client only waits for gets nothing from it.
+        // Steps that need them stay on the coordinator. A remote step that this client only shares gets an empty
+        // response.
         case .secret where !hasClusterKey, .credentialsHost where !hasClusterKey, .hasSshAgent_p where !hasClusterKey,
             .registryToken where !hasClusterKey:
             try await stream.send(Peerbuild_Peer_V1_SessionReply())
             return await stream.finish()
         case .sshAgent where !hasClusterKey:
             throw PeerCallError.malformed("an SSH agent request without a cluster key")
-        // Nor may anybody who finds the port write to a client's disk.
+        // Otherwise anybody who reaches the port could write to a client's disk.
         case .fileOutput where !hasClusterKey, .directoryOutput where !hasClusterKey:
             throw PeerCallError.malformed("an export to a client without a cluster key")
         default: break
@@ -99,7 +101,7 @@ package struct SessionServer: Sendable {
     }
 }
 
-/// The home node's end of an output that another node makes: passes it on to the client.
+/// Relays to the client an export that another node produces.
 struct OutputRelay: Sendable {
     let session: any ClientSession
     let stream: any PeerStream
@@ -119,7 +121,7 @@ struct OutputRelay: Sendable {
         }
     }
 
-    /// Tells the exporting node how it ended.
+    /// Reports the outcome to the exporting node.
     private func reply(_ body: () async throws -> Void) async {
         var reply = Peerbuild_Peer_V1_SessionReply()
         do { try await body() } catch { reply.error = "\(error)" }
@@ -127,7 +129,7 @@ struct OutputRelay: Sendable {
             try await stream.send([OutputFrameType.reply] + reply.serializedBytes())
             await stream.finish()
         } catch {
-            // It has gone, and the export with it.
+            // The exporting node is gone.
             stream.reset()
         }
     }

@@ -6,9 +6,9 @@ internal import Snapshots
 package import Solver
 internal import Transfer
 
-/// Digests what an op reads of a tree: here when the layers are here, else where they are.
+/// Computes the content digest of the files that an operation reads.
 ///
-/// Layers never move for it.
+/// This happens on a node that holds the layers, so no layer is transferred.
 package struct ContentDigests: Sendable {
     let snapshots: SnapshotStore
     let integrity: StoreIntegrity
@@ -16,7 +16,7 @@ package struct ContentDigests: Sendable {
 
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
         if tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
-            // After a damaged manifest was quarantined, the tree is like one that is elsewhere.
+            // After a corrupt manifest was quarantined, another holder is asked.
             do { return try await integrity.checking { try digest(tree.chain, selections) } } catch is CorruptDataError {}
         }
         var last: any Error = LayersUnavailable(layer: tree.chain.id, holdersTried: 0)
@@ -24,7 +24,7 @@ package struct ContentDigests: Sendable {
             do {
                 return try await PeerClient(dialer: dialer).content(tree.chain, selections, at: holder)
             } catch let failure as VertexFailure {
-                // The holder's answer: the path does not exist, for example.
+                // An error of the content, such as a missing path.
                 throw failure
             } catch {
                 try Task.checkCancellation()
@@ -34,12 +34,12 @@ package struct ContentDigests: Sendable {
         throw last
     }
 
-    /// Digests a tree whose layers are on this node.
+    /// Computes the digest for a snapshot whose layers are on this node.
     package func digest(_ chain: LayerChain, _ selections: [ContentSelection]) throws -> Digest {
         do {
             return try snapshots.tree(of: chain).contentDigest(of: selections.map(ContentSelector.init))
         } catch TreeError.notFound(let path) where chain.layers.isEmpty {
-            // Clients know other words for an image without layers than for a path that a tree lacks.
+            // Clients expect a different message for an image without layers than for a missing path.
             throw VertexFailure("\(path): no such file or directory")
         }
     }

@@ -11,13 +11,13 @@ internal import Snapshots
 internal import Solver
 internal import Transfer
 
-/// Writes down what the steps of a build were made of, from what the solver knew when the build ended.
+/// Records the inputs of a build's steps for `peerbuild why`, from the solver's state at the end of the build.
 struct InputRecording: Sendable {
-    /// A shorter secret is not sought in names of steps: it would be found in other words.
+    /// Shorter secrets are not redacted from step names, because they would match other words.
     private static let secretBytesMin = 4
 
     let request: BuildRequest
-    /// In the order in which they were loaded.
+    /// In load order.
     let graphs: [DefinitionGraph]
     let outcomes: [Digest: (key: CacheKey?, result: VertexResult?)]
     let contents: [Digest: [Int: Digest]]
@@ -32,7 +32,7 @@ struct InputRecording: Sendable {
         contents = await build.node.solver.contentDigests(for: build.id)
     }
 
-    /// Nil for a build without steps, and beyond the limits of `BuildInputs`.
+    /// Nil for a build without steps or beyond the limits of `BuildInputs`.
     func recorded(_ masks: RecordedInputs.Masks) -> RecordedInputs? {
         guard !outcomes.isEmpty, outcomes.count <= BuildInputs.stepsMax else { return nil }
         var indexes: [Digest: Int] = [:]
@@ -74,7 +74,7 @@ struct InputRecording: Sendable {
         return RecordedInputs(bytes: bytes, fingerprint: fingerprint.words)
     }
 
-    /// Values that a frontend may have written into names of steps, the longest first.
+    /// The secret values that a frontend may have written into step names, longest first.
     private func secrets(in vertices: [Vertex], _ masks: RecordedInputs.Masks) -> [String] {
         var values = Set(request.attributes.filter { masks.isSecret($0.key) }.values)
         for variable in Set(vertices.flatMap(\.operation.exec.meta.env)) {
@@ -84,14 +84,14 @@ struct InputRecording: Sendable {
         return values.filter { $0.utf8.count >= Self.secretBytesMin }.sorted { ($0.count, $0) > ($1.count, $1) }
     }
 
-    /// The tree of a directory, repository or download, if it is on this node.
+    /// The snapshot of a directory, repository or download, if it is on this node.
     private func files(of vertex: Vertex) -> LayerChain? {
         guard vertex.source?.isImage == false, let chain = outcomes[vertex.digest]?.result?.outputs.first ?? nil
         else { return nil }
         return chain.layers.allSatisfy { snapshots.contains($0.id) } ? chain : nil
     }
 
-    /// Lists each part of a tree once, within the bytes that one build has for that.
+    /// Lists each selection of a snapshot once, within the build's size budget.
     private struct Lister {
         private struct Part: Hashable {
             let tree: Digest
@@ -108,7 +108,7 @@ struct InputRecording: Sendable {
         mutating func list(_ selections: [ContentSelection], of chain: LayerChain) -> Int? {
             let part = Part(tree: chain.id, selections: selections)
             if let position = indexes[part] { return position }
-            // Some room stays for later steps.
+            // Leaves a quarter of the budget for later steps.
             guard let tree = try? snapshots.tree(of: chain),
                 let listing = ContentListing(of: tree, selections.map(ContentSelector.init), bytesMax: room / 4 * 3)
             else { return nil }

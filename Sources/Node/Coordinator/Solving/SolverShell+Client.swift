@@ -5,28 +5,28 @@ internal import Provenance
 internal import Telemetry
 
 extension SolverShell {
-    /// What the shell needs to know of a build that it solves for.
+    /// The solver shell's state for one build.
     package struct Client: Sendable {
         var identity: BuildIdentity
         var session: (any ClientSession)?
         var progress: BuildProgress
         /// Other sessions of this node's clients, whose directories the build's graphs may read.
         var findSession: BuildRequest.SessionFinder = { _ in nil }
-        /// Caches outside the cluster that the build reads.
+        /// The remote caches that the build imports.
         var imports: [RemoteCacheImports] = []
-        /// What its client may still look into.
+        /// The snapshots of failed steps that its client may inspect.
         var debugSnapshots = DebugSnapshots()
-        /// Where its steps ran before, so that others run them now.
+        /// The nodes that ran its steps before and are avoided now.
         var antiAffinity = StepAntiAffinity()
         /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
         var resetMounts: Set<String> = []
         var limits = BuildLimits()
-        /// Names it in the log and in its trace.
+        /// Identifies the build in logs and traces.
         var scope = BuildScope.current
         var traits = ClientTraits()
-        /// Tells steps that the build has moved to another home.
+        /// Tells steps that the build has migrated to another coordinator.
         var link: RequesterConnection?
-        /// Lets the results that are made here outlive this node.
+        /// Replicates the results that are built on this node, so that they outlive it.
         var checkpoints: CheckpointReplicator?
         /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
         var generation: Int64 = 0

@@ -8,12 +8,14 @@ internal import Interfaces
 internal import LLB
 internal import Solver
 
-/// Builds that go from home to home.
+/// Failover of builds between coordinators.
 extension SolverShell {
-    /// Whether a build that wants the vertex has had another home, which may have known of results that this one does not.
+    /// Whether a build that shares the vertex had another coordinator, which may have known of more results.
     func hasFailedOver(_ id: VertexID) -> Bool { owners(of: id).contains { $0.1.traits.hasFailedOver } }
 
-    /// Lets the work outlive this home; returns the result if it ignores the cache and has run for an earlier home.
+    /// Lets the work outlive this coordinator.
+    ///
+    /// Returns the result of a `--no-cache` step that ran for an earlier coordinator.
     func prepareForFailover(_ work: inout Dispatcher.Work, _ client: Client) async -> FoundRecord? {
         work.link = client.link
         guard case .exec = work.vertex.operation.op else { return nil }

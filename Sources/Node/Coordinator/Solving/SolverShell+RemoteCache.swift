@@ -12,16 +12,16 @@ internal import Solver
 internal import Tasks
 internal import Telemetry
 
-/// Caches outside the cluster, as the solver wants them looked at and read.
+/// Cache lookups and loads from remote caches.
 extension SolverShell {
-    /// A vertex of a build and all that it is made of, as they stand.
+    /// The current state of a vertex and its dependencies.
     func lineage(of vertex: Digest, for build: BuildID) -> [Solver.View] {
         Solver.View.lineage(of: vertex, for: build, in: solver)
     }
 
     private func buildVertices(of id: VertexID) -> [Solver.View] { Solver.View.buildVertices(of: id, in: solver) }
 
-    /// The record of a key, wherever it is, even if its holder's digest has not arrived yet.
+    /// Looks a key up on all nodes, even if its holder's cache-map digest has not arrived yet.
     func record(of key: CacheKey) async -> FoundRecord? { await records.find(key, queriesAll: true, accepts: nil) }
 
     /// Accepts the valid records that derive from the same runs as the rest of the vertex's builds.
@@ -38,12 +38,12 @@ extension SolverShell {
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
-        // A peer may have just imported this result without those above it. Until its digest arrives, they would run.
+        // A peer may have just imported this result without its dependencies, which would run until its digest arrives.
         let queriesAll = hasFailedOver(id) || Solver.View.mightSkipSteps(id, in: solver)
         if let record = await records.find(key, queriesAll: queriesAll, accepts: filter(for: id)) {
             return handle(.lookedUp(id, key: key, record: record))
         }
-        // A build that names no cache does not wait until those of another build are read.
+        // A build without remote caches does not wait until those of another build are read.
         let owners = owners(of: id)
         let mayWait = owners.allSatisfy { !$0.1.imports.isEmpty }
         let readable = owners.flatMap { build, client in client.imports.map { (build, $0) } }
@@ -59,7 +59,7 @@ extension SolverShell {
             let withEstimates = await dispatcher.scheduler.withEstimates(offer, step: solver.vertex(id)?.name ?? "")
             return handle(.remoteCacheHit(id, key: key, withEstimates))
         }
-        // Only what nobody has can be spared: an offer is still there when somebody wants it later.
+        // Only a vertex that no cache has can be skipped; an offer stays available until it is needed.
         for (build, imports) in readable {
             if isSpeculative, let reads = await imports.reads(ofKnown: id) {
                 return handle(.skipped(id, key: key, reads: reads))
@@ -69,12 +69,12 @@ extension SolverShell {
             }
             if let reads { return handle(.skipped(id, key: key, reads: reads)) }
         }
-        // Another build may want the vertex by now: what a cancelled look-up has not found says nothing.
+        // A cancelled lookup's miss means nothing, and another build may need the vertex by now.
         guard !Task.isCancelled else { return }
         handle(.lookedUp(id, key: key, record: nil))
     }
 
-    /// Brings the result here that one of the builds' caches has.
+    /// Loads a result from one of the builds' remote caches.
     func load(_ id: VertexID, _ key: CacheKey) async {
         guard let vertex = solver.vertex(id) else { return }
         let span = beginSpan("load cache: ", of: id)
@@ -90,11 +90,11 @@ extension SolverShell {
         }
         guard !Task.isCancelled else { return }
         handle(.lookedUp(id, key: key, record: record))
-        // Unless somebody else had made or loaded it meanwhile.
+        // Not set if another build or node produced the result in the meantime.
         if case .success(let name) = backend.outcome { feed.updateReport { $0.node = name } }
     }
 
-    /// Loads from the first cache that gives the result, and says which one that was.
+    /// Loads from the first cache that has the result, and reports its name in `backend`.
     private func load(
         _ id: VertexID, _ vertex: Vertex, _ key: CacheKey, _ backend: Promise<String>,
         _ progress: @escaping OperationContext.Progress
@@ -112,9 +112,9 @@ extension SolverShell {
         return nil
     }
 
-    /// Records a loaded result, if it has all that the operation makes.
+    /// Records a loaded result if it has all outputs of the operation.
     ///
-    /// The keys that its own key derives from are recorded with it, so that a build without the remote cache finds it too.
+    /// The keys of its dependencies are recorded too, so that a build without the remote cache finds it.
     private func recorded(_ record: FoundRecord, of id: VertexID, _ vertex: Vertex) async -> Executor.Loaded {
         guard vertex.isComplete(record.result) else { return Executor.Loaded(record, isRecorded: false) }
         do {
@@ -135,7 +135,7 @@ extension SolverShell {
 }
 
 extension BuildProgress {
-    /// Says that a step failed which was to be sooner than the result that a cache has.
+    /// Warns that a step failed which was run because that seemed faster than loading its cached result.
     func warn(_ failure: VertexFailure, instead name: String) {
         warn(
             "loading the cached result of \(name)",
@@ -144,10 +144,10 @@ extension BuildProgress {
 }
 
 extension RemoteCacheHit {
-    /// What the report of a vertex calls the estimate of its run, when that was weighed against a cache.
+    /// The report's name for the option of running the step instead of loading it.
     private static let anyNode = "any-node"
 
-    /// Both ways to the result, with their seconds.
+    /// Loading and running, each with its estimated seconds.
     var candidates: [BuildReport.Candidate] {
         let fetch = BuildReport.Candidate(
             node: place, queueDelaySeconds: 0, bytesToPull: max(0, bytes), scoreSeconds: fetchSeconds)

@@ -14,7 +14,7 @@ internal import Provenance
 internal import Solver
 
 extension SolverShell {
-    /// Has the dispatcher run a vertex for all builds that want it, and gives the outcome to the solver.
+    /// Dispatches a vertex for all builds that share it, and passes the outcome to the solver.
     func run(_ assignment: Assignment) async {
         let id = assignment.vertex
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
@@ -58,7 +58,7 @@ extension SolverShell {
         switch outcome {
         case .finished(let result, let outcome):
             handle(.finished(id, result, outcome))
-            // A revocation may have overtaken the result on its way here.
+            // A revocation may have arrived before the result.
             if let entry = records.invalidations.table[assignment.key], entry.holder == nil { invalidated([entry]) }
         case .failed(var failure):
             failure.inputs = assignment.inputs

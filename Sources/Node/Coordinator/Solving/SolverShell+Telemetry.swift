@@ -4,14 +4,13 @@ internal import OCI
 internal import Solver
 internal import Telemetry
 
-/// The solver's part of traces and metrics.
 extension SolverShell {
-    /// Begins a span about a vertex, with BuildKit's name and attribute.
+    /// Starts a span for a vertex, with BuildKit's name and attribute.
     func beginSpan(_ prefix: String, of id: VertexID) -> Span? {
         Span.begin(prefix + (solver.vertex(id)?.name ?? ""), ["vertex": "\(id.digest)"])
     }
 
-    /// A vertex has run once for all builds that have it.
+    /// Counts the executions saved because several builds shared the vertex.
     func countSharing(of id: VertexID) {
         let others = UInt64(clamping: owners(of: id).count - 1)
         records.meters.update { $0.stepsSavedByDeduplication += others }

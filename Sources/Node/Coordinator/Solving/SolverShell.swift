@@ -14,13 +14,13 @@ package import Solver
 package import Tasks
 internal import Telemetry
 
-/// Drives the solver of a home node: carries its effects out and tells it what came of them.
+/// Drives a coordinator's solver: performs its effects and feeds their results back as events.
 package actor SolverShell {
     private(set) var solver = Solver()
     private(set) var clients: [BuildID: Client] = [:]
-    /// What the vertices of live builds have shown, as far as they have shown anything.
+    /// The progress broadcasters of live vertices, created on first use.
     private var feeds: [VertexID: ProgressBroadcaster] = [:]
-    /// Results of live vertices that were weighed against a run.
+    /// The remote cache hits of live vertices that were compared with running them.
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
     private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
 
@@ -49,7 +49,7 @@ package actor SolverShell {
         self.logger = logger
     }
 
-    /// Vertices and builds that are held now; both 0 when no build runs.
+    /// The numbers of live vertices and builds; both 0 when no build runs.
     package var held: (vertices: Int, builds: Int) { (solver.vertexCount, clients.count) }
 
     package func begin(_ client: Client) {
@@ -62,23 +62,23 @@ package actor SolverShell {
         jobs.start { await self.renewLeasesWhileBuilding() }
     }
 
-    /// The build reads further caches from now on.
+    /// Adds remote caches to a running build.
     func add(_ imports: RemoteCacheImports, to build: BuildID) {
         guard clients[build] != nil else { return imports.close() }
         clients[build]?.imports.append(imports)
         jobs.start(for: clients[build]?.scope) { await imports.read() }
     }
 
-    /// Layers of this node that its builds still come for.
+    /// The local layers that running builds still need.
     ///
-    /// Asked when something is collected, so that nothing stays for a build that is over.
+    /// Garbage collection reads this each time, so nothing stays pinned for a finished build.
     package var neededLocalLayers: Set<Digest> {
         let results = solver.neededResults.filter { $0.holders.contains(dialer.selfID) }
         return Set(results.flatMap(\.outputs).flatMap { $0?.layers.map(\.id) ?? [] })
     }
 
-    /// While there are builds, what they still come for stays with the peers that have it: a result may wait for another
-    /// branch longer than a lease lasts.
+    /// Renews the leases on peers while builds run, because a result may wait for another branch longer than a lease
+    /// lasts.
     private func renewLeasesWhileBuilding() async {
         while !clients.isEmpty, (try? await clock.sleep(for: leases.interval)) != nil {
             await renewLeases()
@@ -86,9 +86,9 @@ package actor SolverShell {
         isRenewingLeases = false
     }
 
-    /// The build is over: what only it wanted is stopped, and its leases are released.
+    /// Ends a build: cancels the work that only it needed and releases its leases.
     ///
-    /// If it has refreshed results, all live nodes know that when this returns.
+    /// If the build has refreshed results, all live nodes have the invalidations when this returns.
     package func end(_ build: BuildID) async {
         let hasRefreshed = clients[build]?.refreshes == true
         let holders = leaseHolders(of: build)
@@ -107,7 +107,7 @@ package actor SolverShell {
         if let holders { await releaseLeases(of: build, at: holders) }
     }
 
-    /// The tree of an edge, once it exists somewhere.
+    /// Solves an edge and returns its snapshot, whose layers may be on any node.
     package func result(of edge: Edge, in graph: DefinitionGraph, for build: BuildID) async throws -> Assignment.Input {
         guard let client = clients[build] else { throw CancellationError() }
         let uncached = graph.vertices.filter(\.metadata.ignoreCache)
@@ -131,9 +131,9 @@ package actor SolverShell {
         }
     }
 
-    /// All layers of an edge have come here, for an export: this node holds the result from now on, and says so.
+    /// Records and advertises a result whose layers were all fetched for an export.
     ///
-    /// The loss of the node that made it then costs nothing.
+    /// The result then survives the loss of the node that built it.
     func adopt(_ edge: Edge, for build: BuildID, name: String) async {
         guard let known = solver.completedRecord(edge.vertex, for: build), known.isComplete else { return }
         let (record, key) = (known.record, known.record.canonicalKey)
@@ -147,17 +147,15 @@ package actor SolverShell {
         }
     }
 
-    /// What each vertex of a build came to, as long as the build is not over.
+    /// The key and result of each vertex of a running build.
     func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
         solver.outcomes(for: build)
     }
 
-    /// The result that this node has recorded under a key; nil when it has none.
+    /// The result of a key in this node's own records; nil if there is none.
     nonisolated func recorded(_ key: CacheKey) -> VertexResult? { records.local(key)?.result }
 
-    /// The clients behind what another node runs for this one.
-    ///
-    /// Nil when none of them is left.
+    /// The sessions that a step or export on another node may use; nil if none is left.
     package func session(of requester: Requester) -> (any StepSession)? {
         switch requester {
         case .build(let id): clients[id]?.session
@@ -165,16 +163,16 @@ package actor SolverShell {
         }
     }
 
-    /// The clients that wait for a vertex, as one; nil when there is none.
+    /// The combined session of the builds that share a vertex; nil if there is none.
     func session(of id: VertexID) -> SharedSession? {
         guard !sessions(of: id).isEmpty else { return nil }
         return SharedSession { [weak self] in await self?.sessions(of: id) ?? [] }
     }
 
-    /// Who came first is first: a graph that came with another build's result belongs to that one.
+    /// In the order in which the builds joined, because a graph from another build's result belongs to that build.
     private func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.1.session) }
 
-    /// Seeks anew, or makes anew, what builds still want of a peer that has crashed or, with `hasLeft`, was stopped.
+    /// Looks up or rebuilds what builds still need from a peer that has crashed or, with `hasLeft`, was stopped.
     package func nodeLost(_ peer: PeerID, hasLeft: Bool) {
         for client in clients.values { client.crashes.nodeLost(peer, hasLeft: hasLeft) }
         apply(solver.handle(.nodeLost(peer)))
@@ -183,17 +181,19 @@ package actor SolverShell {
     /// Applies new invalidations to the running builds.
     package func invalidated(_ invalidations: [Invalidation]) { handle(.invalidated(invalidations)) }
 
-    /// Nobody gives the layers of a result: it is sought again, and made anew if need be, when it is asked for.
+    /// Records that no holder serves a result's layers.
+    ///
+    /// The next request looks it up again, and rebuilds it if necessary.
     func resultLost(_ edge: Edge, for build: BuildID) { apply(solver.handle(.resultLost(build: build, edge))) }
 
     func handle(_ event: SolverEvent) { apply(solver.handle(event)) }
 
-    /// The builds that have the vertex, in the order in which they came.
+    /// The builds that share the vertex, in the order in which they joined.
     func owners(of id: VertexID) -> [(BuildID, Client)] {
         solver.builds(of: id).compactMap { build in clients[build].map { (build, $0) } }
     }
 
-    /// What a vertex shows, to the builds that have it.
+    /// Returns the broadcaster of a vertex's progress to its builds.
     func feed(of id: VertexID) -> ProgressBroadcaster {
         if let feed = feeds[id] { return feed }
         let feed = ProgressBroadcaster(digest: id.digest, name: solver.vertex(id)?.name ?? "")
@@ -262,7 +262,7 @@ package actor SolverShell {
         let feed = feed(of: id)
         let isCached = if case .cached = outcome { true } else { false }
         feed.complete(isCached: isCached)
-        // A source that came with its result never went through placement.
+        // A source that the coordinator read itself was never placed.
         let isLoaded = solver.vertex(id)?.isReadByCoordinator == true
         if case .executed = outcome, !isLoaded { countSharing(of: id) }
         feed.updateReport { report in
@@ -280,13 +280,13 @@ package actor SolverShell {
         }
     }
 
-    // MARK: What may come early
+    // MARK: Prefetching
 
     func secondaryReads(of rest: ArraySlice<VertexID>) -> [SnapshotSelection] {
         rest.flatMap { solver.secondaryReads(of: $0) }.map { SnapshotSelection(tree: $0.input, selections: $0.selections) }
     }
 
-    /// A result has come to be: nodes that run what its readers grow from may fetch it.
+    /// Asks the nodes that will read a new result to prefetch it.
     private func announce(_ id: VertexID) {
         for (node, reading) in solver.prefetchTargets(of: id) {
             let reading = SnapshotSelection(tree: reading.input, selections: reading.selections)
@@ -317,7 +317,7 @@ package actor SolverShell {
         }
     }
 
-    /// The session that has what a source reads of its client: the one that it names, whichever build asks.
+    /// The session that provides a client-side source: the one that the source names, whichever build requests it.
     private func owner(of vertex: Vertex, id: VertexID, _ client: Client) async throws -> (any ClientSession)? {
         guard case .source(let source) = vertex.operation.op, let named = SourceSession(of: source) else {
             return client.session
@@ -336,7 +336,7 @@ package actor SolverShell {
             let digest = try await sources.digest(tree, selections)
             handle(.contentDigested(id, input: input, digest))
         } catch is LayersUnavailable {
-            // Whoever held the tree is gone: it has to be made again before it can be digested.
+            // The holders are gone, so the input must be rebuilt first.
             handle(.inputLost(id, input: input))
         } catch {
             guard !Task.isCancelled else { return }

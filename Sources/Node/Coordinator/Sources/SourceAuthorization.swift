@@ -6,15 +6,16 @@ internal import LLB
 internal import OCI
 internal import Solver
 
-/// Images and repositories belong to those whom their servers let have them.
+/// Authorises images and git repositories for each build.
 ///
-/// Vertices and records are shared by all builds that have them; so each build asks for its sources itself, before it
-/// shares anything.
+/// Vertices and cache records are shared between builds. Each build therefore proves its own access to a source before
+/// it shares anything.
 extension SourceIdentification {
 
-    /// Asks for all images and git refs of a graph with the build's own login, those that its session asked for aside.
+    /// Resolves all images and git refs of a graph with the build's own credentials, except those that its session has
+    /// resolved already.
     ///
-    /// - Throws: `SolveFailure` of the first one that is refused.
+    /// - Throws: `SolveFailure` for the first source that is denied.
     func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws {
         let sources = graph.vertices.filter { $0.source?.imageName != nil || Self.repository(of: $0) != nil }
         guard !sources.isEmpty else { return }
@@ -49,7 +50,7 @@ extension SourceIdentification {
     }
 
 
-    /// The vertex with the digest that its tag had when it was keyed: the tag may mean something else by now.
+    /// Pins the vertex to the digest that its tag had when it got `key`, because the tag may have moved since.
     func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex {
         if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
         guard let name = vertex.source?.imageName, var reference = try? Reference(parsing: name),
@@ -65,13 +66,15 @@ extension SourceIdentification {
     }
 }
 
-/// Git repositories: the home node finds the commit, which names the tree for the whole cluster, and fetches it unless
-/// another node has it.
+/// Git repositories.
+///
+/// The coordinator resolves the commit, which keys the snapshot in the whole cluster, and fetches it unless another
+/// node has it.
 extension SourceIdentification {
 
     static func repository(of vertex: Vertex) -> Pb_SourceOp? { vertex.source.flatMap { $0.isGit ? $0 : nil } }
 
-    /// Asks the remote with the client's login, or brings the bundle that the client names in its place.
+    /// Resolves the ref with the client's credentials, after fetching the bundle if the source names one.
     func authorize(
         _ source: Pb_SourceOp, _ session: (any ClientSession)?, _ progress: @escaping OperationContext.Progress
     ) async throws {
@@ -100,9 +103,9 @@ extension SourceIdentification {
         return CacheKeyDerivation.sourceKey(kind: "git", identity: revision.identity(of: request))
     }
 
-    /// The vertex with the object that its ref had when it got `key`.
+    /// Pins the vertex to the object that its ref had when it got `key`.
     ///
-    /// The ref may mean another one by now, and a record must never hold that one's files.
+    /// The ref may have moved since, and the cache record must never hold another commit's files.
     func pinned(
         _ vertex: Vertex, _ source: Pb_SourceOp, key: CacheKey, _ session: (any ClientSession)?
     ) async -> Vertex {

@@ -14,9 +14,10 @@ internal import Snapshots
 internal import Solver
 internal import Synchronization
 
-/// Identifies sources at the home node, which has the client: what they are now, as a cache key.
+/// Resolves sources to cache keys on the coordinator, which has the client's session.
 ///
-/// Directories, layouts and downloads come with their tree; images are named by digest and pulled where they are needed.
+/// Directories, OCI layouts and downloads are read right away. Images are keyed by digest and pulled where they are
+/// needed.
 struct SourceIdentification: SourceResolver {
     let images: RegistryImageSource
     let layouts: OCILayoutSource
@@ -27,7 +28,7 @@ struct SourceIdentification: SourceResolver {
     let dialer: any PeerDialer
     let records: RecordIndex
     let disk: GarbageCollector
-    /// Times that a tree may be collected when it has just been found.
+    /// The most attempts if a snapshot is evicted right after it was created or found.
     private static let attemptsMax = 3
 
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
@@ -72,7 +73,7 @@ struct SourceIdentification: SourceResolver {
         let platform = vertex.platform ?? .host
         let limit = source.attrs["image.layerlimit"] ?? ""
         let digest = try await images.digest(of: reference, credentials: SessionCredentials(session))
-        // Here, where the image still has the name that the build gave it.
+        // Checked here, where the image still has the name from the definition.
         try ImageAttributes(attributes: source.attrs).check(digest, of: reference.description)
         let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
         return SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: "image", identity: identity))
@@ -102,16 +103,15 @@ struct SourceIdentification: SourceResolver {
                 progress(ProgressStatus(label, action: "transferring", current: bytes))
             }
         }
-        // The last word has the sum: who reads slowly may not get those before it.
+        // The last status has the total, because slow clients may miss earlier ones.
         progress(ProgressStatus(label, action: "transferring", current: received.withLock { $0 }, isDone: true))
         records.recordUse(of: chain, .localSource, "local source for \(name)")
         return try contentIdentity(of: chain, kind: "local")
     }
 
-    /// A tree that stays here until the solver knows of it; there is room for it first.
+    /// Frees disk space, creates a snapshot with `make`, and pins it until the solver has it.
     ///
-    /// One that was here already may be collected at the very moment when it is found, or have a damaged manifest: then it
-    /// is made once more.
+    /// It retries if an existing snapshot is evicted at that moment or has a corrupt manifest.
     func pinnedSnapshot(
         for reader: SourceClients, _ progress: @escaping OperationContext.Progress,
         _ make: () async throws -> LayerChain
@@ -131,7 +131,7 @@ struct SourceIdentification: SourceResolver {
             "the source's snapshot was evicted from this node \(Self.attemptsMax) times; try again")
     }
 
-    /// What of a directory is wanted when the rest is only to be listed; nil when everything is.
+    /// The patterns of the files to transfer in a metadata-only transfer; nil for a normal transfer.
     private static func contentPatterns(_ attributes: [String: String]) throws -> [String]? {
         let text = attributes["local.metadatatransfer"] ?? "false"
         guard let isEnabled = GoBool.parse(text) else {
@@ -140,7 +140,7 @@ struct SourceIdentification: SourceResolver {
         return isEnabled ? try list(attributes["local.metadatatransferexclude"]) : nil
     }
 
-    /// A tree that is here, keyed by its content, and by the time of its files if there is one.
+    /// Keys a local snapshot by its content, and by its modification time if one is given.
     func contentIdentity(of chain: LayerChain, kind: String, time: Int64? = nil) throws -> SourceIdentity {
         let digest = try contents.digest(chain, [ContentSelection(path: "/")])
         let identity = [digest.description] + (time.map { [String($0)] } ?? [])
@@ -159,7 +159,7 @@ struct SourceIdentification: SourceResolver {
         let platform = vertex.platform ?? .host
         let store = source.attrs["oci.store"] ?? ""
         let blobs = SessionBlobs(session.contentStore("oci:" + store), name: "oci-layout://" + name)
-        // Whoever does not have the image gets no copy of it from here.
+        // A client that does not have the image must not get it from the cache.
         try await layouts.verifyAccess(digest, in: blobs)
         let key = CacheKeyDerivation.sourceKey(
             kind: "oci-layout",
@@ -191,7 +191,8 @@ struct SourceIdentification: SourceResolver {
             sessions: reader.sessions)
         let chain = try await pinnedSnapshot(for: reader, progress) { try await downloads.tree(of: file) }
         records.recordUse(of: chain, .regular, "http url \(source.identifier)")
-        // The time is no content: a copy of the same bytes hits in spite of it, what takes the whole tree does not.
+        // The time is not content: a `COPY` of the same bytes still hits the cache, a use of the whole snapshot does
+        // not.
         return try contentIdentity(of: chain, kind: "http", time: file.modified)
     }
 
@@ -202,10 +203,12 @@ struct SourceIdentification: SourceResolver {
 }
 
 extension Vertex {
-    /// Whether the op is a source that only the home node can read; it ends with its identification.
+    /// Whether it is a source that only the coordinator can read.
+    ///
+    /// Resolving it also produces its result.
     var isReadByCoordinator: Bool { source.map { $0.imageName == nil && !$0.isGit } ?? false }
 
-    /// The platform that the op asks for; nil when it asks for none.
+    /// The operation's platform; nil if it has none.
     var platform: Platform? {
         guard operation.hasPlatform, !operation.platform.architecture.isEmpty else { return nil }
         return Platform(operation.platform)
@@ -213,18 +216,18 @@ extension Vertex {
 }
 
 extension Reference {
-    /// The digest in `NAME[:tag]@sha256:…`; a layout's name need not be a registry's.
+    /// Parses the digest in `NAME[:tag]@sha256:…`; a layout's name need not be a valid image name.
     static func layoutDigest(_ text: String) -> Digest? {
         text.split(separator: "@", maxSplits: 1).last.flatMap { Digest(String($0)) }
     }
 }
 
-/// Brings single blobs here: `docker-image+blob://REPOSITORY@DIGEST`, `oci-layout+blob://STORE@DIGEST`.
+/// Fetches single blobs: `docker-image+blob://REPOSITORY@DIGEST` and `oci-layout+blob://STORE@DIGEST`.
 struct BlobFetcher: Sendable {
     let images: RegistryImageSource
     let layouts: OCILayoutSource
 
-    /// Receives the blob from a registry, or from the client's layout `store`, into the content store.
+    /// Fetches the blob into the content store, from a registry or from the client's layout `store`.
     func receive(
         _ identifier: String, store: String, _ session: (any ClientSession)?,
         _ progress: @escaping OperationContext.Progress
@@ -245,7 +248,6 @@ struct BlobFetcher: Sendable {
     }
 }
 
-/// Single blobs as files.
 extension SourceIdentification {
     func blob(
         _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
@@ -262,19 +264,21 @@ extension SourceIdentification {
     }
 }
 
-/// The clients for whom a source is read.
+/// The client sessions for which a source is read.
 package struct SourceClients: Sendable {
-    /// The session that has the directory, layout or upload; nil when the build came without one.
+    /// The session that provides the directory, layout or upload; nil if the build has none.
     var owner: (any ClientSession)?
-    /// Everybody who waits for the source: whose logins and secrets may be used; nil when no build has a session.
+    /// The combined session of all builds that share the source, for credentials and secrets; nil if there is none.
     var clients: (any StepSession)?
-    /// The same one by one: what a source gave to one of them holds for all.
+    /// The same sessions individually; a resolution for one of them applies to all.
     var sessions: [any StepSession] = []
-    /// Keeps the tree of the source here until the solver knows of it.
+    /// Pins the source's snapshot until the solver has it.
     let held: LayerPins
 }
 
-/// Why a client's directory cannot be read: it must not be taken from another client, which may have one of that name.
+/// The session that a source names is not open.
+///
+/// Another client's directory of the same name must not be used instead.
 struct SourceSessionMissingError: Error, CustomStringConvertible {
     var source: String
     var session: String

@@ -4,7 +4,8 @@ internal import Interfaces
 internal import LLB
 internal import OCI
 
-/// What frontends and clients ask of sources without building them: digest and config of an image, commit of a ref.
+/// Resolves source metadata for frontends and clients without building: an image's digest and config, or a ref's
+/// commit.
 struct SourceMetadata: Sendable {
     let images: RegistryImageSource
     let layouts: OCILayoutSource
@@ -76,7 +77,7 @@ struct SourceMetadata: Sendable {
 }
 
 extension SourceMetadata {
-    /// Finds out what only those ask for who check signatures: an image's attestations, another hash of a download.
+    /// Adds the data for signature verification: an image's attestation chain, or another hash of a download.
     func addVerificationData(
         for query: SourceQuery, to resolved: inout ResolvedSource, session: (any ClientSession)?
     ) async throws {
@@ -87,7 +88,7 @@ extension SourceMetadata {
                 of: try Reference(parsing: name), platform: query.platform ?? .host,
                 mode: ImageResolveMode(attribute: mode), predicateTypes: types,
                 credentials: SessionCredentials(session))
-            // A tag can have moved since: what is attested of another image must not speak for this one.
+            // The tag may have moved, and another image's attestations must not be attributed to this one.
             guard chain.root == resolved.digest else {
                 throw BuildError(
                     "attestation chain root digest \(chain.root) does not match image digest "
@@ -96,7 +97,7 @@ extension SourceMetadata {
             resolved.attestations = chain
         }
         if let request = query.hashRequest, source.isHTTP {
-            // A checksum in the definition was believed so far; the bytes themselves are needed now.
+            // So far a checksum in the definition was trusted; now the bytes are needed.
             let file = try await downloads.resolve(
                 source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
                 context: OperationContext(session: session))
