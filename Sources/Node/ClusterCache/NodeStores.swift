@@ -3,9 +3,9 @@ package import CacheRecords
 package import ContentStore
 package import Snapshots
 
-/// What a node keeps on its disk between runs.
+/// The persistent stores of a node.
 package struct NodeStores: Sendable {
-    /// The node's root directory, which all stores are in.
+    /// The node's root directory, which contains all stores.
     package let root: String
     package let snapshots: SnapshotStore
     package let blobs: ContentStore

@@ -4,25 +4,25 @@ package import Interfaces
 internal import Synchronization
 package import Telemetry
 
-/// Counts of a node since its start.
+/// The counters of a node since its start.
 package final class RuntimeCounters: Sendable {
-    /// The counts that only metrics show.
+    /// The counters that only appear in metrics.
     package let meters = MetricCounters()
     private let values = Mutex(NodeCounters())
     private let recent = Mutex(RecentPulls())
 
     package init() {}
 
-    /// The last bytes that came from other nodes.
+    /// The most recent transfers from other nodes.
     package var pulls: RecentPulls { recent.withLock { $0 } }
 
-    /// Counts bytes of content that have come from a peer.
+    /// Counts content bytes received from a peer.
     func add(pulled bytes: Int64, from peer: PeerID) {
         add(\.layerBytesPulled, UInt64(max(0, bytes)))
         recent.withLock { $0.add(bytes, from: peer, at: UnixTime.now()) }
     }
 
-    /// Counts on; a counter that is full begins at 0 again.
+    /// Increments a counter, which wraps around on overflow.
     package func add(_ counter: any WritableKeyPath<NodeCounters, UInt64> & Sendable, _ amount: UInt64) {
         values.withLock { $0[keyPath: counter] &+= amount }
     }
@@ -30,9 +30,9 @@ package final class RuntimeCounters: Sendable {
     package var current: NodeCounters { values.withLock { $0 } }
 }
 
-/// Counts what moves on behalf of one piece of work: a step, an export.
+/// Counts the bytes transferred for one piece of work, such as a step or an export.
 ///
-/// It travels with the task, so that all that the work calls counts in it, however deep.
+/// It is task-local, so all code that the work calls adds to it.
 package final class TransferStats: Sendable {
     @TaskLocal package static var current: TransferStats?
 
@@ -55,7 +55,7 @@ package final class TransferStats: Sendable {
 
     package func add(_ moved: TransferredBytes) { bytes.withLock { $0 = $0 + moved } }
 
-    /// Runs `body` and says what it moved.
+    /// Runs `body`, and returns its value and the bytes that it transferred.
     package static func counting<T>(_ body: () async throws -> T) async rethrows -> (T, TransferredBytes) {
         let tally = TransferStats()
         let value = try await $current.withValue(tally) { try await body() }

@@ -11,19 +11,19 @@ internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 
-/// Gives another node the results that only the home of one build has: the shell of `CheckpointPolicy`.
+/// Replicates the results that only a build's coordinator has to another node: the shell of `CheckpointPolicy`.
 package final class CheckpointReplicator: Sendable {
     private let build: Digest
     private let store: RecordStore
     private let executor: Executor
     private let mounts: ClusterMounts
-    /// Ids of the cache mounts that the build's steps have used on this node.
+    /// The ids of the cache mounts that the build's steps have used on this node.
     private let usedMounts = Mutex<Set<String>>([])
     private let results = Mutex(CheckpointPolicy())
-    /// The end of the last copy, and how long a step waits for it.
+    /// The completion of the last checkpoint, and the time until which a step waits for it.
     private let last = Mutex<(end: Promise<Void>, until: ContinuousClock.Instant)?>(nil)
 
-    /// Begins for the build with this reference.
+    /// Creates a replicator for the build with this reference.
     package init(build: String, stores: NodeStores, executor: Executor, mounts: ClusterMounts) {
         self.build = Digest.of(build.utf8)
         store = stores.records
@@ -31,7 +31,7 @@ package final class CheckpointReplicator: Sendable {
         self.mounts = mounts
     }
 
-    /// Runs a step of the build at this node, once earlier results have their copy or that takes too long.
+    /// Runs a step of the build on this node, after earlier results are replicated or that has timed out.
     ///
     /// The step's result will be recorded under `key`; `mountIDs` are the ids of its cache mounts.
     package func running(
@@ -59,9 +59,9 @@ package final class CheckpointReplicator: Sendable {
         }
     }
 
-    /// Whether a node keeps all of the batch now.
+    /// Replicates a batch, and returns whether one node has stored all of it.
     private func give(_ batch: CheckpointPolicy.Batch) async -> Bool {
-        // A result that outlived its writes to a cache mount would keep its step from writing them again.
+        // Mounts come first: a result that survived its cache mount writes would keep its step from repeating them.
         let giver = MountReplicator(mounts)
         await giver.runPass(only: usedMounts.withLock(\.self))
         guard await giver.remaining == 0 else { return false }

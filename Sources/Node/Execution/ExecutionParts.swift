@@ -13,23 +13,23 @@ internal import Scheduler
 internal import Solver
 package import Worker
 
-/// The parts of a node that run steps for every node of the cluster, and bring here what steps read.
+/// The components of a node that run steps for the whole cluster and fetch their inputs.
 package struct ExecutionParts: Sendable {
-    /// What an operator decides about them.
+    /// The operator's settings for these components.
     package struct Settings: Sendable {
-        /// Steps that run at once.
+        /// The number of steps that run concurrently.
         let slots: Int
-        /// Steps more for small and urgent builds; nil for the usual number.
+        /// Extra slots for small or high-priority builds; nil selects the default.
         let spareSlots: Int?
-        /// How often peers are asked to keep layers that this node will come for.
+        /// The interval at which leases on peers' layers are renewed.
         let leaseRenewalInterval: Duration
-        /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
+        /// Whether the cluster has a key, which is required to send clients' credentials to members.
         let hasClusterKey: Bool
-        /// Sends trees to clients of other home nodes; nil where there is no client API.
+        /// Sends directories to the clients of other coordinators; nil if the node has no client API.
         let trees: (any TreeSender)?
-        /// How much of the disk the node may have.
+        /// The garbage collection settings.
         let disk: DiskLimits
-        /// Which cache mounts belong to the cluster.
+        /// The settings for sharing cache mounts with the cluster.
         let mounts: MountSettings
 
         package init(
@@ -49,15 +49,15 @@ package struct ExecutionParts: Sendable {
     package let counters = RuntimeCounters()
     package let disk: GarbageCollector
     package let slots: Slots
-    /// The empty container that says whether steps can run.
+    /// The empty container that checks whether steps can run.
     package let probe: RuntimeProbe
     package let health: RuntimeHealth
     package let records: RecordIndex
-    /// Verifies stored data and quarantines what is damaged.
+    /// Verifies stored data and quarantines what is corrupt.
     package let integrity: StoreIntegrity
     package let reconciliation: RecordReconciliation
     package let claimServer: ClaimServer
-    /// Exchanges cache mounts with other nodes.
+    /// Synchronizes cache mounts with other nodes.
     package let mounts: ClusterMounts
     package let leases: LeaseRenewal
     package let fetcher: LayerFetcher
@@ -69,7 +69,7 @@ package struct ExecutionParts: Sendable {
     package let runner: WorkerStepRunner
     package let executor: Executor
 
-    /// Puts them together; nothing runs before somebody asks for it.
+    /// Creates and connects the components without starting any work.
     package init(
         _ settings: Settings, stores: NodeStores, steps: ContainerExecutor, capabilities: LocalCapabilities,
         registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell, jobs: TaskRegistry, logger: Logger

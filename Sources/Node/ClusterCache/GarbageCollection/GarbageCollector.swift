@@ -11,27 +11,30 @@ internal import Tasks
 package import Telemetry
 internal import Worker
 
-/// Keeps a node's disk within its limits: before work needs room, while it runs, after it, and as things grow old.
+/// Keeps a node's disk usage within its limits: before work needs space, while it runs, afterwards, and as entries
+/// expire.
 ///
-/// What goes is `GCPlan`'s decision, and when it is time `DiskGauge`'s.
+/// `GCPlan` decides what is evicted, and `DiskUsageTracker` decides when.
 package actor GarbageCollector {
-    /// What it looks at and removes from.
+    /// The storage that the collector scans and evicts from.
     package struct Backend: Sendable {
         var report: @Sendable () async throws -> DiskUsageReport
-        /// The names of those things that other nodes keep for `RecordIndex.leaseTime`, by their own word.
+        /// Requests leases from other nodes, and returns the ids of the entries that they keep for
+        /// `RecordIndex.leaseTTL`.
         var leasedByPeers: @Sendable ([CacheUsage]) async -> Set<String>
-        /// What came into use since the report stays, and what other nodes have promised if that is too long ago; each thing
-        /// that is gone is told.
+        /// Evicts entries and reports each evicted one.
+        ///
+        /// It skips entries that came into use since the report, and those whose leases at other nodes have expired.
         var remove: Removal
-        /// The bytes of the node's layers; reads nothing from the disk.
+        /// Returns the size of the node's layers without reading the disk.
         var layerBytes: @Sendable () -> Int64
 
         package typealias Listener = @Sendable (CacheUsage) async throws -> Void
-        /// Nothing counts on another node's copy without an instant for the end of its promise.
+        /// `leasedUntil` is the expiry of the other nodes' leases; nil if no eviction relies on another node's replica.
         package typealias Removal =
             @Sendable ([CacheUsage], _ leasedUntil: ContinuousClock.Instant?, @escaping Listener) async throws -> Void
 
-        /// Neither may block: whoever asks for room waits for this actor.
+        /// None of the closures may block, because every request for space waits for this actor.
         package init(
             report: @escaping @Sendable () async throws -> DiskUsageReport,
             leasedByPeers: @escaping @Sendable ([CacheUsage]) async -> Set<String>, remove: @escaping Removal,
@@ -44,28 +47,32 @@ package actor GarbageCollector {
         }
     }
 
-    /// Room that somebody asks for.
+    /// A request for disk space.
     private struct SpaceRequest {
         var bytes: Int64 = 0
-        /// Whether work has failed for want of it.
+        /// Whether work has already failed on a full disk.
         var isUrgent = false
     }
 
-    /// Longest wait of work for room; then it begins all the same, and the disk has the last word.
+    /// The maximum time that work waits for space.
+    ///
+    /// It then starts anyway, and fails if the disk is full.
     private static let reclaimTimeout = Duration.seconds(30)
-    /// The same of work that has failed for want of it.
+    /// The maximum wait for work that has already failed on a full disk.
     private static let urgentReclaimTimeout = Duration.seconds(300)
-    /// Between two looks at the free space and at whether the policies are due.
+    /// The time between checks of the free space and of whether a periodic run is due.
     private static let pollInterval = Duration.seconds(1)
-    /// A removal may free less than planned, as with files that other things have too: then it goes on.
+    /// The maximum number of rounds per run.
+    ///
+    /// Eviction may free less than planned, for example when files are shared.
     private static let roundsMax = 4
-    /// What counts on other nodes' copies goes within this time after they were asked, or stays.
+    /// Entries that rely on another node's replica are only evicted within this time after the lease request.
     private static let peerLeaseTTL = RecordIndex.leaseTTL - .seconds(5)
-    /// So many times the room that was there gets work that found the disk full.
+    /// Work that found the disk full is retried with this multiple of the previous free space.
     private static let retryGrowthFactor: Int64 = 4
-    /// With less than this more another attempt would end as the last one.
+    /// The minimum gain in free space that makes a retry worthwhile.
     private static let gainMin: Int64 = 16 << 20
-    /// Between two words on a disk on which nothing more can go.
+    /// The minimum time between warnings that no more space can be freed, in nanoseconds.
     private static let warningInterval: Int64 = 600_000_000_000
 
     private let limits: DiskLimits
@@ -73,19 +80,21 @@ package actor GarbageCollector {
     private let jobs: TaskRegistry
     private let logger: Logger
     private let meters: MetricCounters
-    /// The file system's bytes; nil when it cannot be asked.
+    /// Returns the free and total size of the file system; nil if they are unavailable.
     let disk: @Sendable () -> (free: Int64, total: Int64)?
     private(set) var backend: Backend?
     private var tracker = DiskUsageTracker()
-    /// Fulfilled when the running collection ends; nil while none is running.
+    /// Fulfilled when the current run ends; nil while none is in progress.
     private var collection: Promise<Void>?
-    /// The most that anybody asked for since the last collection began.
+    /// The largest request since the last run started.
     private var pending = SpaceRequest()
     private var lastWarning: Int64?
-    /// The size of each cache mount when no step last used it.
+    /// The size of each cache mount when it was last idle.
     private var idleMountBytes: [String: Int64] = [:]
 
-    /// Does nothing before `start`; `path` is what messages call the disk that `disk` measures.
+    /// Creates a collector that does nothing before `start`.
+    ///
+    /// Messages use `path` to name the disk that `disk` measures.
     package init(
         _ limits: DiskLimits, at path: String, jobs: TaskRegistry, logger: Logger, meters: MetricCounters = MetricCounters(),
         disk: @escaping @Sendable () -> (free: Int64, total: Int64)?
@@ -98,10 +107,10 @@ package actor GarbageCollector {
         self.disk = disk
     }
 
-    /// Lets it remove things from now on.
+    /// Enables eviction.
     package func start(_ backend: Backend) { self.backend = backend }
 
-    /// Follows the policies, and makes room while work writes, until the task is cancelled.
+    /// Applies the policies periodically, and frees space while work writes, until the task is cancelled.
     package func run() async {
         while !Task.isCancelled {
             if tracker.isDue(at: Self.now) || needsSpace(for: 0) { begin() }
@@ -109,34 +118,34 @@ package actor GarbageCollector {
         }
     }
 
-    // MARK: Room
+    // MARK: Disk space
 
-    /// What the disk has free now; nil when it cannot be asked.
+    /// The current free space; nil if it is unavailable.
     var freeBytes: Int64? { disk()?.free }
 
-    /// How much a step that starts now may write; nil for no limit.
+    /// The disk limit for a step that starts now; nil if there is none.
     package var stepLimit: StepDiskLimit? {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
-        // The first account of a large store takes a while.
+        // The first scan of a large store takes a while.
         let cache = tracker.total(whenFree: free) ?? backend?.layerBytes() ?? 0
         return limits.stepLimit(on: total, share: min(total, cache + free))
     }
 
-    /// Returns once there is room for work that writes `bytes`, or as much of it as can be made.
+    /// Waits until there is space for writing `bytes`, or until as much as possible has been freed.
     ///
-    /// Nearly always at once: only a disk near its limits is looked at closely. Nothing goes for what no disk of this size
-    /// can take, as a peer may say anything of a layer.
+    /// It returns at once unless the disk is near its limits. Requests that exceed the disk's size evict nothing,
+    /// because layer sizes reported by peers are untrusted.
     package func reclaimSpace(for bytes: Int64 = 0) async {
         tracker.recordActivity()
         guard needsSpace(for: bytes) else { return }
         _ = try? await withTimeout(Self.reclaimTimeout) {
             await self.collect(for: SpaceRequest(bytes: bytes))
-            // It may have been under way already, for less.
+            // The run may have started earlier, for a smaller request.
             if await self.needsSpace(for: bytes) { await self.collect(for: SpaceRequest(bytes: bytes)) }
         }
     }
 
-    /// Makes room for a copy of another node's result; false when `bytes` do not fit below the ceiling then.
+    /// Frees space for a replica of another node's result; returns whether `bytes` then fit within the hard limit.
     package func reclaimSpace(forReplicaOf bytes: Int64) async -> Bool {
         await reclaimSpace(for: bytes)
         guard let (free, total) = disk() else { return true }
@@ -146,24 +155,26 @@ package actor GarbageCollector {
             bytes, total: own ?? 0, free: free)
     }
 
-    /// Makes much more room than there is, for work that found the disk full; all that can be made if it `isLast`.
+    /// Frees much more space than is available, for work that found the disk full; with `isLast`, as much as possible.
     ///
-    /// False when there is hardly more then. What the work wrote has to be gone. A step never gets more than its limit.
+    /// Returns false if hardly any space was gained. The work's partial output must already be deleted. A step never
+    /// gets more than its disk limit.
     package func reclaimAfterDiskFull(isLast: Bool, isForStep: Bool) async -> Bool {
         guard backend != nil, let before = disk() else { return false }
-        // Work that has written more than the whole cache would fill its place as well, and cost all who need it.
+        // Work that has written more than the size of the whole cache would fill that space too, at the cost of other
+        // builds.
         guard before.free < tracker.total(whenFree: before.free) ?? .max else { return false }
         let most = min(before.total, isForStep ? stepLimit?.bytes ?? .max : .max)
         let bytes = isLast ? most : min(most, Self.retryGrowthFactor * max(before.free, Self.gainMin))
         _ = try? await withTimeout(Self.urgentReclaimTimeout) {
-            // One that is under way has begun for less.
+            // A run that is in progress started with a smaller request.
             await self.collectionEnd()
             await self.collect(for: SpaceRequest(bytes: bytes, isUrgent: true))
         }
         return (disk()?.free ?? 0) >= before.free + max(Self.gainMin, before.free / 10)
     }
 
-    /// Whether something would have to go before `bytes` are written.
+    /// Whether something must be evicted before `bytes` can be written.
     package func needsSpace(for bytes: Int64) -> Bool {
         guard let backend, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
         tracker.record(layerBytes: backend.layerBytes())
@@ -180,9 +191,9 @@ package actor GarbageCollector {
 
     private func collectionEnd() async { _ = try? await collection?.value }
 
-    // MARK: Collection
+    // MARK: Runs
 
-    /// Starts a collection unless one is under way.
+    /// Starts a run unless one is in progress.
     private func begin() {
         guard collection == nil, let backend else { return }
         collection = Promise()
@@ -200,7 +211,7 @@ package actor GarbageCollector {
         }
         tracker.collected(since: began, at: Self.now, hasSpace: hasSpace)
         meters.update { $0.gcDurations.add(.nanoseconds(Self.now - began)) }
-        // Who asked for room meanwhile looks again whether it is there.
+        // Callers that requested space meanwhile check again whether it is available.
         pending = SpaceRequest()
         collection.take()?.fulfil(())
     }
@@ -211,7 +222,7 @@ package actor GarbageCollector {
             tracker.record(layerBytes: backend.layerBytes())
             tracker.beginScan()
             let report = withoutRunningWrites(try await backend.report())
-            // Before the first question: each promise holds for longer.
+            // Computed before the first lease request, so every lease lasts longer than this.
             let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
             let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
             tracker.record(layerBytes: backend.layerBytes())
@@ -222,7 +233,7 @@ package actor GarbageCollector {
             tracker.record(total: total, free: free)
             entries += plan.removals.count
             freed += max(0, free - report.freeBytes)
-            // Others write, too: what a look at the disk leaves open the next account tells.
+            // Other processes write too, so the next scan settles what this measurement cannot.
             let hardLimit = limits.hardLimit(on: report.diskBytes, share: total + free)
             hasSpace = plan.removals.isEmpty ? canReclaim : hardLimit.admits(request.bytes, total: total, free: free)
             if hasSpace || !canReclaim || plan.removals.isEmpty { break }
@@ -237,8 +248,8 @@ package actor GarbageCollector {
 
     /// Counts cache mounts that are in use at their earlier size.
     ///
-    /// Like other writes of a running step, their growth reduces the free space but is not yet cache. Otherwise a step that
-    /// writes without end would evict everything else for `--cache-max`.
+    /// Like other writes of a running step, their growth reduces the free space but is not yet cache. Otherwise a step
+    /// that writes without end would evict everything else to satisfy `--cache-max`.
     private func withoutRunningWrites(_ report: DiskUsageReport) -> DiskUsageReport {
         var (report, sizes) = (report, [String: Int64]())
         for (index, record) in report.records.enumerated() where record.kind == "exec.cachemount" {
@@ -249,7 +260,7 @@ package actor GarbageCollector {
         return report
     }
 
-    /// Elsewhere: a plan for all that a large node keeps takes a while.
+    /// Runs off the actor, because planning for a large cache takes a while.
     @concurrent private static func plan(
         _ limits: DiskLimits, _ report: DiskUsageReport, _ request: SpaceRequest, _ backend: Backend
     ) async throws -> (GCPlan, canReclaim: Bool) {
@@ -263,7 +274,7 @@ package actor GarbageCollector {
         }
     }
 
-    // MARK: Words
+    // MARK: Messages
 
     private func warn() {
         if let lastWarning, Self.now - lastWarning < Self.warningInterval { return }
@@ -280,7 +291,7 @@ package actor GarbageCollector {
         logger.warning("not enough disk space for steps: \(diskUsageSummary)")
     }
 
-    /// Who has the disk, and what helps when nothing more can go.
+    /// Describes what uses the disk, and what the operator can do when nothing more can be evicted.
     package var diskUsageSummary: String {
         guard let (free, total) = disk() else { return "the disk of \(path) cannot be measured" }
         func megabytes(_ bytes: Int64) -> String { "\(max(0, bytes) / 1_000_000) MB" }
@@ -293,19 +304,21 @@ package actor GarbageCollector {
     }
 
     private static let origin = ContinuousClock.now
-    /// Nanoseconds of a clock that never goes back.
+    /// The monotonic time in nanoseconds.
     private static var now: Int64 { (ContinuousClock.now - origin).nanoseconds }
 
     // MARK: Retry after a full disk
 
-    /// The last attempt begins when everything has gone that nobody uses.
+    /// The maximum number of attempts.
+    ///
+    /// Before the last one, everything unused is evicted.
     private static let attemptsMax = 3
-    /// With less free space than this an error is one of the disk, whatever it says.
+    /// With less free space than this, any error counts as a full disk.
     private static let fullBytes: Int64 = 1 << 20
 
-    /// Does work, and does it anew with more room if it found the disk full.
+    /// Runs `work`, and retries it after freeing space if it failed on a full disk.
     ///
-    /// What it needs has to stay meanwhile. `progress` shows the wait for more room.
+    /// The caller must keep the work's inputs pinned. `progress` shows the wait for garbage collection.
     package nonisolated func retryingOnDiskFull<Value: Sendable>(
         _ progress: @escaping OperationContext.Progress, for work: () async throws -> Value
     ) async throws -> Value {
@@ -324,14 +337,16 @@ package actor GarbageCollector {
         }
     }
 
-    /// Whether work failed for want of room, by its error or by what is left on the disk.
+    /// Whether work failed for lack of disk space, judged by its error or by the remaining free space.
     package func isOutOfSpace(_ error: any Error) -> Bool {
         guard !(error is CancellationError) else { return false }
         if case OperationError.limitExceeded = error { return false }
         return Self.isDiskFull(error) || freeBytes.map { $0 < Self.fullBytes } ?? false
     }
 
-    /// Whether an error says that a disk has no room; one that is broken is not mended by removing things.
+    /// Whether an error reports a full disk.
+    ///
+    /// Other disk errors are excluded, because eviction cannot fix them.
     static func isDiskFull(_ error: any Error) -> Bool {
         switch error {
         case OperationError.diskFull, SnapshotError.diskFull, ContentStoreError.diskFull: true
@@ -343,13 +358,13 @@ package actor GarbageCollector {
 
     // MARK: Disk usage and prune
 
-    /// Tells what matches a request, or removes it and tells what has gone.
+    /// Lists or prunes the entries that match a request, and passes each one to `onRecord`.
     ///
-    /// - Throws: when a filter cannot be read, before anything goes, and what `tell` throws: then the rest stays.
+    /// - Throws: `FilterError` before anything is evicted; the errors of `onRecord`, which stop the prune.
     package nonisolated func handle(
         _ request: UsageRequest, onRecord: @escaping Backend.Listener
     ) async throws -> DiskBytes {
-        // Before its start a node has nothing to say.
+        // The node has not started yet.
         guard let backend = await backend else { throw CancellationError() }
         switch request {
         case .list(let filters):

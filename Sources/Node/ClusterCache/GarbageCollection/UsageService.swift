@@ -4,15 +4,15 @@ package import Gossip
 package import Interfaces
 internal import SwiftProtobuf
 
-/// Both sides of "usage": a client of one node sees and removes what others keep.
+/// The client and server of the `usage` service, which lists and prunes the caches of other nodes.
 package struct UsageService: Sendable {
-    /// A peer that knows the question says so at once.
+    /// The timeout for the request and for the first response, both of which are sent at once.
     static let firstMessageTimeout = Duration.seconds(10)
-    /// Longest time between two later messages.
+    /// The maximum time between later messages.
     static let idleTimeout = Duration.seconds(30)
-    /// A node that looks at a large disk, or removes much, says so often that nobody takes it for dead.
+    /// The time between keepalive messages while a node scans a large disk or evicts many entries.
     private static let keepaliveInterval = Duration.seconds(5)
-    /// Things that one node may tell of.
+    /// The maximum number of records accepted from one node.
     private static let recordsMax = 1 << 20
 
     let dialer: any PeerDialer
@@ -23,9 +23,11 @@ package struct UsageService: Sendable {
         self.disk = disk
     }
 
-    // MARK: Answers
+    // MARK: Server
 
-    /// Answers the peer that opened the stream; what it has not heard of stays when it goes away.
+    /// Serves a peer's request.
+    ///
+    /// If the peer disconnects, a prune stops and the remaining entries are kept.
     package func serve(_ stream: any PeerStream) async throws {
         let request = PeerMessage.usage(
             try await stream.receive(Peerbuild_Peer_V1_UsageRequest.self, timeout: Self.firstMessageTimeout))
@@ -43,13 +45,13 @@ package struct UsageService: Sendable {
                 while try await stream.receive() != nil {}
                 throw CancellationError()
             }
-            // The others end only with the stream.
+            // The other tasks only end when the stream does.
             try await group.next()
         }
         await stream.finish()
     }
 
-    /// Sends the records; returns the last event.
+    /// Sends the records, and returns the final event.
     private func respond(_ request: UsageRequest, on stream: any PeerStream) async -> Peerbuild_Peer_V1_UsageEvent {
         do {
             let bytes = try await disk.handle(request) { usage in
@@ -64,11 +66,13 @@ package struct UsageService: Sendable {
         }
     }
 
-    // MARK: Questions
+    // MARK: Client
 
-    /// Asks a member, or this node itself, and tells what it says; a failure is news, too.
+    /// Queries a member, which may be this node, and reports its events.
     ///
-    /// - Throws: what `tell` throws.
+    /// A failure is reported as an event too.
+    ///
+    /// - Throws: the errors of `onEvent`.
     package func query(
         _ member: Member, _ request: UsageRequest, onEvent: @escaping @Sendable (UsageEvent) async throws -> Void
     ) async throws {
@@ -80,7 +84,7 @@ package struct UsageService: Sendable {
                 event = .done(try await call(member, request) { try await onEvent(.record($0)) })
             }
         } catch {
-            // If it was `tell` that failed, it does so again.
+            // If the error came from `onEvent`, the call below throws it again.
             event = .failed("\(error)")
         }
         try await onEvent(event)
@@ -113,9 +117,9 @@ package struct UsageService: Sendable {
     private struct PeerFailure: Error, CustomStringConvertible { let description: String }
 }
 
-/// What nodes keep, in the form that it has between them.
+/// The wire form of disk usage requests and records.
 extension PeerMessage {
-    /// A step's description may be a whole script: people need its beginning.
+    /// Descriptions are truncated, because a step's description may be a whole script.
     private static let textCharactersMax = 4_096
 
     static func usage(_ request: UsageRequest) -> Peerbuild_Peer_V1_UsageRequest {
@@ -158,7 +162,7 @@ extension PeerMessage {
         }
     }
 
-    /// What a peer says of a thing: for people only.
+    /// Decodes a peer's usage record, which is only used for display.
     static func usage(_ record: Peerbuild_Peer_V1_UsageEvent.Record) -> CacheUsage {
         var usage = CacheUsage(
             id: record.id, kind: record.kind, size: min(max(0, record.size), LayerDescriptor.bytesMax),

@@ -11,22 +11,22 @@ internal import Synchronization
 internal import Tasks
 internal import Worker
 
-/// Blobs of registries, pulled once for the cluster and handed on among its nodes, while they arrive.
+/// Pulls each registry blob once per cluster, and streams it to other nodes while it is still downloading.
 package final class ImageShare: ImageSharing {
-    /// An owner that says nothing for this long is given up; it says at least that it is waiting, every `pulse`.
+    /// The idle timeout for a blob's owner, which sends a keepalive every `keepaliveInterval`.
     ///
-    /// Longer than a link takes to notice that its other end is gone.
+    /// It is longer than the time that a link takes to detect a dead peer.
     static let ownerIdleTimeout = Duration.seconds(30)
-    /// A question whether a node has a blob is answered at once.
+    /// The timeout for asking whether a node has a blob, to which it responds at once.
     private static let holderTimeout = Duration.seconds(5)
     private static let keepaliveInterval = Duration.seconds(3)
-    /// How long a peer waits for a node that itself waits for the blob's owner.
+    /// The maximum time that a peer waits for a node which is itself waiting for the blob's owner.
     ///
-    /// Two nodes with other views of the cluster may wait for each other: this is the end of it.
+    /// It breaks the deadlock of two nodes that have different views of the cluster and wait for each other.
     private static let followTimeout = Duration.seconds(6)
-    /// Logins and tokens that an owner may request for one blob: a few for each mirror and each retry.
+    /// The maximum number of credentials and token requests per blob, which allows a few for each mirror and retry.
     private static let credentialsRequestsMax = 64
-    /// Blobs that are on their way at once; more are refused to peers.
+    /// The number of concurrent transfers beyond which peers' requests are refused.
     private static let inFlightMax = 256
 
     private let content: ContentStore
@@ -34,14 +34,16 @@ package final class ImageShare: ImageSharing {
     private let resolutions: ResolutionCache
     private let dialer: any PeerDialer
     let counters: RuntimeCounters
-    /// Which nodes have sent wrong bytes, of blobs or of layers.
+    /// The nodes that have sent corrupt blobs or layers.
     let reputation: PeerReputation
-    /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
+    /// Whether the cluster has a key, which is required to send clients' credentials to members.
     ///
-    /// Without them they get what the registry gives to everybody, and the rest comes here from the registry.
+    /// Without credentials, members only pull public blobs; this node pulls the others from the registry itself.
     private let hasClusterKey: Bool
     let logger: Logger
-    /// Blobs that are on their way: who leads a flight here takes it out, or puts a new one in its place.
+    /// The blobs in flight.
+    ///
+    /// Only a transfer's leader removes or replaces its entry.
     private let transfers = Mutex<[Digest: InFlightBlob]>([:])
 
     package init(
@@ -63,11 +65,12 @@ package final class ImageShare: ImageSharing {
     package func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws {
         while !content.contains(blob.digest) {
             try Task.checkCancellation()
-            // An owner on another machine would ask the registry on its own loopback.
+            // An owner on another machine would connect to its own loopback interface instead of this registry.
             let isPrivate = RegistryClient.isLoopback(source.reference.host) && !dialer.sharesLoopback
             let plan = plan(for: blob.digest, skipsOwners: isPrivate)
             let (transfer, isLeader) = try begin(blob, plan)
-            // After another's failure this build tries itself: it may have the login that the other lacked.
+            // If the other pull fails, this build tries itself, because it may have credentials that the other one
+            // lacked.
             guard isLeader else {
                 _ = try await transfer.outcome()
                 continue
@@ -82,7 +85,7 @@ package final class ImageShare: ImageSharing {
             skipsOwners: skipsOwners)
     }
 
-    /// The blob's flight, and whether the caller has to lead it.
+    /// Returns the blob's transfer, and whether the caller must lead it.
     private func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (transfer: InFlightBlob, isLeader: Bool) {
         let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
         if plan.leadsToRegistry { fresh.enter(.holders) }
@@ -97,7 +100,7 @@ package final class ImageShare: ImageSharing {
 
     package func resolutionFromPeers(of reference: Reference, to credentialsHashes: Set<CredentialsHash>) async -> CachedResolution? {
         for member in dialer.livePeers {
-            // Who hears a mark can try passwords on it.
+            // A credentials hash allows guessing passwords offline.
             let request = ShareMessage.resolve(
                 reference.description, credentialsHashes: hasClusterKey ? credentialsHashes.map(\.digest).sorted() : [])
             let response = try? await dialer.withStream(.image, to: member.id) { stream in
@@ -113,12 +116,12 @@ package final class ImageShare: ImageSharing {
 
     // MARK: Pulling
 
-    /// Takes the steps of the plan until the blob is here; no flight of it is left when this returns.
+    /// Tries the sources of the plan until the blob is stored, and removes its transfer before returning.
     ///
-    /// What has come is kept when a source breaks off, and the next one gives the rest. When all of it is not the blob,
-    /// the pull begins again at the first byte, with one source at a time, so that it is known who gives wrong bytes.
+    /// When a source fails midway, the next one supplies the rest. If the complete blob has the wrong digest, the pull
+    /// restarts from the first byte with one source at a time, which identifies the corrupt source.
     ///
-    /// - Throws: the registry's word, if it had one.
+    /// - Throws: the registry's error if there was one, otherwise the first error.
     private func lead(_ first: InFlightBlob, _ blob: Descriptor, _ plan: SharePlan, _ source: SharedSource) async throws {
         var transfer = first
         var isStored = false
@@ -144,7 +147,7 @@ package final class ImageShare: ImageSharing {
                 source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: transfer.written, isDone: true))
                 return
             } catch is BlobRestart {
-                // A mirror's bytes were wrong: the next one, or the registry itself, gives others.
+                // A mirror sent corrupt data. Retry with the next mirror or the registry itself.
                 transfer = try restart(transfer, of: blob)
                 attempts.insert(attempt, at: attempts.startIndex)
             } catch let error as ContentStoreError where error.isWrongContent {
@@ -171,7 +174,9 @@ package final class ImageShare: ImageSharing {
         throw failure ?? ShareError.refused("no node has \(blob.digest)")
     }
 
-    /// Puts an empty flight in the place of one whose bytes are not kept; who follows that one hears that it failed.
+    /// Replaces a transfer whose data is discarded with an empty one.
+    ///
+    /// Followers of the old one see a failure.
     private func restart(_ transfer: InFlightBlob, of blob: Descriptor) throws -> InFlightBlob {
         let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
         fresh.enter(.holders)
@@ -181,7 +186,7 @@ package final class ImageShare: ImageSharing {
         return fresh
     }
 
-    /// Notes that a peer gave all bytes of a wrong blob, first to last, and said that it was done.
+    /// Records that a peer sent an entire blob with the wrong digest and reported success.
     private func distrust(_ corruptPeer: PeerID, for blob: Descriptor) {
         reputation.distrust(corruptPeer)
         logger.warning(
@@ -189,7 +194,7 @@ package final class ImageShare: ImageSharing {
             metadata: ["blob": "\(blob.digest)", "node": "\(dialer.name(of: corruptPeer))"])
     }
 
-    /// Pulls the rest of the blob; false when the source does not have it.
+    /// Pulls the rest of the blob; returns false if the source does not have it.
     private func pull(
         _ blob: Descriptor, _ attempt: Attempt, into transfer: InFlightBlob, _ source: SharedSource
     ) async throws -> Bool {
@@ -214,7 +219,7 @@ package final class ImageShare: ImageSharing {
 
     private func pullFromRegistry(_ blob: Descriptor, into transfer: InFlightBlob, _ source: SharedSource) async throws {
         let isDocument = Self.isManifest(blob.mediaType)
-        // What a peer gave before it failed is the same bytes, or the digest tells.
+        // Skip the bytes that a peer supplied before it failed. The digest check detects any mismatch.
         let skipped = Mutex(transfer.written)
         let tally = TransferStats.current
         let append: @Sendable ([UInt8]) throws -> Void = { [counters] bytes in
@@ -293,7 +298,7 @@ package final class ImageShare: ImageSharing {
 
     // MARK: Serving peers
 
-    /// Answers one question for a blob, or for what a reference was lately.
+    /// Serves one request for a blob or for a recent resolution of a reference.
     package func serve(_ stream: any PeerStream) async throws {
         guard let first = try await stream.receive() else { return }
         switch try ShareMessage(decoding: first) {
@@ -306,7 +311,7 @@ package final class ImageShare: ImageSharing {
 
     private func serve(_ fetch: ShareMessage.Fetch, _ stream: any PeerStream) async throws {
         let blob = fetch.blob
-        // `ShareMessage` bounds the blob's size, not this.
+        // `ShareMessage` validates the blob's size, but not the offset.
         guard let offset = Int64(exactly: fetch.offset), offset <= blob.size else {
             return try await refuse("offset \(fetch.offset) exceeds the blob's \(blob.size) bytes", stream)
         }
@@ -328,14 +333,14 @@ package final class ImageShare: ImageSharing {
             reference: reference,
             provider: RegistryBlobs(registry.repository(of: reference, credentials: credentials)),
             credentials: credentials)
-        // The pull goes on when this requester goes away: others may follow it.
+        // The pull continues if this requester disconnects, because others may be following it.
         async let led: Void = lead(transfer, blob, plan, source)
         async let followed: Void = follow(transfer, blob.digest, from: offset, stream)
         do { try await led } catch { logger.debug("cannot pull a blob for a peer", metadata: ["error": "\(error)"]) }
         try await followed
     }
 
-    /// Whether a flight can be followed within the limit.
+    /// Whether a transfer can be followed within `followTimeout`.
     private func becomesFollowable(_ transfer: InFlightBlob) async -> Bool {
         do {
             try await withTimeout(Self.followTimeout, orThrow: ShareError.stalled) {
@@ -351,7 +356,7 @@ package final class ImageShare: ImageSharing {
         try await stream.send(ShareMessage.refused(reason).proto)
     }
 
-    /// Sends the rest of a blob that is here.
+    /// Sends the rest of a stored blob.
     private func send(_ digest: Digest, from offset: Int64, on stream: any PeerStream) async throws {
         let reader = try content.reader(of: digest)
         var position = offset
@@ -368,7 +373,7 @@ package final class ImageShare: ImageSharing {
         counters.add(\.layerBytesServed, UInt64(bytes.count))
     }
 
-    /// Sends a blob while it arrives.
+    /// Sends a blob while it is downloading.
     private func follow(
         _ transfer: InFlightBlob, _ blob: Digest, from offset: Int64, _ stream: any PeerStream
     ) async throws {
@@ -405,7 +410,7 @@ package final class ImageShare: ImageSharing {
     }
 }
 
-/// One source of a blob that is tried.
+/// One source from which a blob is pulled.
 private enum Attempt {
     case owner(PeerID)
     case holder(PeerID)
@@ -421,7 +426,7 @@ private enum Attempt {
         }
     }
 
-    /// What a flight does meanwhile.
+    /// The transfer's phase during this attempt.
     var phase: InFlightBlob.Phase {
         switch self {
         case .owner: .owner
@@ -442,7 +447,7 @@ extension ContentStoreError {
     fileprivate var isWrongContent: Bool { if case .digestMismatch = self { true } else { false } }
 }
 
-/// The logins of the build that a peer asks for, asked of that peer when the registry wants one.
+/// The credentials of the requesting peer's build, which are requested from that peer when the registry needs them.
 private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
 

@@ -2,7 +2,9 @@ internal import ContentStore
 internal import Interfaces
 internal import Synchronization
 
-/// A blob that is on its way to this node: others follow it while it arrives.
+/// A blob that is being downloaded to this node.
+///
+/// Others can read it while it arrives.
 final class InFlightBlob: Sendable {
     private struct State {
         var phase = Phase.owner
@@ -12,16 +14,18 @@ final class InFlightBlob: Sendable {
         var changed: Promise<Void>?
     }
 
-    /// What it is doing.
+    /// The kind of source that the transfer currently uses.
     enum Phase {
-        /// Waits for the blob's owner, who may wait for nobody; peers that follow have to be sure of that.
+        /// Waiting for the blob's owner.
+        ///
+        /// Peers must not follow in this phase, or they might wait in a cycle.
         case owner
         case holders
         case registry
     }
 
     let writer: BlobWriter
-    /// Longest that the blob may be.
+    /// The maximum size of the blob.
     private let bytesMax: Int64
     private let state = Mutex(State())
 
@@ -31,14 +35,14 @@ final class InFlightBlob: Sendable {
     }
 
     var written: Int64 { state.withLock { $0.written } }
-    /// Whether the registry gives it right now.
+    /// Whether the blob is currently being pulled from the registry.
     var isFromRegistry: Bool { state.withLock { $0.phase == .registry } }
-    /// Whether peers may wait for it without ever waiting for themselves: it does not wait for an owner, or bytes come.
+    /// Whether peers can wait for the transfer without a deadlock: it is not waiting for an owner, or data is arriving.
     var canBeFollowed: Bool { state.withLock { $0.phase != .owner || $0.written > 0 || $0.outcome != nil } }
 
     func enter(_ phase: Phase) { update { $0.phase = phase } }
 
-    /// Waits until it can be followed.
+    /// Waits until `canBeFollowed` is true.
     func waitUntilFollowable() async throws {
         while !canBeFollowed {
             _ = await progress(beyond: 0)
@@ -46,7 +50,7 @@ final class InFlightBlob: Sendable {
         }
     }
 
-    /// Appends bytes and tells the followers.
+    /// Appends bytes and wakes the followers.
     func write(_ bytes: [UInt8]) throws {
         guard written + Int64(bytes.count) <= bytesMax else {
             throw ShareError.malformed("more than the \(bytesMax) bytes of the blob")
@@ -55,7 +59,7 @@ final class InFlightBlob: Sendable {
         update { $0.written += Int64(bytes.count) }
     }
 
-    /// It is over: the blob is in the store, or will not be.
+    /// Ends the transfer; `isStored` says whether it succeeded.
     func end(_ isStored: Bool) { update { $0.outcome = isStored } }
 
     private func update(_ change: (inout State) -> Void) {
@@ -65,7 +69,9 @@ final class InFlightBlob: Sendable {
         }?.fulfil(())
     }
 
-    /// Waits until more than `offset` bytes are written or it is over: the outcome, nil while it goes on.
+    /// Waits for a change, unless more than `offset` bytes are written.
+    ///
+    /// Returns the outcome, or nil while in progress.
     func progress(beyond offset: Int64) async -> Bool? {
         let changed = state.withLock { state -> Promise<Void>? in
             guard state.outcome == nil, state.written <= offset else { return nil }
@@ -76,7 +82,7 @@ final class InFlightBlob: Sendable {
         return state.withLock { $0.outcome }
     }
 
-    /// Waits for the end: whether the blob is there.
+    /// Waits for the end of the transfer, and returns whether the blob was stored.
     func outcome() async throws -> Bool {
         while true {
             if let outcome = await progress(beyond: .max) { return outcome }
@@ -85,7 +91,7 @@ final class InFlightBlob: Sendable {
     }
 }
 
-/// Why a peer did not give a blob.
+/// An error in fetching a blob from a peer.
 enum ShareError: Error, CustomStringConvertible {
     case refused(String)
     case malformed(String)

@@ -4,32 +4,32 @@ internal import OCI
 internal import Interfaces
 internal import SwiftProtobuf
 
-/// What nodes say to each other on an `image` stream.
+/// A message of the `image` peer service.
 enum ShareMessage: Equatable {
-    /// The first message: gives the blob from `offset` on.
+    /// An initial message: requests the blob from `offset` on.
     case fetch(Fetch)
-    /// The answerer does not have it and does not get it: why.
+    /// The server does not have the blob and will not pull it, for this reason.
     case refused(String)
-    /// The answerer needs the requester's login for a registry host.
+    /// The server needs the requester's credentials for a registry host.
     case credentialsRequest(host: String)
-    /// nil is anonymous.
+    /// The response to `credentialsRequest`; nil means anonymous.
     case login(RegistryCredentials?)
-    /// The answerer needs a token from the requester's client.
+    /// The server needs a token from the requester's client.
     case tokenRequest(RegistryTokenRequest)
-    /// nil when the client provides none.
+    /// The response to `tokenRequest`; nil if the client provides none.
     case token(RegistryToken?)
-    /// The answerer is at it and has no bytes yet.
+    /// A keepalive: the server is pulling the blob and has no data yet.
     case waiting
     case bytes([UInt8])
     case end
-    /// The first message: what was this reference lately, to everybody or to somebody with these logins?
+    /// An initial message: requests a recent resolution of a reference that was public or used these credentials.
     case resolve(String, credentialsHashes: [Digest])
     case resolution(Descriptor, ageSeconds: UInt32)
 
     enum Mode {
-        /// Only if you have it, or are getting it from the registry right now.
+        /// Send the blob only if it is stored or currently being pulled from the registry.
         case hold
-        /// Get it for the cluster if you do not have it.
+        /// Pull the blob for the cluster if it is not stored.
         case get
     }
 
@@ -37,13 +37,13 @@ enum ShareMessage: Equatable {
         var mode: Mode
         var blob: Descriptor
         var offset: UInt64
-        /// `HOST/REPOSITORY` that has the blob.
+        /// The `HOST/REPOSITORY` that has the blob.
         var repository: String
     }
 
     static let shortTextBytesMax = 1024
     static let payloadBytesMax = 512 << 10
-    /// Logins that count for one reference: those of a registry and its mirrors.
+    /// The maximum number of credentials for one reference: those of a registry and its mirrors.
     static let credentialsHashesMax = 64
 
     var proto: Peerbuild_Peer_V1_ImageMessage {

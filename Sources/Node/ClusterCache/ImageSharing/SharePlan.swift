@@ -1,30 +1,32 @@
 internal import ClusterModel
 internal import OCI
 
-/// In which order a node tries to have a registry's blob, so that the registry gives it once to the cluster.
+/// The order in which a node tries the sources of a registry blob, so that the cluster pulls it from the registry once.
 ///
-/// All nodes rank the members for each blob alike; the first of the ranking is the blob's owner, who pulls it for all.
-/// A node that another asked to be the owner never asks an owner itself, so nobody waits for himself in a circle.
+/// All nodes compute the same ranking of members for each blob. The first one is the blob's owner, which pulls it for
+/// all. A node that is asked to act as the owner never asks another owner, so waits cannot form a cycle.
 struct SharePlan: Equatable {
     enum Step: Equatable {
-        /// Ask this node to get it for all.
+        /// Ask this node to pull the blob for the cluster.
         case owner(PeerID)
-        /// Ask these in turn whether they have it.
+        /// Ask these nodes in turn whether they have the blob.
         case holders([PeerID])
         case registry
     }
 
-    /// Owners that are tried before the registry itself.
+    /// The number of owners that are tried before the registry.
     static let ownersMax = 2
-    /// Nodes that the owner asks before it asks the registry: earlier owners are among the first of the ranking, so a
-    /// few are enough even in a large cluster.
+    /// The number of nodes that an owner asks before the registry.
+    ///
+    /// Previous owners rank near the top, so a few are enough even in a large cluster.
     static let holdersBeforeRegistryMax = 16
 
     let steps: [Step]
 
-    /// `isAsked` says that this node asks no owner: it was asked to be one, or the first bytes that came were wrong.
+    /// Creates the plan for a blob.
     ///
-    /// `peers` are the live ones, without `own`; those that are `demoted` own nothing and are asked last.
+    /// `skipsOwners` is true if this node was asked to be the owner, or if the first attempt returned corrupt data.
+    /// `peers` are the live peers without `own`. The `distrusted` ones are never owners and are tried last.
     init(for blob: Digest, own: PeerID, peers: [PeerID], distrusted: Set<PeerID> = [], skipsOwners: Bool) {
         func ranked(_ nodes: [PeerID]) -> [PeerID] {
             nodes.sorted {
@@ -45,7 +47,7 @@ struct SharePlan: Equatable {
         self.steps = steps
     }
 
-    /// Whether other nodes may wait for what this plan brings: it leads to the registry, not to another owner.
+    /// Whether other nodes may wait for this plan, because it leads to the registry rather than to another owner.
     var leadsToRegistry: Bool {
         if case .owner = steps.first { false } else { true }
     }

@@ -10,7 +10,7 @@ internal import Tasks
 
 /// Verifies all layers and blobs of a node in the background, on one thread and at a limited rate.
 package struct Scrubber: Sendable {
-    /// What opening a blob counts as, in bytes.
+    /// The minimum number of bytes that a blob counts toward the rate limit, for the cost of opening it.
     private static let blobBytesMin: Int64 = 16 << 10
 
     private let integrity: StoreIntegrity
@@ -40,7 +40,7 @@ package struct Scrubber: Sendable {
         }
     }
 
-    /// Verifies what is due until it is time to plan again; returns whether items are left.
+    /// Verifies due items until it is time to plan again; returns whether items remain.
     private func scrub() async throws -> Bool {
         let items = try await BlockingThread.run { try self.items() }
         guard bytesPerSecond > 0 else { return false }
@@ -58,7 +58,7 @@ package struct Scrubber: Sendable {
 
     /// Lists the store, and deletes the log's entries for data that is gone.
     private func items() throws -> [ScrubSchedule.Item] {
-        // The log first: what is stored after it was read must not be forgotten.
+        // Read the log first, so that entries for data stored in the meantime are not deleted.
         let (times, read) = (try integrity.log.verificationTimes(), Set(try integrity.log.layersWithReaders()))
         var items: [ScrubSchedule.Item] = []
         for layer in try integrity.snapshots.list() {
@@ -121,13 +121,13 @@ struct ScrubSchedule {
     struct Item: Hashable, Sendable {
         var digest: Digest
         var isLayer: Bool
-        /// When it was stored or last verified, in Unix seconds.
+        /// The time when it was stored or last verified, in Unix seconds.
         var verified: Int64
         /// Whether steps have read it since then.
         var hasReaders = false
     }
 
-    /// Bounds how long results that were built on a damaged layer stay in use, at the cost of reading hot layers that often.
+    /// Bounds how long results built on a corrupt layer stay in use, at the cost of reading hot layers that often.
     private static let readIntervalSecondsMax: Int64 = 300
 
     /// Seconds between two verifications of the same item; at least 1.
@@ -136,7 +136,8 @@ struct ScrubSchedule {
     /// The interval for layers that steps have read.
     var readIntervalSeconds: Int64 { min(intervalSeconds, Self.readIntervalSecondsMax) }
 
-    /// The items that are due at `now`, by the multiple of their interval that has passed, so that none starves.
+    /// Returns the items that are due at `now`, the most overdue relative to their interval first, so that none
+    /// starves.
     func due(_ items: [Item], at now: Int64) -> [Item] {
         items.map { item in
             // A time in the future comes from a clock that was set back, and must not postpone the check.

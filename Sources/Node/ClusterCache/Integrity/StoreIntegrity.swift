@@ -11,33 +11,33 @@ internal import Solver
 internal import Synchronization
 internal import Tasks
 
-/// Verifies a node's layers and blobs, quarantines damaged ones, and revokes the results that were built on them.
+/// Verifies a node's layers and blobs, quarantines corrupt ones, and revokes the results that were built on them.
 ///
-/// It does not replace the data: a quarantined layer is missing like an evicted one, so whatever needs it next fetches a
-/// replica or runs its step again. See docs/dev/decisions/004-integrity.md.
+/// It does not replace the data: a quarantined layer is missing like an evicted one, so whatever needs it next fetches
+/// a replica or runs its step again. See docs/dev/decisions/004-integrity.md.
 package final class StoreIntegrity: Sendable {
-    /// What was found damaged; the raw value is the label of the metric.
+    /// The kind of corrupt data; the raw value is the label of the metric.
     package enum Kind: String, Sendable, CaseIterable {
         case layer, blob, context, records
     }
 
     /// Counts since the node started.
     package struct Counts: Sendable {
-        /// Damaged items that were found.
+        /// The number of corrupt items found.
         package var found: [Kind: UInt64] = [:]
-        /// Cache keys that were revoked because their steps had read a damaged layer.
+        /// Cache keys that were revoked because their steps had read a corrupt layer.
         package var revoked: UInt64 = 0
         /// Bytes that the scrub has verified.
         package var scrubbedBytes: UInt64 = 0
-        /// The most recent damage.
+        /// The most recent corruption.
         var last: (time: ContinuousClock.Instant, description: String)?
-        /// Reports of wrong bytes that were sent to peers.
+        /// Corruption reports that were sent to peers.
         var reports = 0
     }
 
-    /// How long `status` shows that a node has found damage.
+    /// The time for which `status` shows that a node has found corruption.
     private static let conditionTTL = Duration.seconds(24 * 3_600)
-    /// Attempts of work whose blobs turn out to be damaged; each one packs them again.
+    /// The maximum number of attempts of work whose blobs turn out to be corrupt; each one packs them again.
     private static let blobAttemptsMax = 4
 
     let snapshots: SnapshotStore
@@ -65,20 +65,20 @@ package final class StoreIntegrity: Sendable {
 
     // MARK: Reporting
 
-    /// The counts as they are now.
+    /// The current counts.
     package var counts: Counts { state.withLock { $0 } }
 
-    /// A description of the most recent damage; nil when none was found in the last 24 hours.
+    /// A description of the most recent corruption; nil if none was found in the last 24 hours.
     package var recentDamage: String? {
         counts.last.flatMap { ContinuousClock.now - $0.time < Self.conditionTTL ? $0.description : nil }
     }
 
-    /// A number that changes whenever this node quarantines a layer or reports wrong bytes to a peer.
+    /// A number that changes whenever this node quarantines a layer or reports corrupt data to a peer.
     ///
     /// Results that were looked up before it changed may have been revoked.
     package var incidents: Int { snapshots.quarantineCount + counts.reports }
 
-    /// Logs and counts damaged data that has been taken out of use.
+    /// Logs and counts corrupt data that has been taken out of use.
     package func recordCorruption(_ kind: Kind, _ description: String) {
         state.withLock { counts in
             counts.found[kind, default: 0] += 1
@@ -90,10 +90,10 @@ package final class StoreIntegrity: Sendable {
 
     // MARK: Verifying
 
-    /// Verifies layers and repairs the store if some are damaged; returns whether all are present and intact.
+    /// Verifies layers and repairs the store if some are corrupt; returns whether all are present and intact.
     ///
-    /// When it returns, the results that were built on damaged layers have been revoked.
-    /// - Throws: `SnapshotError` when a layer cannot be checked, `CancellationError`.
+    /// When it returns, the results that were built on corrupt layers have been revoked.
+    /// - Throws: `SnapshotError` if a layer cannot be checked, `CancellationError`.
     @discardableResult
     package func verify(_ layers: [Digest]) async throws -> Bool {
         guard !layers.isEmpty else { return true }
@@ -104,9 +104,9 @@ package final class StoreIntegrity: Sendable {
         return layers.allSatisfy(snapshots.contains) && !snapshots.hasQuarantined(anyOf: layers, since: count)
     }
 
-    /// Verifies the trees, which the caller holds, and then runs `send`, which passes their files to a client.
+    /// Verifies snapshots that the caller has pinned, and then runs `send`, which passes their files to a client.
     ///
-    /// - Throws: `DamagedData` before `send` starts; `BuildError` when a layer was quarantined while `send` read it.
+    /// - Throws: `CorruptDataError` before `send` starts; `BuildError` if a layer was quarantined while `send` read it.
     package func sending<Value>(_ trees: [LayerChain], _ send: () async throws -> Value) async throws -> Value {
         let count = snapshots.quarantineCount
         let layers = Set(trees.flatMap(\.layers).map(\.id)).sorted()
@@ -124,8 +124,8 @@ package final class StoreIntegrity: Sendable {
 
     /// Runs work that verifies what it reads and can be repeated, such as packing layers or pushing blobs.
     ///
-    /// The work is repeated when it has failed after a damaged blob was deleted.
-    /// - Throws: `DamagedData` when it has failed and a layer was quarantined; otherwise what `work` throws.
+    /// The work is retried if it fails after a corrupt blob was deleted.
+    /// - Throws: `CorruptDataError` if it fails and a layer was quarantined; otherwise the error of `work`.
     package func checking<Value>(_ work: () async throws -> Value) async throws -> Value {
         var attempts = 0
         while true {
@@ -140,7 +140,7 @@ package final class StoreIntegrity: Sendable {
         }
     }
 
-    /// Verifies layers on the calling thread and records the intact ones; a missing layer counts as damaged.
+    /// Verifies layers on the calling thread and records the intact ones; a missing layer counts as corrupt.
     func findDamage(
         in layers: [Digest], pause: ((Int64) throws -> Void)? = nil
     ) throws -> [(layer: Digest, description: String)] {
@@ -172,9 +172,9 @@ package final class StoreIntegrity: Sendable {
     /// Waits until the repairs that have started so far have ended.
     package func waitForRepairs() async throws { _ = try await lastRepair.withLock { $0 }?.value }
 
-    /// Quarantines those of `suspects` that are damaged, and finishes all scheduled revocations.
+    /// Quarantines those of `suspects` that are corrupt, and finishes all scheduled revocations.
     ///
-    /// The repair continues when the caller is cancelled.
+    /// The repair continues if the caller is cancelled.
     func repair(_ suspects: [Digest]) async throws {
         let done = Promise<Bool>()
         let previous = lastRepair.withLock { exchange(&$0, with: done) }
@@ -193,14 +193,14 @@ package final class StoreIntegrity: Sendable {
             guard seen.insert(layer).inserted, (try? snapshots.pin([layer])) != nil else { continue }
             defer { snapshots.unpin([layer]) }
             do {
-                // Again, now that it is pinned: an earlier repair may have replaced the copy that was found damaged.
+                // Verify again now that it is pinned: an earlier repair may have replaced the corrupt layer.
                 guard let damage = try await BlockingThread.run({ [self] in try findDamage(in: [layer]) }).first
                 else { continue }
-                // A copy keeps the digests of its source, so the damage may have come from there.
+                // A copied file keeps the digests of its source, so the corruption may have come from there.
                 queue += (try? log.sources(of: layer)) ?? []
                 readers.formUnion(scheduleRevocations(for: layer))
                 try await LayerInspector(of: snapshots).quarantine(layer)
-                // Steps that finished in the meantime.
+                // Include steps that finished in the meantime.
                 readers.formUnion(scheduleRevocations(for: layer))
                 recordCorruption(.layer, damage.description)
             } catch {
@@ -235,7 +235,7 @@ package final class StoreIntegrity: Sendable {
 
     // MARK: Peers
 
-    /// Tells holders that they sent wrong bytes, and waits until they have verified their copies or timed out.
+    /// Reports to holders that they sent corrupt data, and waits until they have verified their replicas or timed out.
     func report(_ digest: Digest, to holders: Set<PeerID>) async {
         for holder in holders {
             state.withLock { $0.reports += 1 }
@@ -243,7 +243,9 @@ package final class StoreIntegrity: Sendable {
         }
     }
 
-    /// Handles a peer's report of wrong bytes; nothing is quarantined unless this node finds the damage itself.
+    /// Handles a peer's corruption report.
+    ///
+    /// Nothing is quarantined unless this node confirms the corruption itself.
     package func verifyReported(_ digest: Digest, by peer: PeerID) async throws {
         logger.warning(
             "a peer received corrupt data from this node",
@@ -253,18 +255,21 @@ package final class StoreIntegrity: Sendable {
     }
 }
 
-/// The inputs of steps.
+/// The integrity of step inputs.
 ///
 /// They are not verified before each step, which would cost a pass over the base image. Instead the node records which
-/// step read which layer, so that the result can be revoked when the layer turns out to be damaged.
+/// step read which layer, so that the result can be revoked if the layer turns out to be corrupt.
 extension StoreIntegrity {
-    /// Bytes of inputs that are verified after a step has failed, which delays the error by about a second at most.
+    /// The maximum size of the inputs that are verified after a step has failed, which delays the error by about a
+    /// second.
     private static let bytesAfterFailureMax: Int64 = 1 << 30
     private static let verifiedContextsMax = 1_024
 
-    /// Runs the operation of a step whose inputs are held on this node, and records what it has read.
+    /// Runs the operation of a step whose `inputs` are pinned, and records that the results of `keys` have read them.
     ///
-    /// - Throws: `DamagedData` when an input was damaged, whether or not the operation failed; otherwise its error.
+    /// With `build`, the build contexts among the inputs are verified first.
+    ///
+    /// - Throws: `CorruptDataError` if an input was corrupt, whether or not the operation failed; otherwise its error.
     package func reading<Value>(
         _ inputs: [LayerDescriptor], for keys: [CacheKey], verifyingContextsOf build: BuildID?,
         _ operation: () async throws -> Value
@@ -297,7 +302,8 @@ extension StoreIntegrity {
         }
     }
 
-    /// The layers to verify after a failure: the one that the error names, else the inputs that fit the limit.
+    /// Returns the layers to verify after a failure: the one that the error names, or else the inputs that fit the
+    /// limit.
     private static func suspects(among inputs: [LayerDescriptor], after error: any Error) -> [Digest] {
         if case SnapshotError.corruptLayer(let layer, _) = error { return [layer] }
         var budget = bytesAfterFailureMax
@@ -309,12 +315,11 @@ extension StoreIntegrity {
     }
 }
 
-/// Work used data that has been quarantined or revoked since, so it has to start again from its inputs.
+/// Work used data that has since been quarantined or revoked, so it must start again from its inputs.
 package struct CorruptDataError: Error, CustomStringConvertible {
-    /// Each attempt replaces all damaged data that it finds; if there is always more, the disk is failing.
+    /// Each attempt replaces all corrupt data that it finds; if there is always more, the disk is failing.
     private static let attemptsMax = 4
 
-    /// Creates the error.
     package init() {}
 
     package var description: String {

@@ -14,7 +14,7 @@ internal import Synchronization
 internal import Telemetry
 package import Transfer
 
-/// Layers that cannot be had: nobody who is known to hold them answers with the right bytes.
+/// No node could deliver an intact replica of a layer.
 package struct LayersUnavailable: Error, CustomStringConvertible {
     package var layer: Digest
     var holdersTried: Int
@@ -29,7 +29,7 @@ package struct LayersUnavailable: Error, CustomStringConvertible {
     }
 }
 
-/// Brings what this node lacks from the nodes that hold it, directly.
+/// Fetches missing layers and blobs directly from the nodes that hold them.
 package struct LayerFetcher: Sendable {
     package let snapshots: SnapshotStore
     let blobs: ContentStore
@@ -42,7 +42,7 @@ package struct LayerFetcher: Sendable {
     /// Whether the cache is evicted to make space for a pull.
     private var evicts = true
     package let reputation = PeerReputation()
-    /// Whose turn it is on the links.
+    /// The priority of its streams on peer links.
     var priority = StreamPriority.pull
     private let puller: LayerPuller
 
@@ -61,9 +61,9 @@ package struct LayerFetcher: Sendable {
         puller = LayerPuller(into: snapshots)
     }
 
-    /// For copies that no build waits for.
+    /// A fetcher for replicas that no build is waiting for.
     ///
-    /// They come behind all else on the links, do not count among what builds moved, and nothing goes from the disk for them.
+    /// Its transfers have the lowest priority, do not count toward the builds' transfer statistics, and evict nothing.
     package var forReplication: LayerFetcher {
         var fetcher = self
         fetcher.priority = .prefetch
@@ -72,7 +72,7 @@ package struct LayerFetcher: Sendable {
         return fetcher
     }
 
-    /// Makes a layer local and does not hold it; `hold` is for layers that are read afterwards.
+    /// Fetches a layer without pinning it; use `hold` for layers that are read afterwards.
     func fetch(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
         if evicts { await disk.reclaimSpace(for: layer.bytes) }
         try await reporting(layer.id) {
@@ -81,7 +81,7 @@ package struct LayerFetcher: Sendable {
         }
     }
 
-    /// What a layer holds, when it is not here.
+    /// Fetches the manifest of a layer that is not stored here.
     package func manifest(of layer: LayerDescriptor, from holders: [PeerID]) async throws -> LayerManifest {
         try await reporting(layer.id) {
             try await puller.manifest(
@@ -89,7 +89,7 @@ package struct LayerFetcher: Sendable {
         }
     }
 
-    /// Makes a part of a layer local, under the part's own name.
+    /// Fetches part of a layer, and stores it under the part's own digest.
     package func pull(_ part: PartialLayer, from holders: [PeerID]) async throws {
         if evicts { await disk.reclaimSpace(for: part.manifest.contentBytes) }
         try await reporting(part.whole) {
@@ -98,19 +98,21 @@ package struct LayerFetcher: Sendable {
         }
     }
 
-    /// Does work that packs the layers of trees as blobs: with room for it, and anew with more if it found the disk full.
+    /// Runs work that packs layers as blobs.
     ///
-    /// - Throws: `DamagedData` when a layer was damaged; otherwise what `work` throws.
+    /// It frees disk space first, and retries if the disk is still full.
+    ///
+    /// - Throws: `CorruptDataError` if a layer was corrupt; otherwise the error of `work`.
     package func packing<Value: Sendable>(
         _ trees: [LayerChain], _ progress: @escaping OperationContext.Progress, _ work: () async throws -> Value
     ) async throws -> Value {
-        // Those of registries have their blobs; packed, a layer has half its size as a rule.
+        // Layers from registries already have blobs. A packed layer is usually about half its size.
         let layers = Dictionary(trees.flatMap(\.layers).map { ($0.id, $0) }) { first, _ in first }
         await disk.reclaimSpace(for: layers.values.filter { $0.blob == nil }.totalBytes / 2)
         return try await disk.retryingOnDiskFull(progress) { try await integrity.checking(work) }
     }
 
-    /// Runs a pull, then tells the holders that sent wrong bytes, so that they have revoked what they built on the layer.
+    /// Runs a pull, then reports corrupt data to the holders that sent it, so that they revoke the results built on it.
     private func reporting<T>(_ layer: Digest, _ pull: (PullObserver) async throws -> T) async throws -> T {
         let corrupt = Mutex<Set<PeerID>>([])
         var observer = observer(of: layer)
@@ -132,7 +134,7 @@ package struct LayerFetcher: Sendable {
 
     private func sources(of layer: Digest, _ holders: [PeerID]) -> [LayerHolder] {
         let known = holders.filter { $0 != dialer.selfID && dialer.isLive($0) }
-        // Nodes that are not known to hold it may do so all the same: a question costs one round trip.
+        // Other nodes may hold the layer too, and asking costs only one round trip.
         let others = dialer.livePeers.map(\.id).filter { !known.contains($0) }
         return reputation.sorted(known).map { holder(of: layer, $0, isKnown: true) }
             + reputation.sorted(others).map { holder(of: layer, $0, isKnown: false) }
@@ -185,10 +187,10 @@ package struct LayerFetcher: Sendable {
         return observer
     }
 
-    /// Pulls a blob from any peer that has it, asking `first` before the others; false when none does.
+    /// Pulls a blob from any peer that has it, trying `first` before the others; returns false if none does.
     package func fetchBlob(_ blob: Descriptor, first: PeerID? = nil) async throws -> Bool {
         if blobs.contains(blob.digest) { return true }
-        // Those that serve others first may not even have it: they are waited for when all others were asked.
+        // A busy peer may not even have the blob, so it is only waited for after all others were tried.
         let peers = dialer.livePeers.map(\.id)
         var candidates = (peers.filter { $0 == first } + peers.filter { $0 != first }).map { (peer: $0, waitsIfBusy: false) }[...]
         while let (peer, waitsIfBusy) = candidates.popFirst() {
@@ -220,7 +222,7 @@ package struct LayerFetcher: Sendable {
     }
 }
 
-/// Bytes that arrived, counted by the callbacks of a pull.
+/// The number of received bytes, counted by the callbacks of a pull.
 private final class ByteCount: Sendable {
     private let count = Mutex<Int64>(0)
 
@@ -228,16 +230,19 @@ private final class ByteCount: Sendable {
     var value: Int64 { count.withLock { $0 } }
 }
 
-/// Layers that are brought here and kept for as long as somebody builds on them.
+/// Fetching layers and pinning them while work uses them.
 extension LayerFetcher {
-    /// A layer may be collected between its arrival and the moment it is held; more often than this it is not for long.
+    /// The maximum number of fetches of one layer, which garbage collection may evict between its arrival and its
+    /// pinning.
     private static let holdAttemptsMax = 3
-    /// Share of a layer's bytes, in percent, above which all of it is pulled: the next step may read the rest, and a whole
-    /// layer serves other nodes too.
+    /// The percentage of a layer above which all of it is pulled.
+    ///
+    /// The next step may read the rest, and only a whole layer can be served to other nodes.
     private static let partPercentMax: Int64 = 75
 
-    /// Makes what is read of a tree local and holds it; returns the tree to read: the same, or one that has the selected
-    /// parts only.
+    /// Fetches and pins the selected content of a snapshot.
+    ///
+    /// Returns the chain to read: the original one, or one with only the selected parts.
     ///
     /// - Throws: `LayersUnavailable`, `SnapshotError`, `CancellationError`.
     package func hold(_ reading: SnapshotSelection, in held: LayerPins) async throws -> LayerChain {
@@ -268,7 +273,7 @@ extension LayerFetcher {
         _ = try await hold(SnapshotSelection(tree: .init(chain: chain, holders: holders), selections: nil), in: held)
     }
 
-    /// Pulls what `selections` read of a tree, layer by layer; nil when that is all of it, or cannot be told.
+    /// Pulls the content that `selections` read, layer by layer; returns nil if that cannot be determined.
     private func fetchPart(of tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> LayerChain? {
         var manifests: [LayerManifest] = []
         for layer in tree.chain.layers {
@@ -276,7 +281,7 @@ extension LayerFetcher {
                 snapshots.contains(layer.id)
                     ? try snapshots.manifest(of: layer.id) : try await manifest(of: layer, from: tree.holders))
         }
-        // A path that is not there: the operation says so in its own words.
+        // For a missing path, fetch everything and let the operation report its own error.
         guard let footprint = try? TreeFootprint(of: selections.map(ContentSelector.init), in: manifests) else {
             return nil
         }
@@ -306,7 +311,7 @@ extension LayerFetcher {
 
     // MARK: Leases
 
-    /// Runs a pull of several layers and keeps those that have not come yet from being collected where they are.
+    /// Runs a pull of several layers, and renews the leases on those that have not arrived yet.
     private func renewingLeases<T: Sendable>(
         on tree: Assignment.Input, _ body: @escaping @Sendable () async throws -> T
     ) async throws -> T {
@@ -332,7 +337,7 @@ extension LayerFetcher {
 }
 
 extension ContentSelector {
-    /// Clients allow wildcards on every copy; a plain path that does not exist is an error all the same.
+    /// Clients allow wildcards on every copy, but a missing literal path must still be an error.
     package init(_ selection: ContentSelection) {
         self.init(
             path: selection.path,
@@ -342,18 +347,18 @@ extension ContentSelector {
     }
 }
 
-/// Which nodes have sent wrong bytes: they are asked last.
+/// Tracks the nodes that have sent corrupt data, which are tried last.
 ///
-/// Until this node starts again: a disk that damages what it holds does so again.
+/// They stay distrusted until this node restarts, because a disk that has corrupted data is likely to do so again.
 package final class PeerReputation: Sendable {
     private let distrusted = Mutex<Set<PeerID>>([])
 
     func distrust(_ peer: PeerID) { distrusted.withLock { _ = $0.insert(peer) } }
 
-    /// The peers that have sent wrong bytes.
+    /// The peers that have sent corrupt data.
     var distrustedPeers: Set<PeerID> { distrusted.withLock { $0 } }
 
-    /// The peers in their order, demoted ones behind all others.
+    /// Returns the peers in their given order, with distrusted ones last.
     func sorted(_ peers: [PeerID]) -> [PeerID] {
         let distrusted = distrusted.withLock { $0 }
         return peers.filter { !distrusted.contains($0) } + peers.filter(distrusted.contains)

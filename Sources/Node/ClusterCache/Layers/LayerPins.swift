@@ -12,20 +12,20 @@ package protocol LayerStore: Sendable {
 
 extension SnapshotStore: LayerStore {}
 
-/// Layers that a piece of work builds on: not collected until it lets go of them.
+/// The layers that a piece of work uses, which are protected from garbage collection until `release`.
 package final class LayerPins: Sendable {
     private let snapshots: any LayerStore
     private let pinned = Mutex<[Digest]>([])
 
     package init(_ snapshots: any LayerStore) { self.snapshots = snapshots }
 
-    /// Whether all of them are here; then they stay.
+    /// Pins the layers; returns false if one of them is missing.
     package func hold(_ layers: [Digest]) -> Bool {
         do { try snapshots.pin(layers) } catch { return false }
         pinned.withLock { $0 += layers }
         return true
     }
 
-    /// Lets all of them be collected again.
+    /// Unpins all layers.
     package func release() { snapshots.unpin(pinned.withLock { exchange(&$0, with: []) }) }
 }

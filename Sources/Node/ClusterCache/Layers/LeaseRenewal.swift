@@ -3,13 +3,13 @@ package import ClusterModel
 package import Logging
 package import OCI
 
-/// Asks peers to keep layers that this node, or a build of it, will come for.
+/// Renews leases at peers on layers that this node or one of its builds will fetch.
 package struct LeaseRenewal: Sendable {
-    /// Well below the 30 s that a lease lasts, so that one lost question costs nothing.
+    /// Well below the 30 s of a lease, so that one lost request does no harm.
     package static let defaultInterval = Duration.seconds(8)
 
     let dialer: any PeerDialer
-    /// Between two renewals.
+    /// The time between renewals.
     package let interval: Duration
     let logger: Logger
 
@@ -19,7 +19,7 @@ package struct LeaseRenewal: Sendable {
 
     /// Renews the leases of `owner` once, and ends the earlier leases of the `released` owners.
     ///
-    /// A holder that does not answer is passed over.
+    /// A holder that does not respond is skipped.
     package func renew(
         _ layers: [Digest], at holders: [PeerID], owner: String, releasing released: [String] = []
     ) async {

@@ -7,27 +7,26 @@ internal import Snapshots
 internal import Solver
 internal import Synchronization
 
-/// Brings what later steps of a segment read while an earlier one runs: one tree at a time, behind all pulls that a step
-/// waits for.
+/// Fetches the inputs of a segment's later steps while an earlier one runs: one snapshot at a time, at low priority.
 ///
-/// A pull that a step waits for takes over: what has come stays, and it goes on from there. The rest of the tree follows
-/// once the step has what it waited for.
+/// A pull that a step is waiting for preempts the prefetch and resumes from the data received so far. The rest of the
+/// snapshot follows once the step has its inputs.
 package final class Prefetcher: Sendable {
-    /// Trees that may wait; more would be for steps that are far away.
+    /// The maximum number of queued snapshots; further ones would be for steps far in the future.
     private static let waitingMax = 64
-    /// Trees of which it is remembered what came; more are of steps that never ran here.
+    /// The maximum number of snapshots with stored statistics; older ones belong to steps that never ran here.
     private static let prefetchedMax = 256
 
     private struct State {
         var waiting: [SnapshotSelection] = []
         var isRunning = false
-        /// What is on its way, and the word to stop.
+        /// The prefetch in progress, and the signal that stops it.
         var current: (selection: SnapshotSelection, stop: AsyncStream<Void>.Continuation)?
         var preempt: [CheckedContinuation<Void, Never>] = []
-        /// What has come of trees that no step has read yet, oldest first.
+        /// The transfer statistics of snapshots that no step has read yet, oldest first.
         var prefetched: [(tree: Digest, moved: TransferredBytes)] = []
 
-        /// Takes out what has one of these layers to bring.
+        /// Removes and returns the queued snapshots that contain one of these layers.
         mutating func removeWaiting(_ layers: Set<Digest>) -> [SnapshotSelection] {
             let removed = waiting.filter { $0.hasAny(of: layers) }
             waiting.removeAll { $0.hasAny(of: layers) }
@@ -46,7 +45,7 @@ package final class Prefetcher: Sendable {
         self.jobs = jobs
     }
 
-    /// Begins with those trees of which something is missing here.
+    /// Queues those snapshots that have missing layers.
     package func add(_ selections: [SnapshotSelection]) {
         let missing = selections.filter { selection in
             selection.tree.chain.layers.contains { !fetcher.snapshots.contains($0.id) }
@@ -60,10 +59,11 @@ package final class Prefetcher: Sendable {
         if isFirst { jobs.start { await self.work() } }
     }
 
-    /// Stops bringing trees with any of these layers; returns them when their streams are closed.
+    /// Stops prefetching the snapshots that contain any of these layers, and returns them once their streams are
+    /// closed.
     ///
-    /// Whoever waits for the layers adds the trees again when they are here: a tree may share only its base with what the
-    /// step grows from.
+    /// The caller adds them again after fetching the layers, because a snapshot may share only its base with the step's
+    /// input.
     package func preempt(to layers: [Digest]) async -> [SnapshotSelection] {
         let missing = Set(layers.filter { !fetcher.snapshots.contains($0) })
         guard !missing.isEmpty else { return [] }
@@ -80,7 +80,7 @@ package final class Prefetcher: Sendable {
         return [current] + removed
     }
 
-    /// What has come of a tree, once: it counts with the step that reads the tree first.
+    /// Returns a snapshot's prefetch statistics once, so that they count toward the first step that reads it.
     package func takeStats(_ tree: LayerChain) -> TransferredBytes {
         state.withLock { state in
             let mine = state.prefetched.filter { $0.tree == tree.id }
@@ -92,7 +92,7 @@ package final class Prefetcher: Sendable {
     private func record(_ moved: TransferredBytes, of tree: LayerChain) {
         var stats = moved
         stats.prefetched = moved.pulled
-        // The step itself counts what it does without.
+        // The step counts the skipped bytes itself.
         stats.leftOut = 0
         guard stats != TransferredBytes() else { return }
         state.withLock { state in
@@ -140,7 +140,7 @@ package final class Prefetcher: Sendable {
         do {
             _ = try await TransferStats.$current.withValue(tally) { try await fetcher.hold(selection, in: held) }
         } catch {
-            // The step pulls it itself, or says why not.
+            // The step will pull it itself, and report any error.
             fetcher.logger.debug("cannot prefetch a snapshot", metadata: ["error": "\(error)"])
         }
     }

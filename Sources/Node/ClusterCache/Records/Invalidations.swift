@@ -11,15 +11,17 @@ internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 
-/// Keeps this node's `InvalidationTable` durable and equal to those of the other nodes.
+/// Persists this node's `InvalidationTable` and synchronizes it with the other nodes.
 ///
-/// New invalidations are broadcast to all live peers. A peer that missed some gets them by anti-entropy: as soon as it is
-/// reachable again, and periodically. A cluster that never invalidated a key sends nothing.
+/// New invalidations are broadcast to all live peers. A peer that missed some receives them by anti-entropy: as soon as
+/// it is reachable again, and periodically. A cluster that has never invalidated a key sends nothing.
 package actor Invalidations: InvalidationProvider {
     private static let retryDelay = Duration.seconds(1)
     /// Covers an executor that refreshed a step after its coordinator died.
     private static let antiEntropyInterval = Duration.seconds(30)
-    /// A sweep reads all records, so one follows another after this pause; lookups do not depend on sweeps.
+    /// The delay between sweeps, each of which reads all records.
+    ///
+    /// Lookups do not depend on sweeps.
     private static let sweepDelay = Duration.seconds(5)
     /// About 220 KB.
     private static let entriesPerMessage = 4_096
@@ -51,15 +53,15 @@ package actor Invalidations: InvalidationProvider {
         self.logger = logger
     }
 
-    /// The table as it is now.
+    /// The current table.
     package nonisolated var table: InvalidationTable { state.withLock { $0 } }
 
-    /// A generation above all that this node knows.
+    /// Returns a generation above all that this node knows.
     package nonisolated func nextGeneration() -> Int64 {
         table.nextGeneration(now: UnixTime.now(), jitter: .random(in: 0...(.max)))
     }
 
-    /// Starts sweeps and anti-entropy; `listener` gets all new invalidations.
+    /// Starts sweeps and anti-entropy; `listener` receives all new invalidations.
     package func start(_ listener: @escaping @Sendable ([Invalidation]) async -> Void) {
         self.listener = listener
         if !table.isEmpty { sweeps.continuation.yield() }
@@ -134,7 +136,7 @@ package actor Invalidations: InvalidationProvider {
         }
     }
 
-    /// Applies what a peer sends, and tells it which buckets of its table differ from this node's.
+    /// Applies a peer's invalidations, and responds with the buckets in which its table differs from this node's.
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Request.self)
         await apply(
@@ -155,7 +157,7 @@ package actor Invalidations: InvalidationProvider {
 
     // MARK: Anti-entropy
 
-    /// Sends a member that joins or comes back the invalidations that it lacks; it does the same for this node.
+    /// Sends a member that joins or returns the invalidations that it lacks; it does the same for this node.
     package func memberChanged(_ change: MemberChange) {
         guard [.joined, .restarted, .returned, .refuted].contains(change.kind), change.member.id != dialer.selfID
         else { return }

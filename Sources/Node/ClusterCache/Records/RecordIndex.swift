@@ -12,11 +12,11 @@ internal import Synchronization
 internal import Tasks
 package import Telemetry
 
-/// Finds the record of a cache key: in this node's store, else with a peer whose digest has the key.
+/// Looks up the record of a cache key in this node's store, or else at a peer whose digest contains the key.
 ///
-/// A hit in a peer's Bloom digest is a hint; only the peer's own answer counts (DESIGN promise P6).
+/// A hit in a peer's digest is only a hint, and must be confirmed by the peer.
 package final class RecordIndex: RecordProvider {
-    /// What a peer is told of stays so long: time to decide, to open a stream, and for the first request.
+    /// The duration of a peer's lease: enough to decide, open a stream and send the first request.
     package static let leaseTTL = Duration.seconds(30)
 
     private let store: RecordStore
@@ -24,14 +24,18 @@ package final class RecordIndex: RecordProvider {
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
     private let counters: RuntimeCounters
-    /// The node's.
+    /// The node's metrics.
     package var meters: MetricCounters { counters.meters }
     private let logger: Logger
     private let leases = Mutex(LeaseTable())
     private let uses = Mutex(UseThrottle())
-    /// Says which records are obsolete; those are neither found nor stored.
+    /// The invalidations.
+    ///
+    /// Records that they make obsolete are neither found nor stored.
     package let invalidations: Invalidations
-    /// One datagram each, for every step of a build that has moved or that comes before the digests.
+    /// The maximum number of peers queried without a digest hit.
+    ///
+    /// Each costs one datagram for every step of a build that has failed over or that starts before the digests arrive.
     private static let queriedWithoutHintMax = 32
 
     package init(
@@ -47,12 +51,12 @@ package final class RecordIndex: RecordProvider {
         self.logger = logger
     }
 
-    /// This node's own record, if it is valid and all layers of its outputs are here.
+    /// Returns this node's own record, if it is valid and all its layers are stored here.
     package func local(_ key: CacheKey) -> FoundRecord? {
         localOrKeyOnly(key).flatMap { $0.isKeyOnly ? nil : $0 }
     }
 
-    /// The same, or a record that has only the key.
+    /// Like `local`, but also returns a key-only record.
     package func localOrKeyOnly(_ key: CacheKey) -> FoundRecord? {
         let record: CacheRecord?
         do {
@@ -79,7 +83,7 @@ package final class RecordIndex: RecordProvider {
 
     /// Invalidates, on all nodes, the results of these keys and everything derived from them.
     ///
-    /// Running builds make the results again. Returns when all live nodes know, after 10 s at most.
+    /// Running builds produce the results again. Returns when all live nodes have acknowledged, after at most 10 s.
     package func revoke(_ keys: [CacheKey]) async {
         guard !keys.isEmpty else { return }
         let generation = invalidations.nextGeneration()
@@ -87,14 +91,14 @@ package final class RecordIndex: RecordProvider {
         await invalidations.flush()
     }
 
-    /// The bytes of the layers of this node's own record, for a peer that may come for it.
+    /// Returns the size of the layers of this node's own record, for a peer that may fetch them.
     package func bytes(of key: CacheKey) -> UInt64? {
         guard let record = localOrKeyOnly(key) else { return nil }
         recordUse(of: key)
         return UInt64(clamping: record.result.outputs.layers.totalBytes)
     }
 
-    /// This node's own record for a peer; its layers stay here until the lease expires or `owner` releases it.
+    /// Returns this node's own record for a peer, and leases its layers until expiry or until `owner` releases them.
     package func lease(_ key: CacheKey, to owner: String) -> FoundRecord? {
         guard let record = localOrKeyOnly(key) else { return nil }
         let layers = record.result.outputs.layers.map(\.id)
@@ -103,8 +107,9 @@ package final class RecordIndex: RecordProvider {
         return record
     }
 
-    /// Notes that a record of this node was used, under all its keys: what was used lately is collected last, and
-    /// published first.
+    /// Records a use of a local record under all its keys.
+    ///
+    /// Recently used records are evicted last and published first.
     private func recordUse(of key: CacheKey) {
         let now = UnixTime.seconds
         guard uses.withLock({ $0.isDue(key, at: now) }) else { return }
@@ -118,7 +123,7 @@ package final class RecordIndex: RecordProvider {
         }
     }
 
-    /// Notes the use of trees that no record names, such as clients' directories.
+    /// Records a use of layers that belong to no record, such as build contexts.
     package func recordUse(of chain: LayerChain, _ kind: LayerMetadata.Kind, _ text: String) {
         let now = UnixTime.seconds
         for layer in chain.layers {
@@ -126,15 +131,15 @@ package final class RecordIndex: RecordProvider {
         }
     }
 
-    /// Whether a peer was told that the layer is here, or it is being collected.
+    /// Whether the layer is leased or is being evicted.
     package func isLeasedOrEvicting(_ layer: Digest) -> Bool {
         leases.withLock { $0.isPinned(layer, at: Self.now) || $0.isEvicting(layer) }
     }
 
-    /// Whether the layer is under a lease.
+    /// Whether the layer is leased.
     package func isLeased(_ layer: Digest) -> Bool { leases.withLock { $0.isPinned(layer, at: Self.now) } }
 
-    /// Ends the leases of the `released` owners and leases layers to `owner`; returns those that are here and stay.
+    /// Ends the leases of the `released` owners and leases layers to `owner`; returns those that were leased.
     package func lease(layers: [Digest], to owner: String = "", releasing released: [String] = []) -> [Digest] {
         let present = layers.filter(snapshots.contains)
         return leases.withLock { leases in
@@ -148,10 +153,12 @@ package final class RecordIndex: RecordProvider {
         _ = leases.withLock { $0.retain(layers, for: owner, at: Self.now) }
     }
 
-    /// Begins the collection of those layers on which no peer has a lease: their records are not found any more.
+    /// Starts evicting those layers that have no lease, and returns them.
+    ///
+    /// Lookups no longer find their records.
     package func beginEviction(_ layers: [Digest]) -> [Digest] { leases.withLock { $0.beginEviction(layers, at: Self.now) } }
 
-    /// Ends the collection, whatever came of it.
+    /// Ends an eviction, whether or not it succeeded.
     package func finishEviction(of layers: [Digest]) { leases.withLock { $0.finish(layers) } }
 
     private static let origin = ContinuousClock.now
@@ -159,21 +166,24 @@ package final class RecordIndex: RecordProvider {
         MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds)
     }
 
-    /// The record here or at a peer, also one that is newer than the peer's digest here if it `asksAll`.
+    /// Looks up a record here or at a peer.
     ///
-    /// The arbiter of a key covers that moment as a rule; but it may have died with the home of a build. Peers whose digest
-    /// has not come yet are always asked. Records that fail `accepts` are passed over; by default, invalid and key-only ones.
+    /// With `queriesAll`, it also finds records that are newer than the peer's digest.
+    ///
+    /// The key's arbiter usually covers that window, but it may have died with the build's coordinator. Peers whose
+    /// digest has not arrived yet are always queried. Records that fail `accepts` are skipped; by default, invalid and
+    /// key-only ones.
     package func find(_ key: CacheKey, queriesAll: Bool = false, accepts: Filter? = nil) async -> FoundRecord? {
         let accepts = accepts ?? { self.isValid($0) && !$0.isKeyOnly }
-        // First, so that a digest which comes meanwhile counts in one of the two ways.
+        // Do this first, so that a digest which arrives meanwhile is covered by one of the two lookups.
         let live = dialer.livePeers.map(\.id)
         let peers = queriesAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
         if let record = await findByDigests(key, accepts) { return record }
-        // A refreshed result is made without a claim, so no arbiter knows it while the digest of its holder spreads.
+        // A refreshed result is produced without a claim, so no arbiter knows it while its holder's digest propagates.
         let refresher = [invalidations.table[key]?.holder].compactMap(\.self).filter(live.contains)
         for (peer, answer) in await query(refresher + peers.prefix(Self.queriedWithoutHintMax), for: key, areHinted: false)
         {
-            // The question is a datagram, which may be lost.
+            // The query is a datagram, which may be lost.
             guard answer != .denied, answer != .timedOut || refresher.contains(peer),
                 let record = await confirm(key, at: peer), await accepts(record)
             else { continue }
@@ -184,7 +194,7 @@ package final class RecordIndex: RecordProvider {
         return nil
     }
 
-    /// Says whether the caller can use a record.
+    /// Decides whether the caller can use a record.
     package typealias Filter = @Sendable (FoundRecord) async -> Bool
 
     private func findByDigests(_ key: CacheKey, _ accepts: Filter) async -> FoundRecord? {
@@ -210,7 +220,7 @@ package final class RecordIndex: RecordProvider {
         }
     }
 
-    /// Asks all peers at once whether they hold the key.
+    /// Queries all peers concurrently whether they hold the key.
     private func query(
         _ peers: [PeerID], for key: CacheKey, areHinted: Bool = true
     ) async -> [PeerID: RecordSearch.Answer] {
@@ -231,7 +241,7 @@ package final class RecordIndex: RecordProvider {
         return answer.bytes == nil ? .denied : .held(load: answer.load)
     }
 
-    /// The peer's own word on a key; nil also when it does not answer.
+    /// Fetches a peer's record of a key; returns nil if it has none or does not respond.
     package func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord? {
         counters.add(\.bloomHits, 1)
         do {
@@ -247,9 +257,9 @@ package final class RecordIndex: RecordProvider {
         return nil
     }
 
-    /// Stores a record durably, then announces its keys; the record's `reads` are those of the aliases.
+    /// Stores a record durably, then announces its keys; the record's `reads` apply to the aliases.
     ///
-    /// A result that was invalidated while it was being made is not stored: it must not replace a newer one.
+    /// A result that was invalidated while its step ran is not stored, because it must not replace a newer one.
     package func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws
     {
         let now = UnixTime.seconds
@@ -258,12 +268,12 @@ package final class RecordIndex: RecordProvider {
             key: key, canonicalKey: record.canonicalKey, outputs: record.result.outputs, created: now, lastUsed: now,
             cost: cost, description: name)
         (stored.lineage, stored.reads) = (record.result.lineage, record.reads)
-        // It waits for the disk, and tasks have only a thread for each processor.
+        // The write blocks on the disk, and Swift's cooperative pool has only one thread per CPU.
         try await BlockingThread.runPooled { [store, stored] in try store.store(stored, aliases: aliases) }
         await digests.add(([key] + aliases).map { MapEntry(key: $0, cost: cost, lastUsed: now) })
     }
 
-    /// Stores and announces those key-only records whose keys have no record here, with one write to the disk.
+    /// Stores and announces those key-only records whose keys have no record here, in one transaction.
     package func add(keyOnly records: [(record: FoundRecord, name: String)]) async throws {
         let now = UnixTime.seconds
         let new = records.filter { isValid($0.record) && localOrKeyOnly($0.record.canonicalKey) == nil }.map {
@@ -278,7 +288,7 @@ package final class RecordIndex: RecordProvider {
         await digests.add(new.map { MapEntry(key: $0.key, cost: 0, lastUsed: now) })
     }
 
-    /// Lets a record that is here be found under one more key, as long as the runs in `reads` are valid.
+    /// Adds an alias for a local record, which is valid as long as the runs in `reads` are.
     package func add(alias: CacheKey, reads: Lineage, to key: CacheKey) async throws {
         guard invalidations.table.isValid(reads), try store.addAlias(alias, reads: reads, to: key),
             let record = try store.record(for: key)
@@ -296,18 +306,18 @@ extension FoundRecord {
     }
 }
 
-/// Lets the use of a cache key be noted once a minute, however often it is used: a note costs look-ups and a write.
+/// Limits the recording of uses to once per minute and key, because each one costs lookups and a write.
 struct UseThrottle: Sendable {
-    /// Seconds between two notes of one key.
+    /// The minimum number of seconds between recorded uses of one key.
     static let interval: Int64 = 60
-    /// Keys that are told apart; with more, all are forgotten and noted anew.
+    /// The maximum number of tracked keys; beyond it, the table is cleared.
     static let keysMax = 65_536
 
     private var recordedAt: [CacheKey: Int64] = [:]
 
-    /// Whether a use of `key` at `now`, in Unix seconds, is to be noted; it counts as noted then.
+    /// Returns whether a use of `key` at `now`, in Unix seconds, should be recorded, and if so starts a new interval.
     mutating func isDue(_ key: CacheKey, at now: Int64) -> Bool {
-        // A clock that was set back silences no key.
+        // A clock that was set back must not suppress a key.
         if let last = recordedAt[key], (0..<Self.interval).contains(now - last) { return false }
         if recordedAt.count >= Self.keysMax, recordedAt[key] == nil { recordedAt = [:] }
         recordedAt[key] = now

@@ -9,14 +9,13 @@ internal import OCI
 internal import Solver
 internal import SwiftProtobuf
 
-/// Makes one result of two that nodes made of a key while they could not talk to each other.
+/// Converges on one result when nodes have produced different results for a key during a network partition.
 ///
-/// What is in use stays: a record that gives way leaves its layers, which builds and other records may stand on, to the
-/// collection.
+/// The layers of a replaced record are left to garbage collection, because builds and other records may still use them.
 package actor RecordReconciliation {
-    /// Keys in one question: their records come back whole.
+    /// The maximum number of keys per request; the response contains their complete records.
     private static let keysPerRequestMax = 64
-    /// Records that are compared with one peer, the latest ones.
+    /// The maximum number of records compared with one peer, newest first.
     private static let keysMax = 65_536
     private static let retryDelay = Duration.seconds(5)
 
@@ -43,7 +42,7 @@ package actor RecordReconciliation {
         self.logger = logger
     }
 
-    /// Compares results with a member that comes back after it was out of reach.
+    /// Compares results with a member that returns after being unreachable.
     package func memberChanged(_ change: MemberChange) {
         let peer = change.member.id
         guard peer != dialer.selfID else { return }
@@ -52,7 +51,7 @@ package actor RecordReconciliation {
         case .refuted: handle(.refuted(peer))
         case .died: handle(.died(peer, at: UnixTime.seconds))
         case .joined, .restarted, .returned:
-            // A boot id has the Unix seconds of the start in its upper half.
+            // The upper half of a boot id is the start time in Unix seconds.
             guard change.member.isUp else { return }
             handle(.up(peer, started: Int64(change.member.bootID >> 32), at: UnixTime.seconds))
         case .updated, .left, .load, .cacheSummary, .condition: break
@@ -73,7 +72,8 @@ package actor RecordReconciliation {
         }
     }
 
-    /// A peer has results that rank before this node's: it says how many seconds back.
+    /// Handles a request to compare the last given number of seconds, from a peer whose results rank before this
+    /// node's.
     package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
         let seconds = try await stream.receive(Peerbuild_Peer_V1_ReconcileRequest.self).ageSeconds
         try await stream.send(Google_Protobuf_Empty())
@@ -108,9 +108,9 @@ package actor RecordReconciliation {
         }
     }
 
-    /// Takes a peer's result in place of this node's own if it ranks before it; the layers come first.
+    /// Replaces this node's result with the peer's if that ranks first, after fetching its layers.
     ///
-    /// - Returns: whether the own one ranks before the peer's.
+    /// - Returns: whether this node's result ranks before the peer's.
     private func reconcile(_ key: CacheKey, _ theirs: FoundRecord, of peer: PeerID) async throws -> Bool {
         guard !theirs.isKeyOnly, let own = try store.record(for: key), !FoundRecord(own, holders: []).isKeyOnly,
             records.isValid(FoundRecord(own, holders: [])),

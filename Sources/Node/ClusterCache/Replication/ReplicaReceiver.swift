@@ -11,11 +11,11 @@ internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
 
-/// Keeps copies of other nodes' results: the serving side of "copies".
+/// Stores replicas of other nodes' results: the server of the `copies` service.
 package struct ReplicaReceiver: Sendable {
-    /// Other keys of one result that travel with it.
+    /// The maximum number of aliases in one offer.
     static let aliasesMax = 1_024
-    /// A giver sends its next result at once.
+    /// The timeout for the next offer, which the source sends at once.
     private static let offerTimeout = Duration.seconds(30)
 
     private let stores: NodeStores
@@ -25,7 +25,6 @@ package struct ReplicaReceiver: Sendable {
     private let cluster: ClusterShell
     private let digests: CacheMapShell
 
-    /// Takes the parts of the node that keeps the copies.
     package init(
         stores: NodeStores, records: RecordIndex, fetcher: LayerFetcher, cluster: ClusterShell, digests: CacheMapShell
     ) {
@@ -35,11 +34,11 @@ package struct ReplicaReceiver: Sendable {
         self.digests = digests
     }
 
-    /// Answers each result that the peer offers, once it is durable here or refused, until the peer ends the stream.
+    /// Responds to each offer once the result is durable here or refused, until the peer ends the stream.
     package func serve(_ stream: any PeerStream, from source: PeerID) async throws {
         var response = Peerbuild_Peer_V1_ReplicaResponse()
         while true {
-            // After the record is stored: a drain that begins later finds it, and gives it on.
+            // Checked after the record is stored, so that a drain which starts later finds it and replicates it.
             response.draining = cluster.isDraining
             try await stream.send(response)
             let late = PeerCallError.malformed("no result within \(Self.offerTimeout)")
@@ -56,7 +55,7 @@ package struct ReplicaReceiver: Sendable {
             throw PeerCallError.malformed("\(offer.aliases.count) aliases")
         }
         let found = try PeerMessage.record(offer.record)
-        // With the giver's times: a copy of something old must not outlast what this node uses.
+        // Keep the source's times, so that a replica of an old result does not outlive what this node uses.
         let now = UnixTime.seconds
         var record = CacheRecord(
             key: CacheKey(try PeerMessage.digest(offer.key)), canonicalKey: found.canonicalKey,
@@ -64,7 +63,7 @@ package struct ReplicaReceiver: Sendable {
             lastUsed: min(max(0, offer.lastUsed), now), cost: offer.cost.isFinite ? max(0, offer.cost) : 0,
             description: offer.name)
         record.lineage = found.result.lineage
-        // The giver has not heard of the invalidation yet; there is nothing to keep.
+        // The source has not received the invalidation yet, and there is nothing to store.
         guard record.key != record.canonicalKey || records.isValid(found) else { return .init() }
         let aliases = try zip(offer.aliases, offer.aliasReads).map {
             (CacheKey(try PeerMessage.digest($0)), try PeerMessage.lineage($1))
@@ -85,7 +84,7 @@ package struct ReplicaReceiver: Sendable {
         return response
     }
 
-    /// Brings the layers here, and the blobs that images know them by; returns the bytes of the layers that were missing.
+    /// Fetches the missing layers and their image blobs; returns the size of those layers.
     private func pull(
         _ record: CacheRecord, from source: PeerID, bytesMax: Int64, into held: LayerPins
     ) async throws -> Int64 {
@@ -100,14 +99,16 @@ package struct ReplicaReceiver: Sendable {
         for chain in chains {
             try await fetcher.hold(chain, from: [source], in: held)
         }
-        // The result is whole without them: an export gets a missing blob elsewhere.
+        // The blobs are optional, because an export can fetch a missing one elsewhere.
         for blob in missing.compactMap(\.blob) where await disk.reclaimSpace(forReplicaOf: blob.size) {
             _ = try await fetcher.fetchBlob(blob, first: source)
         }
         return missing.totalBytes
     }
 
-    /// Stores and announces what this node lacks of a record; a result that it has under one of the keys stays.
+    /// Stores and announces the missing keys of a record.
+    ///
+    /// An existing result under one of the keys is kept.
     private func store(_ record: CacheRecord, _ aliases: [(CacheKey, Lineage)]) async throws {
         var key = record.key
         if records.local(key) != nil, let own = try stores.records.record(for: key) {

@@ -9,19 +9,22 @@ internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// Offers results to one node, one after the other: the asking side of "copies".
+/// Offers results to one node in sequence: the client of the `copies` service.
 package struct ReplicationClient: Sendable {
-    /// A node that takes copies says so at once.
+    /// The timeout for the initial response, which a node that accepts replicas sends at once.
     static let firstResponseTimeout = Duration.seconds(5)
-    /// For the layers of one result; a transfer that stalls ends sooner by its own limits.
+    /// The timeout for the layers of one result.
+    ///
+    /// A stalled transfer fails sooner by its own timeouts.
     static let resultTimeout = Duration.seconds(600)
-    /// Refusals in a row after which a node is taken to be full.
+    /// The number of consecutive refusals after which a node is considered full.
     private static let refusalsMax = 8
-    /// Nodes that are offered one checkpoint: a later one may have the base image that the first one lacks.
+    /// The number of nodes that are offered one checkpoint; a later one may have the base image that the first one
+    /// lacks.
     private static let checkpointTargetsMax = 3
-    /// A step's description may be a whole script.
+    /// Descriptions are truncated, because a step's description may be a whole script.
     private static let nameCharactersMax = 4_096
-    /// Runs that all aliases of one offer may name, about 200 KB.
+    /// The maximum number of runs in all aliases of one offer, about 200 KB.
     private static let aliasRunsMax = 4_096
 
     let dialer: any PeerDialer
@@ -39,7 +42,7 @@ package struct ReplicationClient: Sendable {
             offer.bytesMax = bytesMax
             return offer
         }
-        // One order for the build, so that each batch stands on the layers of the one before.
+        // The order is fixed per build, so that each batch can build on the layers of the previous one.
         let targets = dialer.peersInService.sorted {
             RendezvousHash.weight(of: $0, for: build) > RendezvousHash.weight(of: $1, for: build)
         }
@@ -53,11 +56,11 @@ package struct ReplicationClient: Sendable {
         return false
     }
 
-    /// A record as it is offered.
+    /// Encodes a record as an offer.
     static func offer(
         _ record: CacheRecord, aliases: [(alias: CacheKey, reads: Lineage)]
     ) -> Peerbuild_Peer_V1_ReplicaOffer {
-        // The offer has to fit into one message. An alias that is left out costs the taker's builds a content digest.
+        // The offer must fit into one message. An omitted alias only costs the target's builds a content digest.
         var runs = 0
         let aliases = aliases.prefix(ReplicaReceiver.aliasesMax).prefix {
             runs += $0.reads.runs.count
@@ -75,9 +78,9 @@ package struct ReplicationClient: Sendable {
         }
     }
 
-    /// Tells the node's answer to each offer, by the offer's position.
+    /// Sends the offers, and passes each response to `onResponse` with the offer's index.
     ///
-    /// - Throws: when the node takes nothing more: it drains, is full or does not answer.
+    /// - Throws: if the node accepts no more replicas because it is draining, is full or does not respond.
     func replicate(
         _ offers: [Peerbuild_Peer_V1_ReplicaOffer], onResponse: @Sendable (Int, Peerbuild_Peer_V1_ReplicaResponse) async -> Void
     ) async throws {

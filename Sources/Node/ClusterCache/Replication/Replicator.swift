@@ -11,26 +11,26 @@ internal import Snapshots
 internal import SwiftProtobuf
 internal import Tasks
 
-/// Sees to it that other nodes keep this node's results, those that were used last first.
+/// Replicates this node's results to other nodes, most recently used first.
 ///
-/// It remembers the answers, and offers a result again only when a keeper has gone or the result was used again. So nodes
-/// with full disks do not send each other for ever what they have just collected.
+/// It remembers confirmations, and offers a result again only if a holder has left or the result was used again. So
+/// nodes with full disks do not keep sending each other what they have just evicted.
 package actor Replicator {
     /// The state of the last pass.
     package struct Status: Sendable {
-        /// Results that have too few copies.
+        /// The number of results with too few replicas.
         package var remaining = 0
-        /// Results that have enough of them.
+        /// The number of results with enough replicas.
         package var complete = 0
-        /// Bytes of layers that have moved, in all passes.
+        /// The size of the layers transferred in all passes.
         package var bytes: Int64 = 0
-        /// Why a result was not taken, the last time that happened.
+        /// The reason for the most recent refusal or failure.
         package var lastError: String?
     }
 
-    /// Results whose records are read, and whose layers are held, at a time.
+    /// The number of results whose records are read and whose layers are pinned at a time.
     private static let batchSize = 256
-    /// Streams to one node: a small result waits for round trips and disks most of its time.
+    /// The number of streams per target; small results spend most of their time on round trips and disk syncs.
     private static let streamsPerTarget = 4
     /// Time between checks for results that lack replicas, and so the time for which a new result has none.
     private static let checkInterval = Duration.seconds(5)
@@ -44,12 +44,13 @@ package actor Replicator {
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
     private var replicated: [CacheKey: (keepers: [PeerID], lastUsed: Int64)] = [:]
-    /// Of the page that is being given.
+    /// The plan for the current batch.
     private var plan = ReplicationPlan([], copies: 0, among: [])
-    /// Changes while a pass goes on.
+    /// Updated during a pass.
     package private(set) var status = Status()
 
-    /// Wants `copies` other nodes to keep each result whose step took `costMin` seconds, and those that it stands on.
+    /// Creates a replicator for `copies` replicas of each result whose step took `costMin` seconds, and of its base
+    /// results.
     package init(
         copies: Int, costMin: Double, stores: NodeStores, records: RecordIndex, digests: CacheMapShell,
         dialer: any PeerDialer
@@ -80,9 +81,9 @@ package actor Replicator {
         }
     }
 
-    /// Offers each result that lacks copies; ends early when the task is cancelled.
+    /// Offers each result that lacks replicas; ends early if the task is cancelled.
     ///
-    /// The caller runs one pass at a time.
+    /// The caller must run only one pass at a time.
     package func runPass() async {
         do { try await replicateAll() } catch {
             guard !(error is CancellationError) else { return }
@@ -128,7 +129,7 @@ package actor Replicator {
             {
                 page.append(record)
             } else if (replicated[entry.key]?.keepers.count ?? 0) < copies {
-                // Its layers have gone: nothing is there to lose.
+                // Its layers were evicted, so there is nothing left to lose.
                 status.remaining -= 1
             }
         }
@@ -151,7 +152,9 @@ package actor Replicator {
         }
     }
 
-    /// The lowest layer that a step has made; all that stands on it goes the same way.
+    /// Returns the lowest layer that a step produced.
+    ///
+    /// All results built on it go to the same nodes.
     private static func anchor(of record: CacheRecord) -> Digest {
         let layers = record.outputs.layers
         return (layers.first { $0.blob == nil } ?? layers.last)?.id ?? record.key.digest

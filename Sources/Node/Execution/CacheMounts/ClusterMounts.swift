@@ -18,16 +18,16 @@ package import Worker
 /// Steps use plain directories. After a step its directory is saved as a snapshot; before a step, the snapshots of all
 /// other replicas with writes that the directory lacks are merged into it.
 package final class ClusterMounts: CacheMountSynchronizer {
-    /// After a directory has turned out to be too large for a snapshot, so much time passes before it is read again.
+    /// The delay before a directory that was too large for a snapshot is scanned again.
     static let retryDelay = Duration.seconds(300)
-    /// Files whose digests stay in memory, of all mounts together; beyond it the other mounts are read anew.
+    /// The maximum number of cached file digests of all mounts; beyond it, the other mounts are hashed again.
     static let digestsMax = 2 * MountSnapshotter.entriesMax
-    /// Generations that are remembered; beyond it those of mounts without a directory here are dropped.
+    /// The maximum number of stored generations; beyond it, those of mounts without a local directory are dropped.
     static let generationsMax = 4_096
 
     private struct Table {
         var mounts: [CacheMountDirectory: TrackedMount] = [:]
-        /// By key, for mounts that were reset.
+        /// The generations of mounts that were reset, by key.
         var generations: [String: MountGeneration] = [:]
     }
 
@@ -67,14 +67,16 @@ package final class ClusterMounts: CacheMountSynchronizer {
         table = Mutex(found)
     }
 
-    /// The layer of each directory's snapshot, by the directory's name: it counts and goes with the directory.
+    /// The layer of each directory's snapshot, by directory name.
+    ///
+    /// It is accounted and evicted with the directory.
     package var snapshotLayers: [String: Digest] {
         all.reduce(into: [:]) { $0[$1.directory.name] = $1.state.snapshot?.layer.id }
     }
 
     var all: [TrackedMount] { table.withLock { Array($0.mounts.values) } }
 
-    /// The replica of a directory that the caller has leased.
+    /// Returns the replica of a directory that the caller has leased.
     func mount(of directory: CacheMountDirectory, id: String) -> TrackedMount {
         let mount = table.withLock { table in
             let generation = table.generations[directory.key] ?? MountGeneration()
@@ -86,14 +88,15 @@ package final class ClusterMounts: CacheMountSynchronizer {
         return mount
     }
 
-    /// Whether the mount is exchanged with other nodes now.
+    /// Whether the mount is currently synchronized with other nodes.
     func isExchanged(_ id: String) -> Bool { settings.isShared(id) && !dialer.livePeers.isEmpty }
 
     // MARK: Generations and status
 
-    /// Takes the generation of a mount if it is later than this node's, and returns the later one.
+    /// Adopts a mount's generation if it is later than this node's, and returns the later one.
     ///
-    /// `build` resets the mount, unless it has done so before. A mount of `--local-cache-mount` ignores other nodes.
+    /// `build` resets the mount, unless it has done so before. A mount listed in `--local-cache-mount` ignores other
+    /// nodes.
     @discardableResult
     func adopt(_ other: MountGeneration, of key: String, resetBy build: String? = nil) -> MountGeneration {
         table.withLock { table in
@@ -115,13 +118,13 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     func generation(of key: String) -> MountGeneration { table.withLock { $0.generations[key] ?? MountGeneration() } }
 
-    /// The name of the reset that has to precede a lease, if this node has directories of an earlier generation.
+    /// Returns the id of the reset that must precede a lease, if this node has directories of an earlier generation.
     func pendingReset(of key: String) -> String? {
         let id = generation(of: key).id
         return all.contains { $0.directory.key == key && $0.state.generation.id != id } ? "\(id)" : nil
     }
 
-    /// The replicas of the mount's current generation that this node gives to others.
+    /// Returns the replicas of the mount's current generation that this node shares with others.
     func replicas(of key: String) -> [TrackedMount] {
         let id = generation(of: key).id
         return all.filter { $0.directory.key == key && $0.state.generation.id == id && settings.isShared($0.state.id) }
@@ -136,7 +139,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
             failure: state.filter(\.hasUnsavedWrites).compactMap(\.failure?.cause).first)
     }
 
-    /// The newest snapshot of this node with writes that `vector` lacks.
+    /// Returns this node's newest snapshot with writes that `vector` lacks.
     func snapshot(
         of key: String, generation: UInt64, beyond vector: VersionVector, pinnedIn held: LayerPins
     ) -> TrackedMount.Snapshot? {
@@ -146,7 +149,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     // MARK: Steps
 
-    /// Waits for the mount's arbiter.
+    /// Acquires the mount's cluster-wide lock, and returns a function that releases it.
     package func lock(_ use: CacheMountUse) async throws -> @Sendable () -> Void {
         guard isExchanged(use.id) else { return {} }
         let lock = MountLock(claims: claims, key: CacheKey(Self.name(of: use.key)))
@@ -159,7 +162,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
     /// The digest by which nodes are ranked for a mount, and under which its lock is claimed.
     static func name(of key: String) -> Digest { Digest.of(Array("cache mount \(key)".utf8)) }
 
-    /// Asks all members what they have of the mount, and settles its generation.
+    /// Queries all members for their status of the mount, and determines its generation.
     package func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan {
         let members = isExchanged(use.id) ? dialer.livePeers.map(\.id) : []
         let notice = "waiting for other nodes to save the cache mount \(use.id)"
@@ -167,7 +170,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
             let statuses = await peers.find(use.key, generation(of: use.key), at: members)
             let known = statuses.reduce(generation(of: use.key)) { $0.latest($1.1?.generation ?? $0) }
             let settled = adopt(known, of: use.key, resetBy: use.resetBy)
-            // All nodes learn of a reset at once, so that it does not depend on this one's survival.
+            // Announce a reset to all nodes at once, so that it survives the loss of this node.
             if settled != known { _ = await peers.find(use.key, settled, at: members) }
             return statuses
         }
@@ -178,7 +181,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
         }
     }
 
-    /// Counts the step's writes as finished; the snapshot is made beside the rest of the build.
+    /// Marks the step's writes as finished.
+    ///
+    /// The snapshot is taken concurrently with the rest of the build.
     package func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse) {
         guard let mount = table.withLock({ $0.mounts[directory] }) else { return }
         mount.change {
@@ -194,14 +199,14 @@ package final class ClusterMounts: CacheMountSynchronizer {
         }
     }
 
-    /// Lets go of the directory's snapshot, and of one that is being made.
+    /// Releases the directory's snapshot, including one that is being taken.
     package func forget(_ directory: CacheMountDirectory) {
         guard let mount = table.withLock({ $0.mounts.removeValue(forKey: directory) }) else { return }
         mount.change { $0.isRemoved = true }
         jobs.start { await self.cleanUpInBackground() }
     }
 
-    /// Removes layers that were snapshots.
+    /// Removes the layers of former snapshots.
     package func removeOrphanedSnapshots() { layers.removeUnused() }
 
     func cleanUpInBackground() async {
@@ -210,7 +215,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     // MARK: Snapshots
 
-    /// Saves the writes of the steps that have left a directory so far; a failure is noted in its facts.
+    /// Saves the writes of the steps that have finished with a directory.
+    ///
+    /// A failure is recorded in the mount's state.
     func save(_ mount: TrackedMount) async {
         let ended = mount.state.ended
         guard mount.state.saved < ended else { return }
@@ -218,7 +225,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
         await cleanUpInBackground()
     }
 
-    /// As `MountCopies.save`, with the handling of failures.
+    /// Calls `MountSnapshotter.save` and handles its failures.
+    ///
+    /// The caller must have exclusive access to the mount.
     @discardableResult
     func saveLocked(_ mount: TrackedMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
         if let failure = mount.state.failure, failure.retry > .now { throw VertexFailure(failure.cause.reason) }
@@ -250,7 +259,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
         }
     }
 
-    /// Reads a snapshot again, and drops it if it is damaged; the caller has the mount's turn.
+    /// Verifies a snapshot, and drops it if it is corrupt.
+    ///
+    /// The caller must have exclusive access to the mount.
     func verifySnapshot(of mount: TrackedMount) async {
         guard let layer = mount.state.snapshot?.layer.id, await snapshotter.isDamaged(layer) else { return }
         logger.warning(
@@ -261,7 +272,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     // MARK: Peer requests
 
-    /// Serves one stream of the service `mounts`; `isDraining` tells whether this node may leave.
+    /// Serves one stream of the `mounts` service; `isDraining` returns whether this node is draining.
     package func serve(_ stream: any PeerStream, from peer: PeerID, isDraining: () -> Bool) async throws {
         let request = try await withTimeout(MountClient.idleTimeout) { try await MountClient.receive(on: stream) }
         guard let bytes = request ?? nil else { throw PeerCallError.ended }
@@ -305,7 +316,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
                     refusal = "\(error)"
                 }
             }
-            // After the writes are here: a drain that begins later finds them, and passes them on.
+            // Checked after the writes are stored, so that a drain which starts later finds them and replicates them.
             if isDraining() { refusal = "it is draining" }
         case .status, .snapshot, .done, .working: throw PeerCallError.malformed("a response instead of a request")
         }
@@ -313,7 +324,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
         await stream.finish()
     }
 
-    /// Runs `work` as a job, which outlives the request, and tells the requester meanwhile that this node is alive.
+    /// Runs `work` as a job that outlives the request, and sends keepalives to the requester meanwhile.
     private func runWithKeepalive(
         on stream: any PeerStream, about key: String, _ work: @escaping @Sendable () async throws -> Void
     ) async throws {

@@ -8,20 +8,22 @@ internal import SwiftProtobuf
 internal import Tasks
 internal import Transfer
 
-/// The calls of the peer service `mounts`.
+/// The client of the `mounts` peer service.
 struct MountClient: Sendable {
-    /// How long a member may send nothing; one that membership declares dead is given up at once.
+    /// The idle timeout of a call.
+    ///
+    /// A call to a member that is declared dead fails at once.
     static let idleTimeout = Duration.seconds(30)
-    /// How long a node may work on an answer: a snapshot or a merge of the largest mount on a slow disk.
+    /// The timeout for a response: enough for a snapshot or merge of the largest mount on a slow disk.
     static let workTimeout = Duration.seconds(1_800)
-    /// Tries of a call whose link breaks, or of a merge whose transfer fails.
+    /// The maximum number of attempts of a call whose link breaks, or of a merge whose transfer fails.
     static let attemptsMax = 3
-    /// How often waits look at their condition; also the pause before a retry.
+    /// The interval at which waits check their condition; also the delay before a retry.
     static let pollInterval = Duration.milliseconds(200)
 
     let dialer: any PeerDialer
 
-    /// The status of a mount at each of `peers`; nil for those that did not answer.
+    /// Returns the status of a mount at each of `peers`; nil for those that did not respond.
     func find(_ key: String, _ generation: MountGeneration, at peers: [PeerID]) async -> [(PeerID, MountStatus?)] {
         await withTaskGroup(of: (PeerID, MountStatus?).self) { group in
             for peer in peers {
@@ -37,9 +39,9 @@ struct MountClient: Sendable {
         }
     }
 
-    /// Sends a request that `done` answers.
+    /// Sends a request whose response is `done`.
     ///
-    /// - Throws: the peer's refusal, or the failure of the call.
+    /// - Throws: the peer's refusal, or the error of the call.
     func request(_ message: MountMessage, about key: String, at peer: PeerID) async throws {
         guard case .done(let refusal) = try await call(message, about: key, at: peer, then: { $0 }) else {
             throw PeerCallError.malformed("a response to another request")
@@ -47,7 +49,7 @@ struct MountClient: Sendable {
         guard refusal.isEmpty else { throw VertexFailure(refusal) }
     }
 
-    /// Sends a request and runs `body` with the answer while the stream stays open.
+    /// Sends a request, and runs `body` with the response while the stream stays open.
     func call<Value>(
         _ message: MountMessage, about key: String, at peer: PeerID, then body: (MountMessage) async throws -> Value
     ) async throws -> Value {
@@ -104,7 +106,7 @@ struct MountClient: Sendable {
         }
     }
 
-    /// The next message of a stream, which a cancellation resets.
+    /// Receives the next message, and resets the stream on cancellation.
     static func receive(on stream: any PeerStream) async throws -> [UInt8]? {
         try await withTaskCancellationHandler {
             try await stream.receive()
@@ -114,30 +116,38 @@ struct MountClient: Sendable {
     }
 }
 
-/// What a node has of a cache mount, in all its directories together.
+/// The state of a cache mount on one node, across all its directories.
 struct MountStatus: Hashable, Sendable {
     var generation: MountGeneration
     /// The writes that its snapshots contain.
     var vector = VersionVector()
-    /// Why it has further writes that it cannot give to other nodes.
+    /// The reason why the node has further writes that it cannot share.
     var failure: TrackedMount.Failure?
 }
 
-/// A message about a cache mount.
+/// A message of the `mounts` peer service.
 enum MountMessage: Hashable, Sendable {
-    /// Asks for `status`, once the writes of all finished steps are in snapshots; names the requester's generation.
+    /// Requests `status` after the writes of all finished steps are saved.
+    ///
+    /// It carries the requester's generation.
     case find(MountGeneration)
     case status(MountStatus)
-    /// Asks for a `snapshot` of a generation with writes that the vector lacks. It stays pinned until the stream ends.
+    /// Requests a `snapshot` of a generation with writes that the vector lacks.
+    ///
+    /// It stays pinned until the stream ends.
     case open(generation: UInt64, beyond: VersionVector)
     case snapshot(TrackedMount.Snapshot?)
-    /// This layer did not arrive: verify it, and replace it if it is damaged; `done` answers.
+    /// Requests that a layer whose transfer failed be verified, and replaced if it is corrupt.
+    ///
+    /// The response is `done`.
     case verify(Digest)
-    /// Merge the sender's replica, of so many bytes: at once if the sender drains, else when idle; `done` answers.
+    /// Requests a merge of the sender's replica: at once if it is urgent, otherwise when idle.
+    ///
+    /// The response is `done`.
     case replicate(id: String, bytes: Int64, isUrgent: Bool)
-    /// Empty for success; else the reason for the failure.
+    /// The refusal is empty on success, and otherwise gives the reason.
     case done(refusal: String)
-    /// The answer is being prepared.
+    /// A keepalive while the response is being prepared.
     case working
 
     private static let textBytesMax = TrackedMount.idBytesMax
@@ -169,7 +179,7 @@ enum MountMessage: Hashable, Sendable {
 
     static func decode(_ bytes: [UInt8]) throws -> (key: String, message: MountMessage) {
         let message = try Peerbuild_Peer_V1_MountMessage(serializedBytes: bytes)
-        // The key becomes a part of a path.
+        // The key becomes part of a path.
         guard Digest(hex: message.key) != nil else { throw PeerCallError.malformed("an invalid cache mount key") }
         return (message.key, try decode(message.kind))
     }

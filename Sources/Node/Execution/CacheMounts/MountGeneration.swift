@@ -2,18 +2,22 @@ internal import ClusterModel
 
 /// The period of a cache mount's life between two `--no-cache` builds; replicas are merged only within one generation.
 struct MountGeneration: Hashable, Sendable {
-    /// Builds that are remembered; with more `--no-cache` builds at once, one of them may reset the mount twice.
+    /// The number of remembered builds.
+    ///
+    /// With more concurrent `--no-cache` builds, one of them may reset the mount twice.
     static let buildsMax = 64
 
-    /// Unix milliseconds of the reset, raised above the number of the generation before.
+    /// The time of the reset in Unix milliseconds, raised above the number of the previous generation.
     private var number: UInt64 = 0
-    /// Hashes of the builds that reset the mount, the latest last.
+    /// The hashes of the builds that reset the mount, oldest first.
     private var builds: [UInt64] = []
 
     /// The generation of a mount that was never reset.
     init() {}
 
-    /// Identifies the generation: two nodes that reset a mount for the same build begin the same one.
+    /// Identifies the generation.
+    ///
+    /// Two nodes that reset a mount for the same build start the same one.
     var id: UInt64 { builds.last ?? 0 }
 
     /// The later of two generations.
@@ -30,7 +34,7 @@ struct MountGeneration: Hashable, Sendable {
         return next
     }
 
-    /// Appends the generation to a message or a note.
+    /// Appends the generation to a message or to the stored state.
     func encode(to writer: inout ByteWriter) {
         writer.append(number)
         writer.appendVarint(builds.count)

@@ -6,12 +6,12 @@ internal import OCI
 internal import Scheduler
 internal import Solver
 
-/// The lock of a `locked` cache mount in the whole cluster: a claim of its name that never has an outcome.
+/// The cluster-wide lock of a `sharing=locked` cache mount: a claim on its name that never has an outcome.
 ///
-/// A holder that dies or hangs loses it as it loses any claim. Each node has a directory of its own, so two holders in a
-/// divided cluster damage nothing: their writes are merged like those to a `shared` mount.
+/// A holder that dies or hangs loses the lock like any claim. Each node has its own directory, so two holders in a
+/// partitioned cluster corrupt nothing: their writes are merged like those to a `shared` mount.
 struct MountLock: Sendable {
-    /// How often the holder looks whether another node has become the arbiter.
+    /// The interval at which the holder checks whether another node has become the arbiter.
     private static let pollInterval = Duration.milliseconds(250)
 
     let claims: ClaimClient
@@ -23,7 +23,7 @@ struct MountLock: Sendable {
         return claim
     }
 
-    /// Holds the lock while `work` lasts, also at the arbiters that follow the first one, and gives it back.
+    /// Holds the lock while `work` runs, also at later arbiters, and then releases it.
     func hold(_ claim: GrantedClaim, during work: () async -> Void) async {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await keep(claim) }
@@ -33,7 +33,7 @@ struct MountLock: Sendable {
         }
     }
 
-    /// Keeps a claim until the task is cancelled; claims again when its arbiter is gone.
+    /// Keeps a claim until the task is cancelled, and claims again if its arbiter is lost.
     private func keep(_ first: GrantedClaim) async {
         var claim = first
         while await claim.waitUntilLost() {
@@ -45,7 +45,8 @@ struct MountLock: Sendable {
         await claim.release()
     }
 
-    /// Claims the lock at the present arbiter and at its successor: else a waiter could get there first when the arbiter dies.
+    /// Claims the lock at the current arbiter and its successor, so that no waiter gets there first if the arbiter
+    /// dies.
     private func followArbiters(after first: PeerID?) async {
         let dialer = claims.dialer
         await withDiscardingTaskGroup { group in

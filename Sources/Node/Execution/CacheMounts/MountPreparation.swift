@@ -11,9 +11,9 @@ internal import Solver
 internal import Transfer
 internal import Worker
 
-/// A step's entry into the directory of a cache mount: brings it up to date, and warns of what the step will miss.
+/// Prepares the directory of a cache mount for a step: updates it, and warns about writes that the step will miss.
 struct MountPreparation {
-    /// Parts of the ids of well-known caches whose tools go by content or version, and never by modification time.
+    /// Substrings of the ids of well-known caches whose tools compare content or versions, never modification times.
     private static let contentKeyedCaches = [
         "go-build", "pkg/mod", "cache/apt", "lib/apt", "cache/apk", "cache/dnf", "cache/yum", "cache/pip", "cache/uv",
         ".npm", "pnpm", "yarn", ".m2", ".gradle", ".nuget", "cargo/registry", "cargo/git", "ccache",
@@ -24,7 +24,7 @@ struct MountPreparation {
     let use: CacheMountUse
     let context: OperationContext
 
-    /// `answers` are what the other members had of the mount when the step asked; nil where one did not answer.
+    /// `statuses` are the other members' responses to this step's query; nil where one did not respond.
     ///
     /// - Throws: `CancellationError`, the errors of `create`, and a failure that sends the step to another node.
     func run(_ statuses: [(PeerID, MountStatus?)], _ create: CacheMountPlan.Create) async throws {
@@ -80,9 +80,10 @@ struct MountPreparation {
         }
     }
 
-    /// Refuses the step, so that it goes to a node whose writes cannot come here.
+    /// Rejects the step, so that it is scheduled on the node whose writes cannot be replicated here.
     ///
-    /// Returns if that node takes no steps, or if this one has such writes too: then each would refuse it.
+    /// Returns instead if that node accepts no steps, or if this node has such writes too, because both would then
+    /// reject it.
     private func refuse(for node: PeerID, _ reason: String) throws {
         guard mounts.status(of: use.key).failure == nil, mounts.dialer.peersInService.contains(node) else { return }
         throw VertexFailure(
@@ -117,9 +118,9 @@ struct MountPreparation {
 
 /// Merges the writes of other replicas into a directory that the caller has leased.
 struct MountSync {
-    /// How long a merge waits for a running step to release its file locks in the mount; then it goes ahead.
+    /// The maximum time that a merge waits for a running step to release its file locks in the mount; then it proceeds.
     static let fileLockTimeout = Duration.seconds(600)
-    /// Snapshots that are merged from one node, which has one for each directory of the mount.
+    /// The maximum number of snapshots merged from one node, which has one per directory of the mount.
     private static let snapshotsMax = 256
 
     let mounts: ClusterMounts
@@ -136,7 +137,7 @@ struct MountSync {
 
     /// Merges snapshots of a node, which may be this one, until the directory has the writes of `wanted`.
     ///
-    /// Writes that the node no longer has, as after a prune, are no error.
+    /// It is not an error if the node no longer has the writes, for example after a prune.
     func pull(_ wanted: VersionVector, from holder: PeerID) async throws {
         var failures = 0
         for _ in 0..<Self.snapshotsMax {
@@ -167,7 +168,9 @@ struct MountSync {
         }
     }
 
-    /// Restores the directory from its snapshot if it needs that; the caller has the mount's turn.
+    /// Restores the directory from its snapshot if necessary.
+    ///
+    /// The caller must have exclusive access to the mount.
     func restoreIfNeeded() async throws {
         guard mount.state.needsRestore || !mount.directory.exists else { return }
         do { try await snapshotter.restore(mount) } catch {
@@ -175,11 +178,11 @@ struct MountSync {
             await mounts.verifySnapshot(of: mount)
             if mount.state.snapshot != nil { throw error }
         }
-        // Nothing is left of what steps may have written to a directory that is gone.
+        // Unsaved writes to a deleted directory are lost.
         if !mount.directory.exists { mount.change { $0.saved = $0.ended } }
     }
 
-    /// False if the holder has nothing more.
+    /// Merges the holder's next snapshot; returns false if it has no more.
     private func mergeNext(from holder: PeerID) async throws -> Bool {
         let (generation, vector) = (mount.state.generation.id, mount.state.vector)
         guard holder != mounts.dialer.selfID else {

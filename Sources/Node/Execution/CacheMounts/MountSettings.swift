@@ -1,18 +1,21 @@
-/// An operator's choices about the cache mounts of the cluster.
+/// The operator's settings for cache mounts.
 package struct MountSettings: Sendable, Hashable {
-    /// Ids of mounts that this node neither gives, takes nor locks in the cluster; `*` at the end stands for any rest.
+    /// The ids of mounts that this node neither replicates nor locks across the cluster; a trailing `*` matches any
+    /// suffix.
     package var local: [String] = []
-    /// Bytes of the largest snapshot: a step waits for that of the step before it, here for a minute or two.
+    /// The maximum size of a snapshot.
+    ///
+    /// A step waits for the previous step's snapshot, which takes a minute or two at this size.
     package var bytesMax: Int64 = 16 << 30
-    /// A mount is replicated to idle nodes when no step has left it for so long: once for a build, not for each step.
+    /// The time after a mount's last write before it is replicated to idle nodes, so that this happens once per build.
     package var warmReplicaDelay = Duration.seconds(5)
 
-    /// Shares all mounts.
+    /// Creates settings that share all mounts.
     package init() {}
 
-    /// Whether the mount with this id belongs to the cluster.
+    /// Whether the mount with this id is shared with the cluster.
     ///
-    /// The Dockerfile frontend puts a namespace and a slash before the id that people write; both forms count.
+    /// The Dockerfile frontend prefixes the user's id with a namespace and a slash; both forms match.
     func isShared(_ id: String) -> Bool {
         let forms = [id[...], id.drop { $0 != "/" }.dropFirst()]
         return !local.contains { pattern in

@@ -11,15 +11,17 @@ internal import Tasks
 internal import Transfer
 internal import Worker
 
-/// Makes snapshots of the directories of cache mounts, and merges other replicas into them.
+/// Takes snapshots of cache mount directories, and merges other replicas into them.
 ///
-/// The caller of a method that gets a mount has that mount's turn.
+/// The caller of a method that takes a mount must have exclusive access to it.
 struct MountSnapshotter: Sendable {
-    /// Names in a snapshot: each takes some hundred bytes of memory on the nodes that make and merge it.
+    /// The maximum number of entries in a snapshot.
+    ///
+    /// Each takes a few hundred bytes of memory while it is saved or merged.
     static let entriesMax = 500_000
-    /// A snapshot takes at most this part of the disk: during a merge its content is there up to four times.
+    /// A snapshot may take at most the disk size divided by this, because a merge stores its content up to four times.
     static let diskDivisor: Int64 = 8
-    /// Longest list of file locks that is read: some 250,000 locks.
+    /// The maximum size of `/proc/locks` that is read: about 250,000 locks.
     private static let lockListBytesMax = 16 << 20
 
     /// A merge would replace files under a running step that holds a file lock in the mount.
@@ -28,7 +30,7 @@ struct MountSnapshotter: Sendable {
         let inodes: Set<SIMD2<UInt64>>
     }
 
-    /// A copy does not fit this node's limit or disk.
+    /// A replica exceeds this node's size limit or free space.
     struct NoSpace: Error, CustomStringConvertible {
         let description: String
     }
@@ -36,19 +38,19 @@ struct MountSnapshotter: Sendable {
     var fetcher: LayerFetcher
     let disk: GarbageCollector
     let layers: MountSnapshotLayers
-    /// Largest snapshot, whatever the disk.
+    /// The maximum size of a snapshot, regardless of the disk.
     let bytesMax: Int64
 
     private var snapshots: SnapshotStore { fetcher.snapshots }
 
-    /// Largest snapshot that this node makes or takes.
+    /// The maximum size of a snapshot that this node creates or accepts.
     var limit: Int64 { min(bytesMax, (FileSystem.space(at: snapshots.root)?.total ?? .max) / Self.diskDivisor) }
 
     // MARK: Snapshots
 
-    /// Records what has changed in a directory since its snapshot, also while steps write to it.
+    /// Saves the changes of a directory since its last snapshot, even while steps write to it.
     ///
-    /// `isInitial`: the directory has only its initial content, which every write to any replica supersedes.
+    /// `isInitial` means that the directory has only its initial content, which any write to any replica supersedes.
     /// Returns the device and inode numbers of its files.
     @discardableResult
     func save(_ mount: TrackedMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
@@ -76,12 +78,12 @@ struct MountSnapshotter: Sendable {
             }
         }
         mount.change { ($0.snapshot, $0.saved, $0.digests, $0.failure) = (snapshot, state.ended, scan.digests, nil) }
-        // If the directory was removed meanwhile, the layer may lack files, and is nobody's snapshot.
+        // If the directory was removed meanwhile, the layer may lack files and must not be used as a snapshot.
         if let snapshot, mount.state.isRemoved { layers.discard(snapshot.layer.id) }
         return scan.inodes
     }
 
-    /// Makes a directory equal to its snapshot again: after a reboot, an interrupted merge, or its removal by hand.
+    /// Restores a directory from its snapshot, after a reboot, an interrupted merge or a manual deletion.
     func restore(_ mount: TrackedMount) async throws {
         let held = LayerPins(snapshots)
         defer { held.release() }
@@ -101,10 +103,10 @@ struct MountSnapshotter: Sendable {
 
     // MARK: Merges
 
-    /// Merges the snapshot of another replica, of this node or of `holders`, into a directory and its snapshot.
+    /// Merges the snapshot of another replica, local or from `holders`, into a directory and its snapshot.
     ///
-    /// The mount's own snapshot has to be up to date. `guarded` are the files whose locks make the merge wait.
-    /// - Throws: `Locked`, `NoRoom`, `LayersUnavailable`, `SnapshotError`.
+    /// The mount's own snapshot must be up to date. `guarded` are the files whose locks delay the merge.
+    /// - Throws: `Locked`, `NoSpace`, `LayersUnavailable`, `SnapshotError`.
     func merge(
         _ other: LayerDescriptor, from holders: [PeerID], into mount: TrackedMount, guarded: Set<SIMD2<UInt64>>
     ) async throws {
@@ -120,7 +122,7 @@ struct MountSnapshotter: Sendable {
         let (previous, isLocal) = (mount.snapshot(pinnedIn: held), held.hold([other.id]))
         let whole =
             isLocal ? try snapshots.manifest(of: other.id) : try await fetcher.manifest(of: other, from: holders)
-        /// Returns a pinned layer that has these files of the other snapshot.
+        /// Returns a pinned layer with the selected files of the other snapshot.
         func fetch(_ isSelected: ([UInt8], ChunkedContent) -> Bool) async throws -> Digest {
             guard !isLocal else { return other.id }
             let part = try PartialLayer(of: whole, files: isSelected)
@@ -136,7 +138,7 @@ struct MountSnapshotter: Sendable {
             if Self.areLocked(guarded), merged.replacesFiles(of: own) { throw Locked(inodes: guarded) }
             return (old, merged, Self.contents(of: merged.entries, missingIn: old))
         }
-        // Once in the layer, once in the directory.
+        // The content is stored in both the layer and the directory.
         let bytes = 2 * missing.values.reduce(0, +)
         await disk.reclaimSpace(for: bytes)
         try checkSpace(for: bytes)
@@ -179,7 +181,7 @@ struct MountSnapshotter: Sendable {
         }
     }
 
-    /// Whether a layer of this node differs from its manifest; reads all of it.
+    /// Whether a local layer differs from its manifest; reads the whole layer.
     func isDamaged(_ layer: Digest) async -> Bool {
         (try? await BlockingThread.run { try LayerInspector(of: snapshots).verify(layer).isEmpty }) != true
     }
@@ -189,7 +191,7 @@ struct MountSnapshotter: Sendable {
         return try snapshots.replica(of: snapshots.manifest(of: layer), indexIn: layer)
     }
 
-    /// The contents of the files of a tree that another one lacks, with their sizes.
+    /// Returns the file contents in `entries` that `old` lacks, with their sizes.
     private static func contents(of entries: [LayerEntry], missingIn old: [LayerEntry]) -> [ChunkedContent: Int64] {
         var missing: [ChunkedContent: Int64] = [:]
         for entry in entries { if case .file(let size, let content) = entry.kind { missing[content] = size } }
@@ -197,13 +199,13 @@ struct MountSnapshotter: Sendable {
         return missing
     }
 
-    /// Steps need the disk more than copies do: a copy leaves as much as it takes.
+    /// Requires a replica to leave as much free space as it takes, because steps have priority on the disk.
     private func checkSpace(for bytes: Int64) throws {
         guard let free = FileSystem.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
         throw NoSpace(description: "a replica needs \(bytes) bytes, and the disk has only \(free) free")
     }
 
-    /// Runs work on a thread; its argument tells whether this task was cancelled.
+    /// Runs work on a thread; its argument returns whether this task was cancelled.
     private static func runCancellable<Value: Sendable>(
         _ work: @escaping @Sendable (_ isStopped: @escaping @Sendable () -> Bool) throws -> Value
     ) async throws -> Value {

@@ -10,12 +10,17 @@ internal import Worker
 
 /// One replica of a cache mount: a directory for steps, and its latest snapshot as a pinned layer.
 ///
-/// The directory is the snapshot plus what steps have written since. A note on the directory keeps that over a restart.
+/// The directory holds the snapshot plus later writes of steps. The directory's note persists this state across
+/// restarts.
 final class TrackedMount: Sendable {
-    /// Bytes of an id that fit a note; the rest is only missing from messages.
+    /// The maximum stored length of an id.
+    ///
+    /// Truncation only affects messages.
     static let idBytesMax = 1_024
     private static let stateFormat: UInt8 = 2
-    /// Another boot of the machine may have lost writes to the directory.
+    /// The machine's boot id.
+    ///
+    /// A reboot may have lost writes to the directory.
     private static let boot = Array(
         (try? FileHandle(forReadingAtPath: "/proc/sys/kernel/random/boot_id")?.readToEnd()) ?? Data())
 
@@ -25,42 +30,46 @@ final class TrackedMount: Sendable {
         var vector: VersionVector
     }
 
-    /// Why the last attempt at a snapshot failed.
+    /// The cause of the last failed snapshot.
     struct Failure: Hashable, Sendable {
         var reason: String
-        /// The cause is in the directory, such as its size, and will not pass by itself.
+        /// Whether the cause lies in the directory, such as its size, and will not resolve itself.
         var isPermanent: Bool
     }
 
     struct State {
-        /// The name that steps give the mount.
+        /// The id by which steps refer to the mount.
         var id = ""
         var generation: MountGeneration
         var snapshot: Snapshot?
-        /// Names this replica in its stamps; it changes whenever the history of its writes may be incomplete.
+        /// Identifies this replica in version stamps.
+        ///
+        /// It changes whenever the history of its writes may be incomplete.
         var writer = UInt64.random(in: 1 ... .max)
-        /// Steps that use the directory, and those of them that may write.
+        /// The number of steps that use the directory, and of those that may write.
         var users = 0
         var writers = 0
-        /// Writing steps that have ended, and how many of them the snapshot contains.
+        /// The number of writing steps that have ended, and of those that the snapshot contains.
         var ended = 0
         var saved = 0
-        /// When a writing step last entered or left, in Unix milliseconds.
+        /// The time when a writing step last started or ended, in Unix milliseconds.
         var written: UInt64 = 0
-        /// The directory may differ from the snapshot although no step has written to it, and has to be restored.
+        /// Whether the directory may differ from the snapshot although no step has written to it.
         var needsRestore = false
-        /// Of the files as they were last seen; the snapshot has the content of each.
+        /// The digests of the files at the last scan; the snapshot contains each file's content.
         var digests = FileDigests()
         var sources = SourceHistory()
         var failure: (cause: Failure, retry: ContinuousClock.Instant)?
-        /// The directory is being removed; its path may be another one's.
+        /// Whether the directory is being removed; its path may already belong to another one.
         var isRemoved = false
 
         var vector: VersionVector { snapshot?.vector ?? VersionVector() }
-        /// Whether finished steps have written what the snapshot lacks.
+        /// Whether finished steps have writes that the snapshot lacks.
         var hasUnsavedWrites: Bool { ended > saved }
 
-        /// Gives up a snapshot that is damaged or gone; all files of the directory then count as written here.
+        /// Drops a corrupt or missing snapshot.
+        ///
+        /// All files of the directory then count as local writes.
         mutating func dropSnapshot() {
             (snapshot, digests, needsRestore) = (nil, FileDigests(), false)
             writer = .random(in: 1 ... .max)
@@ -71,24 +80,28 @@ final class TrackedMount: Sendable {
     let directory: CacheMountDirectory
     private let layers: MountSnapshotLayers
     private let current: Mutex<State>
-    /// Nil while nobody has the turn; else those that wait for it.
+    /// The tasks waiting for exclusive access; nil while no task has it.
     private let waiters = Mutex<[AsyncStream<Void>.Continuation]?>(nil)
 
     var state: State { current.withLock { $0 } }
 
-    /// A replica of a `generation` whose directory is yet to be created.
+    /// Creates a replica of a `generation` whose directory does not exist yet.
     init(_ directory: CacheMountDirectory, generation: MountGeneration, layers: MountSnapshotLayers) {
         (self.directory, self.layers) = (directory, layers)
         current = Mutex(State(generation: generation))
     }
 
-    /// The replica that an earlier process left; without a readable note all its files count as unsaved writes.
+    /// Loads the replica that a previous process left.
+    ///
+    /// Without readable state, all its files count as unsaved writes.
     init(found directory: CacheMountDirectory, layers: MountSnapshotLayers) {
         (self.directory, self.layers) = (directory, layers)
         current = Mutex((try? Self.read(directory.note, layers)) ?? State(generation: MountGeneration(), ended: 1))
     }
 
-    /// Changes the facts and notes them; the layer of a new snapshot has to be pinned meanwhile.
+    /// Changes and persists the state.
+    ///
+    /// The caller must have pinned the layer of a new snapshot.
     func change(_ body: (inout State) -> Void) {
         current.withLock { state in
             let old = state.snapshot?.layer.id
@@ -100,16 +113,16 @@ final class TrackedMount: Sendable {
         }
     }
 
-    /// The snapshot, with its layer pinned in `held`.
+    /// Returns the snapshot, with its layer pinned in `held`.
     func snapshot(pinnedIn held: LayerPins) -> Snapshot? {
         current.withLock { state in state.snapshot.flatMap { held.hold([$0.layer.id]) ? $0 : nil } }
     }
 
     func forgetDigests() { current.withLock { $0.digests = FileDigests() } }
 
-    /// Runs `body` while no other one runs: snapshots, merges and the entry of steps take turns.
+    /// Runs `body` exclusively, which serializes snapshots, merges and the start of steps.
     ///
-    /// - Throws: `CancellationError` while it waits.
+    /// - Throws: `CancellationError` while waiting.
     func withExclusiveAccess<Value>(_ body: () async throws -> Value) async throws -> Value {
         while true {
             try Task.checkCancellation()
@@ -125,7 +138,7 @@ final class TrackedMount: Sendable {
         return try await body()
     }
 
-    /// The facts as a node finds them that is killed now.
+    /// Encodes the state that the node should find if it is killed now.
     private static func note(of state: State) -> [UInt8] {
         var writer = ByteWriter()
         writer.append(stateFormat)
@@ -161,9 +174,11 @@ final class TrackedMount: Sendable {
     }
 }
 
-/// The layers of snapshots: pinned while a directory has them, and removed afterwards.
+/// The layers of cache mount snapshots, which are pinned while a directory uses them and removed afterwards.
 final class MountSnapshotLayers: Sendable {
-    /// Layers that wait for a peer's pull to end; collections take further ones, like any unused layer.
+    /// The maximum number of layers awaiting removal, such as during a peer's pull.
+    ///
+    /// Garbage collection evicts further ones.
     private static let unusedMax = 64
 
     let snapshots: SnapshotStore
@@ -173,7 +188,7 @@ final class MountSnapshotLayers: Sendable {
 
     var hasUnused: Bool { unused.withLock { !$0.isEmpty } }
 
-    /// False when the layer is not here.
+    /// Pins a layer; returns false if it is missing.
     func pin(_ layer: Digest) -> Bool {
         guard (try? snapshots.pin([layer])) != nil else { return false }
         unused.withLock { $0.removeAll { $0 == layer } }
@@ -185,12 +200,12 @@ final class MountSnapshotLayers: Sendable {
         discard(layer)
     }
 
-    /// Has the next `tidy` remove a layer, unless somebody needs it.
+    /// Marks a layer for the next `removeUnused`, which skips it while it is in use.
     func discard(_ layer: Digest) {
         unused.withLock { $0 = $0.filter { $0 != layer }.suffix(Self.unusedMax - 1) + [layer] }
     }
 
-    /// Blocks its thread.
+    /// Removes the discarded layers; blocks the calling thread.
     func removeUnused() {
         for layer in unused.withLock({ $0 }) where (try? snapshots.remove(layer)) != nil {
             unused.withLock { $0.removeAll { $0 == layer } }

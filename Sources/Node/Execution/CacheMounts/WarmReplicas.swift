@@ -13,12 +13,12 @@ internal import Synchronization
 internal import Transfer
 internal import Worker
 
-/// Replicas of cache mounts that no step has asked for: a first step there waits for no transfer, and writes outlive
-/// their node.
+/// Replicates cache mounts before any step needs them, so that a first step needs no transfer and writes survive their
+/// node.
 ///
-/// A spare costs builds nothing: an idle node takes it, behind all else on the links, into room that nobody wants.
+/// A warm replica costs builds nothing: an idle node fetches it at the lowest priority, and only into unused space.
 final class WarmReplicas: Sendable {
-    /// A peer's replica, with the names that steps know its mount by.
+    /// A peer's offer of a replica, with the key and id of its mount.
     struct Offer: Hashable, Sendable {
         var key: String
         var id: String
@@ -26,11 +26,11 @@ final class WarmReplicas: Sendable {
         var holder: PeerID
     }
 
-    /// Nodes that are offered a spare, by rendezvous hashing: all of a small cluster.
+    /// The number of nodes that are offered a warm replica, by rendezvous hashing; all nodes of a small cluster.
     static let nodesMax = 8
-    /// Directory and snapshot take at most this part of the room that a node has left.
+    /// The directory and its snapshot may take at most the free space divided by this.
     static let freeSpaceDivisor: Int64 = 10
-    /// Offers that wait for this node to be idle; further ones are left out.
+    /// The maximum number of offers that wait for this node to be idle; further ones are dropped.
     static let waitingMax = 64
     private static let pollInterval = Duration.seconds(1)
 
@@ -43,13 +43,13 @@ final class WarmReplicas: Sendable {
     private let isIdle: @Sendable () -> Bool
     private let state = Mutex(State())
 
-    /// `isIdle` tells whether no step runs on this node.
+    /// `isIdle` returns whether no step is running on this node.
     init(shelf: CacheMountStore, isIdle: @escaping @Sendable () -> Bool) {
         self.shelf = shelf
         self.isIdle = isIdle
     }
 
-    /// Offers a replica to other nodes, once no step has left it for a while.
+    /// Offers a replica to other nodes after no step has written to it for a while.
     func offer(_ mount: TrackedMount, of mounts: ClusterMounts) {
         let (job, key) = ("warm replica of \(mount.directory.name)", mount.directory.key)
         mounts.jobs.cancel(job)
@@ -67,7 +67,9 @@ final class WarmReplicas: Sendable {
         }
     }
 
-    /// Takes a peer's offer later; one spare comes at a time.
+    /// Queues a peer's offer.
+    ///
+    /// Warm replicas are fetched one at a time.
     func accept(_ offer: Offer, into mounts: ClusterMounts) {
         let begins = state.withLock { state in
             state.waiting.removeAll { $0.key == offer.key && $0.holder == offer.holder }
@@ -100,9 +102,9 @@ final class WarmReplicas: Sendable {
         }
     }
 
-    /// Merges the replica of a node that leaves, at once.
+    /// Merges the replica of a leaving node at once.
     ///
-    /// - Throws: why this node lacks some of its writes afterwards.
+    /// - Throws: the reason why this node still lacks some of its writes.
     func keep(_ offer: Offer, _ mounts: ClusterMounts) async throws {
         guard await mounts.snapshotter.disk.reclaimSpace(forReplicaOf: expectedGrowth(for: offer, mounts)) else {
             throw VertexFailure("it is out of disk space")
@@ -110,7 +112,7 @@ final class WarmReplicas: Sendable {
         try await replicate(offer, mounts)
     }
 
-    /// The bytes by which a directory and its snapshot are expected to grow.
+    /// Returns the number of bytes by which a directory and its snapshot are expected to grow.
     private func expectedGrowth(for offer: Offer, _ mounts: ClusterMounts) -> Int64 {
         2 * max(0, offer.bytes - (mounts.replicas(of: offer.key).compactMap(\.state.snapshot?.layer.bytes).max() ?? 0))
     }
@@ -134,25 +136,24 @@ final class WarmReplicas: Sendable {
     }
 }
 
-/// Replicates cache mounts at once, for a drain or for the failover of a build, to nodes that stay.
+/// Replicates cache mounts at once to nodes in service, for a drain or the failover of a build.
 package actor MountReplicator {
-    /// Nodes that may refuse one mount in a pass.
+    /// The maximum number of nodes that are offered one mount in a pass.
     private static let targetsMax = 4
 
     private let mounts: ClusterMounts
-    /// The node that has confirmed a merge, and the writes that it covers, by the key of the mount.
+    /// The node that has confirmed a merge, and the writes that it covers, by mount key.
     private var confirmed: [String: (node: PeerID, vector: VersionVector)] = [:]
-    /// Mounts of the last pass with writes that no node in service has.
+    /// The number of mounts in the last pass with writes that no node in service has.
     package private(set) var remaining = 0
-    /// Why a mount was not taken, the last time that happened.
+    /// The reason for the most recent refusal or failure.
     package private(set) var lastError: String?
 
-    /// Begins without knowledge of other replicas.
     package init(_ mounts: ClusterMounts) { self.mounts = mounts }
 
     private var targets: [PeerID] { mounts.dialer.peersInService }
 
-    /// Offers each mount with writes that no keeper has; ends early when the task is cancelled.
+    /// Offers each mount with unreplicated writes; ends early if the task is cancelled.
     ///
     /// With `ids`, only the mounts with those ids are offered.
     package func runPass(only ids: Set<String>? = nil) async {
@@ -175,7 +176,7 @@ package actor MountReplicator {
     private func replicate(_ key: String, _ vector: VersionVector) async {
         let replicas = mounts.replicas(of: key).map(\.state)
         let (id, bytes) = (replicas.first?.id ?? "", replicas.compactMap(\.snapshot?.layer.bytes).max() ?? 0)
-        // These nodes are offered spares, so the first one mostly has the writes already.
+        // These nodes are offered warm replicas, so the first one usually has the writes already.
         for target in RendezvousHash.ranked(targets, for: ClusterMounts.name(of: key)).prefix(Self.targetsMax) {
             do {
                 try await mounts.peers.request(.replicate(id: id, bytes: bytes, isUrgent: true), about: key, at: target)

@@ -12,44 +12,44 @@ internal import Tasks
 
 /// A granted right to execute a key.
 ///
-/// Exactly one of its two ends must be called.
+/// Exactly one of `finish` and `release` must be called.
 struct GrantedClaim: Sendable {
-    /// A right that nobody has to know of.
+    /// A placeholder for running without an arbiter.
     static let unclaimed = GrantedClaim(arbiter: nil, finish: { _ in }, release: {})
 
-    /// The node that gave it; nil for none.
+    /// The node that granted the claim; nil if there is none.
     var arbiter: PeerID?
-    /// Tells the arbiter, and through it everybody who waits, how it ended.
+    /// Reports the outcome to the arbiter, which passes it to all waiters.
     var finish: @Sendable (ClaimOutcome) async -> Void
-    /// Gives the right back: the next in line gets it.
+    /// Releases the claim to the next waiter.
     var release: @Sendable () async -> Void
-    /// Waits until the arbiter has lost sight of this node, or is gone, and nobody knows of this right any more.
+    /// Waits until the arbiter has died or lost its connection to this node, so that no node knows of the claim.
     ///
-    /// False when that can't be, or when this task is cancelled before.
+    /// Returns false if that cannot happen, or if this task is cancelled first.
     var waitUntilLost: @Sendable () async -> Bool = { false }
 }
 
-/// What the arbiter answered.
+/// The arbiter's response to a claim.
 enum ClaimResponse: Sendable {
     case granted(GrantedClaim)
-    /// Somebody else has run it.
+    /// Another claimant has run the step.
     case outcome(ClaimOutcome)
 }
 
-/// The claimant's side: asks the arbiters that `ClaimSearch` names.
+/// Acquires claims from the arbiters that `ClaimSearch` selects.
 struct ClaimClient: Sendable {
-    /// How long a finished step waits for the arbiter to take its outcome; a hung arbiter must not hold up the build.
+    /// The timeout for reporting an outcome, so that a hung arbiter does not delay the build.
     static let finishTimeout = Duration.seconds(2)
-    /// When an arbiter dies, the node that runs the key tells the next one before those that wait for it ask there.
+    /// The delay before waiters contact a new arbiter, so that the node running the key reaches it first.
     private static let holderPrecedenceDelay = Duration.milliseconds(250)
 
     let claimServer: ClaimServer
     let dialer: any PeerDialer
     let logger: Logger
 
-    /// Waits for the right to a key, or for what somebody else made of it.
+    /// Waits for the claim on a key, or for another claimant's outcome.
     ///
-    /// `heldBy` is told the node that has the right meanwhile, and again when it passes on.
+    /// `heldBy` is called with the node that holds the claim meanwhile, and again whenever that changes.
     func acquire(
         _ key: CacheKey, rejecting: PeerID? = nil, heldBy: @escaping @Sendable (PeerID) -> Void = { _ in }
     ) async throws -> ClaimResponse {
@@ -64,7 +64,7 @@ struct ClaimClient: Sendable {
         return .granted(.unclaimed)
     }
 
-    /// What the arbiter makes of the claim; nil when it does not answer or turns the claim away.
+    /// Returns one arbiter's response; nil if it is unreachable or refuses the claim.
     func acquire(
         _ key: CacheKey, _ rejecting: PeerID?, from arbiter: PeerID, _ heldBy: @escaping @Sendable (PeerID) -> Void
     ) async throws -> ClaimResponse? {
@@ -151,12 +151,12 @@ struct ClaimClient: Sendable {
                     case .failed(let failure): $0.failure = PeerMessage.failure(failure)
                     }
                 }
-                // If the arbiter is gone, nobody waits there.
+                // If the arbiter is gone, no claimant is waiting there.
                 try? await stream.send(message)
                 await stream.finish()
                 try? await withTimeout(Self.finishTimeout, orThrow: PeerCallError.ended, clock: dialer.clock) {
                     try await withTaskCancellationHandler {
-                        // The arbiter ends its side when it has the outcome; a reset before that could lose it.
+                        // The arbiter ends its side after receiving the outcome; an earlier reset could lose it.
                         while try await stream.receive() != nil {}
                     } onCancel: {
                         stream.reset()
@@ -166,7 +166,7 @@ struct ClaimClient: Sendable {
             },
             release: { stream.reset() },
             waitUntilLost: {
-                // It sends nothing while the step runs.
+                // The arbiter sends nothing while the step runs.
                 while (try? await stream.receive()) != nil {}
                 return !Task.isCancelled
             })

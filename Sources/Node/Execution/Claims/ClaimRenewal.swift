@@ -8,18 +8,18 @@ internal import Solver
 internal import Synchronization
 internal import Tasks
 
-/// Keeps a run known to whoever arbitrates its key, for as long as it lasts.
+/// Renews a run's claim at whichever node arbitrates its key, for as long as the run lasts.
 ///
-/// An arbiter that dies forgets who has the key, and one that joins or comes back never knew. It is told, so that a build
-/// that wants the key joins this run instead of beginning another: above all one that comes back after its home, which was
-/// the arbiter, has died.
+/// An arbiter that dies forgets who holds the key, and one that joins or returns never knew. Renewal lets a build that
+/// needs the key join this run instead of starting another one. This matters most for a build that fails over after its
+/// coordinator, which was also the arbiter, has died.
 struct ClaimRenewal: Sendable {
-    /// Claims of one run; beyond it, it goes on with those that it has.
+    /// The maximum number of claims per run; beyond it, the run continues with those that it has.
     private static let claimsMax = 64
 
     private enum Event: Sendable {
         case work(Result<StepRequest.Outcome, any Error>)
-        /// The claims as they are in the end, and what another node has made of the key meanwhile.
+        /// The final claims, and the result that another node has produced meanwhile, if any.
         case claims([GrantedClaim], FoundRecord?)
     }
 
@@ -27,15 +27,18 @@ struct ClaimRenewal: Sendable {
     let key: CacheKey
     let run: SharedRun
     let runs: SharedRuns
-    /// How often the run looks for a new arbiter; the end of an old one is noticed at once.
+    /// The interval at which the run checks for a new arbiter.
+    ///
+    /// The loss of an old one is noticed at once.
     var pollInterval = Duration.seconds(1)
-    /// A record as one of its holders has it now; nil when none does.
+    /// Returns a record as one of its holders currently has it; nil if none does.
     let confirm: @Sendable (FoundRecord) async -> FoundRecord?
 
-    /// Does `work` under a claim; returns how it ended, and the claims that the run has then, which are to be ended.
+    /// Runs `work` under a claim; returns its result and the run's claims, which the caller must finish or release.
     ///
-    /// If another node has made the result meanwhile, as this one hung or was cut off, `work` ends, and that result counts.
-    /// All who wait for the run hear the outcome before any arbiter does, which may take longer.
+    /// If another node has produced the result while this one was hung or partitioned, `work` is cancelled and that
+    /// result is used. The run's followers receive the outcome before any arbiter, because reporting to arbiters may
+    /// take longer.
     func perform(
         under claim: GrantedClaim, _ work: @escaping @Sendable () async throws -> StepRequest.Outcome
     ) async -> (result: Result<StepRequest.Outcome, any Error>, claims: [GrantedClaim]) {
@@ -63,7 +66,7 @@ struct ClaimRenewal: Sendable {
         }
     }
 
-    /// Tells arbiters of the run until this task is cancelled, or another node has made the result.
+    /// Renews the claim until this task is cancelled or another node has produced the result.
     private func renew(_ first: GrantedClaim) async -> Event {
         let (signals, signal) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
         let lostClaims = LostClaims(signal)
@@ -88,7 +91,7 @@ struct ClaimRenewal: Sendable {
         }
     }
 
-    /// Claims the key at the node that arbitrates it now; nil when the run is `known` there, or nobody answers.
+    /// Claims the key at its current arbiter; returns nil if that is one of `known`, or if no arbiter responds.
     private func claimAtCurrentArbiter(besides known: [PeerID]) async -> ClaimResponse? {
         let dialer = claims.dialer
         var search = ClaimSearch(key: key, claimant: dialer.selfID)
@@ -96,13 +99,13 @@ struct ClaimRenewal: Sendable {
         var (rejected, rejections): (PeerID?, Int) = (nil, 0)
         while case .ask(let arbiter) = effect, !known.contains(arbiter), !Task.isCancelled {
             let response = try? await claims.acquire(key, rejected, from: arbiter) { [run, own = dialer.selfID] holder in
-                // The arbiter may see the end of this node's old claim a moment later.
+                // The arbiter may notice the end of this node's old claim slightly later.
                 if holder != own { run.superseded() }
             }
             switch response {
             case .outcome(.record(let record)):
                 if let confirmed = await confirm(record) { return .outcome(.record(confirmed)) }
-                // What it remembers is gone.
+                // The result that the arbiter remembers no longer exists.
                 (rejected, rejections) = (record.result.holders.first, rejections + 1)
                 guard rejections < ExecutionState.rejectionsMax else { return nil }
             case .granted, .outcome(.failed): return response
@@ -113,14 +116,14 @@ struct ClaimRenewal: Sendable {
     }
 }
 
-/// Claims whose arbiters have lost sight of this node, by number.
+/// The numbers of the claims whose arbiters have lost their connection to this node.
 private final class LostClaims: Sendable {
     private let numbers = Mutex<[Int]>([])
     private let signal: AsyncStream<Void>.Continuation
 
     init(_ signal: AsyncStream<Void>.Continuation) { self.signal = signal }
 
-    /// Notes when the claim is forgotten; returns then, or when the task is cancelled.
+    /// Waits until the claim is lost and records that; also returns if the task is cancelled.
     func watch(_ claim: GrantedClaim, _ number: Int) async {
         guard await claim.waitUntilLost() else { return }
         numbers.withLock { $0.append(number) }

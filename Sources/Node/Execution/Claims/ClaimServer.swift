@@ -7,11 +7,11 @@ internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 
-/// The claims that this node arbitrates: the shell of `ClaimArbiter`, for local claims and those of peers.
+/// Serves the claims that this node arbitrates, both local and from peers: the shell of `ClaimArbiter`.
 package actor ClaimServer {
     enum Reply: Sendable {
         case granted
-        /// That node has the key now.
+        /// That node currently holds the claim.
         case held(PeerID)
         case outcome(ClaimOutcome)
     }
@@ -24,8 +24,8 @@ package actor ClaimServer {
 
     /// Claims a key.
     ///
-    /// The stream gives the grant, or the outcome of whoever had it, and meanwhile the node that has it; it ends without
-    /// grant and outcome when the claim is refused or released.
+    /// The stream yields the current holder while the claim waits, and then the grant or the holder's outcome. It ends
+    /// without either if the claim is refused or released.
     func open(
         _ key: CacheKey, rejecting: PeerID?, from claimant: PeerID? = nil
     ) -> (ClaimID, AsyncStream<Reply>) {
@@ -63,7 +63,7 @@ package actor ClaimServer {
         }
     }
 
-    /// Serves a peer's claim for as long as its stream lives.
+    /// Serves a peer's claim for as long as its stream is open.
     package nonisolated func serve(_ stream: any PeerStream, from peer: PeerID? = nil) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_ClaimRequest.self)
         let key = CacheKey(try PeerMessage.digest(request.key))
@@ -71,7 +71,7 @@ package actor ClaimServer {
         let (id, replies) = await open(key, rejecting: rejected, from: peer)
         await withTaskGroup(of: Void.self) { group in
             group.addTask {
-                // Nothing comes from the claimant but its outcome, or the end of its stream.
+                // The claimant only sends its outcome or ends the stream.
                 if let message = try? await stream.receive(Peerbuild_Peer_V1_ClaimFinish.self),
                     let outcome = try? Self.outcome(message)
                 {
@@ -87,7 +87,7 @@ package actor ClaimServer {
                     break
                 }
             }
-            // An answered claim is over; a granted one ends by the task above, which the end of the replies follows.
+            // A claim with an outcome is over. A granted one is ended by the task above, which also ends the replies.
             await stream.finish()
             await group.waitForAll()
         }

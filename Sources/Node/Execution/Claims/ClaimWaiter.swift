@@ -8,11 +8,11 @@ internal import Solver
 internal import Synchronization
 internal import Tasks
 
-/// Waits for the right to execute a key, and shows meanwhile what the node that has it does.
+/// Waits for the claim on a key, and streams the output of the current holder's run meanwhile.
 struct ClaimWaiter: Sendable {
-    /// How long the last output of a step that has ended elsewhere is waited for.
+    /// The maximum wait for the remaining output of a step that has ended on another node.
     private static let finalOutputTimeout = Duration.seconds(2)
-    /// A claim is granted a moment before its run can be joined.
+    /// A claim is granted shortly before its run can be joined.
     private static let retryDelay = Duration.milliseconds(250)
 
     let claims: ClaimClient
@@ -65,7 +65,7 @@ struct ClaimWaiter: Sendable {
         }
     }
 
-    /// Shows what the run at `holder` shows, until it ends.
+    /// Streams the output of the run at `holder` until it ends.
     private func follow(
         _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ following: FollowState
     ) async {
@@ -77,7 +77,7 @@ struct ClaimWaiter: Sendable {
         }
     }
 
-    /// False when nothing of that key runs there, or not yet.
+    /// Joins the holder's run; returns false if the key is not running there, or not yet.
     private func join(
         _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ following: FollowState
     ) async throws -> Bool {
@@ -92,7 +92,7 @@ struct ClaimWaiter: Sendable {
                 following.isStreaming.withLock { $0 = true }
             }
         } catch {
-            // The arbiter says what became of the claim; this was only its output.
+            // The arbiter reports the claim's outcome; this stream only carried output.
             try Task.checkCancellation()
             logger.debug(
                 "lost the log stream of a step on another node",
@@ -102,7 +102,7 @@ struct ClaimWaiter: Sendable {
     }
 }
 
-/// Whether output comes from another run now.
+/// The state of following another run's output.
 private final class FollowState: Sendable {
     /// The node that currently holds the claim.
     let holder = Mutex<PeerID?>(nil)

@@ -9,16 +9,16 @@ internal import Synchronization
 internal import Tasks
 internal import Telemetry
 
-/// A step that runs on this node, for everybody who waits for it here or at other nodes.
+/// A step that runs on this node for all requesters that wait for it, local or remote.
 ///
-/// Whoever joins hears its output from the beginning, and lends it a client that it may ask. It ends by itself, or when
-/// nobody waits for it any more (`StepSubscribers`): the build that began it may end before.
+/// A follower receives the output from the beginning, and makes its client session available to the step. The run
+/// continues until it ends or has no followers left (`StepSubscribers`), even if the build that started it ends first.
 final class SharedRun: Sendable {
-    /// Somebody who waits.
+    /// A requester that waits for the run.
     struct Follower: Sendable {
         var observer: StepRequest.Observer
         var session: (any StepSession)?
-        /// Tells whether the peer that waits was lost, or its build has moved.
+        /// Tracks whether the waiting peer has disconnected or its build has failed over.
         var link: RequesterConnection?
 
         init(observer: StepRequest.Observer, session: (any StepSession)? = nil, link: RequesterConnection? = nil) {
@@ -27,7 +27,7 @@ final class SharedRun: Sendable {
             self.link = link
         }
 
-        /// Whoever wants the execution.
+        /// Creates the follower for the requester of `execution`.
         init(_ execution: StepRequest, _ observer: StepRequest.Observer) {
             self.init(observer: observer, session: execution.session, link: execution.link)
         }
@@ -37,17 +37,17 @@ final class SharedRun: Sendable {
         var followers: [(number: Int, follower: Follower)] = []
         var subscribers = StepSubscribers()
         var hasStarted = false
-        /// Bounded by what a step's output may be.
+        /// Bounded by the log limit of a step.
         var logs: [(stream: Int, bytes: [UInt8])] = []
-        /// The latest word on each thing.
+        /// The latest status of each progress id.
         var statuses: [ProgressStatus] = []
     }
 
     private let outcome = Promise<StepRequest.Outcome>()
     private let state = Mutex(State())
-    /// Stops the step.
+    /// Cancels the step.
     private let abandon: @Sendable () -> Void
-    /// Has `giveUp` called with the number after a while.
+    /// Starts a grace period, after which `gracePeriodExpired` must be called with the given number.
     private let orphaned: @Sendable (SharedRun, Int) -> Void
 
     init(abandon: @escaping @Sendable () -> Void, orphaned: @escaping @Sendable (SharedRun, Int) -> Void) {
@@ -55,14 +55,14 @@ final class SharedRun: Sendable {
         self.orphaned = orphaned
     }
 
-    /// The clients of all who wait, as one.
+    /// The combined client sessions of all followers.
     var session: SharedSession {
         SharedSession { [weak self] in
             self?.state.withLock { state in state.followers.compactMap(\.follower.session) } ?? []
         }
     }
 
-    /// What the step tells goes to all who wait, under one lock, so that each hears one order.
+    /// Broadcasts the step's events to all followers under one lock, so that all see the same order.
     var observer: StepRequest.Observer {
         StepRequest.Observer(
             started: { [self] in
@@ -96,19 +96,19 @@ final class SharedRun: Sendable {
         }
     }
 
-    /// Waits for the step's outcome; nil when everybody had left it before, and it is being stopped.
+    /// Waits for the step's outcome; returns nil if all followers had left and it is being cancelled.
     func follow(_ follower: Follower) async throws -> StepRequest.Outcome? {
         guard let number = join(follower) else { return nil }
         return try await outcome(for: number)
     }
 
-    /// Waits for the outcome as the follower of that number, who leaves with the end of this call.
+    /// Waits for the outcome as the follower with that number, which leaves when this call ends.
     func outcome(for number: Int) async throws -> StepRequest.Outcome {
         defer { leave(number) }
         return try await outcome.value
     }
 
-    /// Adds a follower and shows it everything so far; its number, or nil when the step is being stopped.
+    /// Adds a follower and replays the events so far; returns its number, or nil if the step is being cancelled.
     func join(_ follower: Follower) -> Int? {
         state.withLock { state in
             guard let number = state.subscribers.join() else { return nil }
@@ -130,7 +130,7 @@ final class SharedRun: Sendable {
         }
     }
 
-    /// No build has come back for the run in time; returns whether that stops it.
+    /// Reports that no build has rejoined the run in time; returns whether that cancels it.
     func gracePeriodExpired(_ gracePeriod: Int) -> Bool {
         var isStopped = false
         apply { [isOver = outcome.outcome != nil] state in
@@ -141,10 +141,10 @@ final class SharedRun: Sendable {
         return isStopped
     }
 
-    /// Another node runs the same step by now.
+    /// Reports that another node is now running the same step.
     func superseded() { apply { $0.subscribers.superseded() } }
 
-    /// Waits until the run is over, or the task is cancelled, without a wish for its outcome.
+    /// Waits until the run ends or the task is cancelled, without counting as a follower.
     func waitUntilEnded() async { _ = try? await outcome.value }
 
     private func apply(_ decide: (inout State) -> StepSubscribers.Effect) {
@@ -158,7 +158,7 @@ final class SharedRun: Sendable {
     }
 }
 
-/// The steps that run on this node under a claim, by key: there is one run a key.
+/// The steps that run on this node under a claim, one per key.
 final class SharedRuns: Sendable {
     private let runs = Mutex<[CacheKey: SharedRun]>([:])
 
@@ -173,12 +173,12 @@ final class SharedRuns: Sendable {
     func run(of key: CacheKey) -> SharedRun? { runs.withLock { $0[key] } }
 }
 
-/// Keeps steps running whose home was lost: their build may come back by another node, and then joins them.
+/// Keeps steps running after their coordinator is lost, because the build may fail over and rejoin them.
 ///
-/// Only steps that have begun are kept, so their slots bound how many there are. What ends meanwhile leaves its record, as
-/// always.
+/// Only steps that have started are kept, so the slots bound their number. A step that finishes meanwhile stores its
+/// record as usual.
 struct OrphanedRuns: Sendable {
-    /// How long a step goes on for a build that may come back.
+    /// The time for which an orphaned step keeps running.
     static let orphanTimeout = Duration.seconds(120)
 
     let jobs: TaskRegistry
@@ -187,7 +187,7 @@ struct OrphanedRuns: Sendable {
     var orphanTimeout = Self.orphanTimeout
     var list = OrphanList()
 
-    /// Lets the run go on for a while; `vigil` is what `StepSubscribers` calls this wait.
+    /// Keeps the run for `orphanTimeout`; `gracePeriod` is the number that `StepSubscribers` gave this wait.
     func keep(_ run: SharedRun, _ gracePeriod: Int, step: String, of build: String = "") {
         logger.info(
             "the coordinator of a step is unreachable; the step keeps running in case its build fails over",
@@ -204,11 +204,11 @@ struct OrphanedRuns: Sendable {
     }
 }
 
-/// The steps that `OrphanedRuns` keeps, by the build that began each.
+/// The steps that `OrphanedRuns` keeps, by the build that started each.
 package final class OrphanList: Sendable {
     fileprivate let runs = Mutex<[(build: String, run: SharedRun, gracePeriod: Int)]>([])
 
-    /// Stops the steps of a build unless another build has joined them; returns whether there were any.
+    /// Cancels the steps of a build unless another build has joined them; returns whether there were any.
     package func stop(of build: String) -> Bool {
         runs.withLock { $0.filter { $0.build == build } }.count { $0.run.gracePeriodExpired($0.gracePeriod) } > 0
     }

@@ -2,17 +2,19 @@ package import Interfaces
 internal import Solver
 internal import Synchronization
 
-/// The clients that wait for one piece of work, as one: each is asked in turn until one has what is wanted.
+/// Combines the client sessions that wait for one piece of work; each is tried in turn until one has the requested
+/// item.
 ///
-/// Who came first is asked first. A client that has left is no longer asked, and one that comes while the work goes on is.
+/// Sessions are tried in order of arrival. A client that has left is skipped, and one that joins during the work is
+/// included.
 package final class SharedSession: StepSession {
     private let sessions: @Sendable () async -> [any StepSession]
     private let agentLost = Mutex(false)
 
-    /// Whether a client has gone while the work used its SSH agent: if the work fails, that may be why.
+    /// Whether a client disconnected while the work used its SSH agent, which may explain a failure.
     var hasLostAgent: Bool { agentLost.withLock(\.self) }
 
-    /// Asks `sessions` anew before each question, so that it knows who waits then.
+    /// Calls `sessions` before each request, to get the clients that are currently waiting.
     package init(_ sessions: @escaping @Sendable () async -> [any StepSession]) { self.sessions = sessions }
 
     package func secret(_ id: String) async throws -> [UInt8]? { try await first { try await $0.secret(id) } }
@@ -45,13 +47,13 @@ package final class SharedSession: StepSession {
         }
     }
 
-    /// The first answer that is one; the first failure when no client gives any.
+    /// Returns the first non-nil response; throws the first error if no client has one.
     private func first<Response: Sendable>(
         _ request: (any StepSession) async throws -> Response?
     ) async throws -> Response? {
         var failure: (any Error)?
         var tried: Set<ObjectIdentifier> = []
-        // Who came while others were asked has a turn too.
+        // Clients that join during the loop are tried too.
         while let session = await sessions().first(where: { !tried.contains(ObjectIdentifier($0)) }) {
             tried.insert(ObjectIdentifier(session))
             do {
@@ -67,7 +69,7 @@ package final class SharedSession: StepSession {
     }
 }
 
-/// A connection to a client's SSH agent that tells when the client goes before the step has done with it.
+/// A connection to a client's SSH agent that reports if the client disconnects while the step is still using it.
 final class MonitoredAgent: ByteDuplex {
     private let agent: any ByteDuplex
     private let isClosed = Mutex(false)

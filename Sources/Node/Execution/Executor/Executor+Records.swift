@@ -6,12 +6,12 @@ internal import Interfaces
 internal import Solver
 internal import Tasks
 
-/// The records that an execution may take instead of running, and the one that it makes.
+/// The records that a step may reuse instead of running, and the record that it stores.
 extension Executor {
-    /// The record, if it is valid and derives from the same runs as the execution's inputs.
+    /// Returns the record if it is valid and derives from the same runs as the step's inputs.
     func usable(_ record: FoundRecord?, for execution: StepRequest) -> FoundRecord? {
         guard let record, !record.isKeyOnly, record.result.lineage.agrees(with: execution.lineage) else { return nil }
-        // A record under the key of the build is the build's own run, from before a failover.
+        // A record under the build-specific key is the build's own run from before a failover.
         guard execution.commonKey == nil else { return record }
         let generation = record.result.lineage[execution.key]?.generation ?? execution.generation
         return generation >= execution.generation && records.isValid(record) ? record : nil
@@ -28,7 +28,8 @@ extension Executor {
         let record = FoundRecord(canonicalKey: key, result: result, reads: execution.reads)
         try await records.add(record, key: key, aliases: execution.aliases, cost: seconds, name: execution.name)
         if key != execution.key {
-            // No alias: that would lead to any result that the common key has or gets, also at the taker of a copy.
+            // Not an alias, which would lead to any current or later result of the common key, also on a replica's
+            // target.
             try await records.add(record, key: execution.key, aliases: [], cost: seconds, name: execution.name)
         }
         // The coordinator broadcasts it; if that has died, anti-entropy does.
@@ -38,7 +39,8 @@ extension Executor {
 }
 
 extension VertexResult {
-    /// The invalidation with which this result of `key` replaces all older ones; nil if the operation has no runs.
+    /// Returns the invalidation by which this result of `key` replaces all older ones; nil if the operation has no
+    /// runs.
     package func refresh(of key: CacheKey) -> Invalidation? {
         guard let run = lineage[key], let holder = holders.first else { return nil }
         return Invalidation(key: key, generation: run.generation, holder: holder)

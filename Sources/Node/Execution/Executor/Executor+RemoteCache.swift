@@ -6,9 +6,9 @@ internal import Scheduler
 package import Solver
 internal import Tasks
 
-/// Results that caches outside the cluster have.
+/// Importing results from remote caches.
 extension Executor {
-    /// A loaded result, and whether other nodes can have it from here.
+    /// An imported result, and whether other nodes can fetch it from this one.
     package struct Loaded: Sendable {
         package var record: FoundRecord
         package var isRecorded: Bool
@@ -20,14 +20,14 @@ extension Executor {
     }
 
     private static let downloadSecondsMax = 3600.0
-    /// Beyond the expected time of a download, the longest wait for a node that has the claim.
+    /// The maximum wait for the claim's holder, in addition to the expected download time.
     private static let claimTimeout = Duration.seconds(5)
 
-    /// Brings the result of a step from outside the cluster, under the claim of its key; nil when nobody gives it.
+    /// Imports a step's result from a remote cache under the claim on its key; returns nil if no source has it.
     ///
-    /// One node may run a step that another one loads. With the claim the first result is that of all: what is made of it
-    /// has one key, and runs once. But a result that is here in seconds does not wait for a run of minutes: `seconds` is what
-    /// the download is expected to take. A record of the cluster is taken instead if it passes `accepts`.
+    /// One node may run a step while another imports it. The claim makes all nodes use the first result, so dependent
+    /// steps have one key and run once. But an import that takes seconds does not wait for a run that takes minutes:
+    /// `seconds` is the expected download time. A record from the cluster is used instead if it passes `accepts`.
     package func importResult(
         _ key: CacheKey, expected seconds: Double, _ progress: @escaping OperationContext.Progress,
         accepts: RecordIndex.Filter, _ load: @Sendable () async -> Loaded?
@@ -51,20 +51,20 @@ extension Executor {
                 guard let response else { return await load()?.record }
                 switch response {
                 case .granted(let claim):
-                    // Between the look-up of the coordinator and this grant it may have come here.
+                    // The record may have arrived between the coordinator's lookup and this grant.
                     return await importResult(await accepted(records.local(key)), under: claim, load)
                 case .outcome(let outcome): effect = state.handle(.outcome(outcome))
                 }
             case .confirm(let holder):
                 effect = state.handle(.confirmed(await accepted(await confirm(key, at: holder))))
             case .take(let record): return record
-            // The step may have failed elsewhere: a result is a result.
+            // The imported result is valid even if the step has failed on another node.
             case .fail, .runUnclaimed: return await load()?.record
             }
         }
     }
 
-    /// Waits for the right to a key, or for what somebody else makes of it, and gives up after a while.
+    /// Waits for the claim on a key or for another claimant's outcome; returns nil on a timeout.
     private func acquire(
         _ key: CacheKey, rejecting rejected: PeerID?, for timeout: Duration
     ) async -> ClaimResponse? {
@@ -77,7 +77,7 @@ extension Executor {
             let first = await group.next() ?? nil
             group.cancelAll()
             if let first { return first }
-            // A grant of the last moment counts: nobody else would give it back.
+            // A grant that arrives at the last moment must be returned, or it would never be released.
             return await group.next() ?? nil
         }
     }

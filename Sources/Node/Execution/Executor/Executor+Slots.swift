@@ -11,16 +11,16 @@ internal import Tasks
 internal import Telemetry
 internal import Worker
 
-/// An operation's turn on this node.
+/// Running operations in slots.
 extension Executor {
-    /// Builds that a waiting step names, and the bytes of each name.
+    /// The maximum number of builds that a waiting step lists, and the maximum length of each reference.
     private static let holdersListedMax = 4
     private static let referenceBytesMax = 64
 
-    /// Steps take a slot, and so do file operations, of their own kind; pulling images is bounded by the network.
+    /// Runs `body` in a slot.
     ///
-    /// A step that the kernel kills for want of memory waits for an empty node, and `body` runs once more, unless the
-    /// step had most of the memory already.
+    /// Exec steps and file operations have separate slots. Image pulls need none, because the network bounds them. An
+    /// OOM-killed step is retried once on an otherwise empty node, unless it already had most of the memory.
     func inSlot<T: Sendable>(
         _ execution: StepRequest, _ observer: StepRequest.Observer, _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T {
@@ -44,7 +44,7 @@ extension Executor {
         }
     }
 
-    /// Runs a step in a slot and learns its memory; nil when it has to run once more, alone.
+    /// Runs a step in a slot and records its memory usage; returns nil if it must be retried alone.
     private func attempt<T: Sendable>(
         _ request: SlotRequest, _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepResourceOptions) async throws -> T
@@ -54,14 +54,14 @@ extension Executor {
             wait?.end()
             counters.meters.update { $0.queueWaits.add(clock.elapsed - asked) }
             let report = MemoryReport()
-            // In a spare slot it gets more processor time than all slots together, if it can use that much.
+            // A step in a spare slot gets more CPU weight than all regular slots together.
             let share = StepResourceOptions(cpuWeight: isSpare ? slots.count + 1 : 1) { use in
                 report.use.withLock { $0 = use }
             }
             let result: Result<T, any Error>
             do { result = .success(try await body(share)) } catch { result = .failure(error) }
             let use = report.use.withLock(\.self)
-            // Before the slot is free: the next step may have the same name.
+            // Record this before the slot is released, because the next step may have the same name.
             if let use { await slots.measured(request.name, peakBytes: use.peakBytes) }
             guard case .failure(let error as OperationError) = result, error.exitCode != nil, let use,
                 let kill = use.kill
@@ -113,7 +113,7 @@ extension Executor {
 
     private static func describe(_ holders: [BuildID]) -> String {
         guard !holders.isEmpty else { return "" }
-        // Clients choose their references.
+        // References are chosen by clients, so they are sanitized and truncated.
         let names = holders.prefix(holdersListedMax).map { BuildScope.line($0.rawValue, bytesMax: referenceBytesMax) }
         let rest = holders.count > names.count ? " and \(holders.count - names.count) more" : ""
         return "; slots are held by \(holders.count == 1 ? "build" : "builds") " + names.joined(separator: ", ") + rest

@@ -4,7 +4,7 @@ internal import Solver
 internal import Telemetry
 
 extension Executor {
-    /// Does `execute` in a span with the step's name, as BuildKit has one.
+    /// Calls `execute` in a span that is named after the step, as BuildKit does.
     package func executeInSpan(
         _ execution: StepRequest, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {

@@ -13,10 +13,11 @@ package import Tasks
 internal import Telemetry
 internal import Worker
 
-/// Runs vertices on this node: claim, inputs, slot, operation, record.
+/// Runs vertices on this node: it acquires the claim, fetches inputs, takes a slot, runs the operation and stores the
+/// record.
 ///
-/// The order matters. The claim comes first, so that waiting for somebody else's run takes no slot and pulls nothing.
-/// Inputs are pulled before the slot is taken. The record is durable before anybody hears of it.
+/// The order matters. The claim comes first, so that waiting for another node's run takes no slot and pulls nothing.
+/// Inputs are pulled before the slot is taken. The record is durable before it is announced.
 package struct Executor: Sendable {
     /// The limit of concurrent file operations, which wait for the disk half of their time.
     private static let fileOperationsMax = 2 * CPULimit.count
@@ -25,22 +26,23 @@ package struct Executor: Sendable {
     package let layers: any LayerStore
     package let records: any RecordProvider
     package let slots: Slots
-    /// For operations that change files and run no step: more at once than disks and processors take would only keep
-    /// everybody else waiting.
+    /// The slots for file, merge and diff operations.
+    ///
+    /// More concurrency than disks and CPUs support would only delay other work.
     let fileSlots: Slots
     let claims: ClaimClient
     let dialer: any PeerDialer
     let counters: RuntimeCounters
     let jobs: TaskRegistry
-    /// Steps under a claim, for whoever else waits for them.
+    /// The steps that run under a claim, which other requesters can join.
     let runs = SharedRuns()
     /// Steps that have no slot yet.
     package let waiting: WaitingSteps
-    /// Streams on which others run steps for this node.
+    /// The streams on which other nodes run steps for this node.
     package let detachableStreams = DetachableStreams()
-    /// Steps that go on without a home.
+    /// The steps that keep running without a coordinator.
     package let orphans = OrphanList()
-    /// Takes steps of other homes off this node.
+    /// Evicts the steps of other coordinators during a drain.
     package let evictions = Evictions()
     let logger: Logger
     let clock: any NodeClock
@@ -99,18 +101,18 @@ package struct Executor: Sendable {
         }
     }
 
-    /// The record that a holder has, which may be this node; nil when it has none or does not answer.
+    /// Returns the record of a holder, which may be this node; nil if it has none or does not respond.
     func confirm(_ key: CacheKey, at holder: PeerID) async -> FoundRecord? {
         guard holder != dialer.selfID else { return records.local(key) }
         return dialer.isLive(holder) ? await records.confirm(key, at: holder) : nil
     }
 
-    /// Runs the step for all who wait for it or will: it goes on when this caller leaves and another is there.
+    /// Runs the step as a shared run, which continues after this caller leaves if it has other followers.
     private func runClaimed(
         _ execution: StepRequest, _ claim: GrantedClaim, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
         if let outcome = try await joined(execution, claim, observer) { return outcome }
-        // A key whose arbiter has changed may run twice here: each run has a job of its own.
+        // A key whose arbiter has changed may run twice here, so each run has its own job.
         let name = "run \(execution.key) \(UUID())"
         let orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock, list: orphans)
         let run = SharedRun(
@@ -121,14 +123,14 @@ package struct Executor: Sendable {
         runs.add(run, for: execution.key)
         var shared = execution
         if shared.session != nil { shared.session = run.session }
-        // Before it begins: a run without followers is stopped.
+        // Join before starting, because a run without followers is cancelled.
         guard let number = run.join(.init(execution, observer)) else { throw CancellationError() }
         jobs.start(name, for: .current) { [shared] in await perform(shared, claim, run) }
         return try await run.outcome(for: number)
     }
 
-    /// What came of a run of the key that is here already, as another arbiter had given it; nil when there is none, or it
-    /// made nothing.
+    /// Joins a local run of the key that another arbiter granted; returns nil if there is none or it has no usable
+    /// outcome.
     private func joined(
         _ execution: StepRequest, _ claim: GrantedClaim, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome? {
@@ -139,7 +141,7 @@ package struct Executor: Sendable {
                 await claim.finish(.record(record))
                 return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
             case .failed(let failure) where failure.exitCode != nil && failure.cause == .work:
-                // It would fail again, and has shown its output.
+                // The step would fail again, and its output has already been streamed.
                 await claim.finish(.failed(failure))
                 return .failed(failure)
             case .finished, .failed, .inputLost, .requeued, .rejected, nil: return nil
@@ -159,7 +161,7 @@ package struct Executor: Sendable {
             return nil
         }
         let (result, kept) = await renewal.perform(under: granted) {
-            // Between the look-up of the home node and this grant somebody may have finished it here.
+            // The step may have finished here between the coordinator's lookup and this grant.
             guard let known = usable(records.local(execution.key), for: execution) else {
                 return try await run(execution, shared.observer)
             }
@@ -172,8 +174,8 @@ package struct Executor: Sendable {
             where failure.exitCode != nil && failure.cause == .work
                 && (execution.session as? SharedSession)?.hasLostAgent != true:
                 .failed(failure)
-            // A missing secret, a full disk, a client that has gone with its agent: it may go well for the next in line,
-            // with another client or elsewhere.
+            // After a missing secret, a full disk or a disconnected SSH agent, the next claimant may succeed with
+            // another client or on another node.
             case .success, .failure: nil
             }
         for claim in kept {
@@ -206,7 +208,7 @@ package struct Executor: Sendable {
         _ execution: StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ stats: TransferStats
     ) async throws -> StepRequest.Outcome {
         var execution = execution
-        // Before the step reads anything: an invalidation that arrives later applies to this run too.
+        // Read the generation before the step reads anything, so that a later invalidation applies to this run too.
         if !execution.refreshes {
             execution.generation = max(
                 execution.generation, records.invalidations.table[execution.key]?.generation ?? 0)
@@ -229,7 +231,7 @@ package struct Executor: Sendable {
         return .finished(record, merged: false, moved: stats.value, seconds: seconds)
     }
 
-    /// Runs `body` in a slot, unless the step is given back while it waits for one.
+    /// Runs `body` in a slot, unless the step is requeued while it waits for one.
     private func inQueue<T: Sendable>(
         _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @escaping @Sendable (StepResourceOptions) async throws -> T
@@ -242,9 +244,9 @@ package struct Executor: Sendable {
         }
     }
 
-    /// Says when the layers that this run made were made.
+    /// Sets the creation time of the layers that this run produced.
     ///
-    /// The time is part of the record, so that an image has the same one wherever and whenever it is exported.
+    /// The time is part of the record, so an image has the same one wherever and whenever it is exported.
     static func settingCreationTime(_ outputs: [LayerChain?], at time: Int64) -> [LayerChain?] {
         outputs.map { chain in
             guard var chain else { return nil }

@@ -10,12 +10,12 @@ internal import Snapshots
 internal import Solver
 internal import Worker
 
-/// Whose fault an error is, as far as it says so itself.
+/// Classifies errors by their cause.
 ///
-/// What the build or its definition has done wrong is the work's own; full and failing disks are the node's. All others are
-/// unclear: another node tries, once.
+/// Errors in the build or its definition are caused by the work, and full or failing disks by the node. All other
+/// causes are unknown, and the step is retried once on another node.
 extension FailureCause {
-    /// Takes an error of no known kind as unclear.
+    /// Classifies an error; unrecognized errors have an unknown cause.
     package init(of error: any Error) {
         switch error {
         case let failure as VertexFailure: self = failure.cause
@@ -66,7 +66,7 @@ extension FailureCause {
         [ENOSPC, EDQUOT, EROFS, EIO].contains(code) ? .node(.disk) : .unknown
     }
 
-    /// Errors that come of the trees that an operation works on: the same everywhere.
+    /// Whether an error is caused by the paths in an operation's inputs, and so would occur on every node.
     private static func isOfPaths(_ code: Int32) -> Bool {
         [ENOENT, ENOTDIR, EISDIR, EEXIST, ENOTEMPTY, ELOOP, ENAMETOOLONG].contains(code)
     }

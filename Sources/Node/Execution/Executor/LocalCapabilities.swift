@@ -8,7 +8,7 @@ package import Worker
 
 /// This node's current capabilities, and the executor's check of a step against them.
 package final class LocalCapabilities: Sendable {
-    /// How long emulators and devices are not detected again.
+    /// The time for which detected emulators and devices are cached.
     private static let detectionInterval = Duration.seconds(3)
     private static let networkRetryInterval = Duration.seconds(10)
 
@@ -53,7 +53,7 @@ package final class LocalCapabilities: Sendable {
         if isForeign || !constraints.devices.isEmpty { detected.withLock { $0 = nil } }
     }
 
-    /// Probes a step network that does not work until it does again; ends when the task is cancelled.
+    /// Probes a broken step network until it works again; ends when the task is cancelled.
     package func watchNetwork() async {
         while (try? await Task.sleep(for: Self.networkRetryInterval)) != nil {
             if steps.networkProblem != nil { await steps.probeNetwork(maxAge: Self.networkRetryInterval / 2) }
@@ -64,7 +64,8 @@ package final class LocalCapabilities: Sendable {
     ///
     /// Gossip can be out of date, and only this node's policy grants entitlements.
     ///
-    /// `awaitsProbe` waits for the first probe of the step network, which is pointless without another node to go to.
+    /// `awaitsProbe` waits for the first probe of the step network, which is only useful if another node could run the
+    /// step.
     func admits(_ execution: StepRequest, awaitsProbe: Bool) async -> Bool {
         var constraints = execution.constraints
         constraints.excludedNodes = []

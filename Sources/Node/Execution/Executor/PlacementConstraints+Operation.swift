@@ -8,10 +8,10 @@ package import Solver
 extension PlacementConstraints {
     /// Derives the requirements that an operation states itself.
     ///
-    /// `granted` are the build's entitlements: a step that needs another one fails on any node. With `seeksDevices`,
-    /// optional devices are required too.
+    /// `granted` are the build's entitlements: a step that needs another one fails on any node. With
+    /// `requiresOptionalDevices`, optional devices are required too.
     ///
-    /// - Throws: `VertexFailure` for a worker constraint that is invalid.
+    /// - Throws: `VertexFailure` for an invalid worker constraint.
     package init(of operation: Pb_Op, granted: Set<Entitlement>, requiresOptionalDevices: Bool) throws(VertexFailure) {
         let named = operation.platform
         let os = named.os.isEmpty ? "linux" : named.os

@@ -3,14 +3,15 @@ internal import Logging
 internal import Synchronization
 package import Worker
 
-/// Whether this node can run steps: an empty container tells.
+/// Tracks whether this node can run steps, by probing with an empty container.
 ///
-/// It is asked when the node starts, from time to time while it cannot, and after each failure that may be the node's.
+/// The probe runs when the node starts, periodically while it fails, and after each failure that the node may have
+/// caused.
 package actor RuntimeHealth {
-    /// Between two trials of a node that cannot run steps.
+    /// The time between probes while the node cannot run steps.
     static let retryInterval = Duration.seconds(10)
 
-    /// Runs an empty container; gives what is missing, and throws when it was cancelled.
+    /// Runs an empty container and returns the missing capability; throws if it was cancelled.
     private let probe: @Sendable () async throws -> MissingCapability?
     private let logger: Logger
     private let known = Mutex<MissingCapability?>(nil)
@@ -22,17 +23,17 @@ package actor RuntimeHealth {
         self.probe = probe
     }
 
-    /// What the last trial found missing; nil while nothing is.
+    /// The capability that the last probe found missing; nil if the node is healthy.
     package nonisolated var missing: MissingCapability? { known.withLock { $0 } }
 
-    /// Tries it, or waits for the trial that is under way; gives what is missing.
+    /// Runs a probe, or waits for the one in progress, and returns the missing capability.
     package func check() async -> MissingCapability? {
         if let running {
             _ = try? await running.value
             return missing
         }
         running = Promise()
-        // One that was cancelled says nothing.
+        // A cancelled probe does not change the state.
         do { record(try await probe()) } catch { logger.debug("a runtime probe was cancelled") }
         running.take()?.fulfil(())
         return missing
@@ -48,7 +49,9 @@ package actor RuntimeHealth {
         }
     }
 
-    /// Tries it now, and again and again while steps cannot run, until the task is cancelled; `tried` hears of each.
+    /// Probes now, and repeatedly while steps cannot run, until the task is cancelled.
+    ///
+    /// Calls `onProbe` after each probe.
     package func watch(_ onProbe: @Sendable () async -> Void) async {
         _ = await check()
         await onProbe()

@@ -8,9 +8,9 @@ package import Scheduler
 package import Solver
 internal import Synchronization
 
-/// One vertex to run on this node, for whoever asked.
+/// A request to run one vertex.
 package struct StepRequest: Sendable {
-    /// What the home node finds the step's clients by.
+    /// Identifies the step's client sessions at the coordinator.
     var requester: Requester
     /// The first build that requested the step, with the highest priority of all builds that share it.
     package var build: BuildIdentity
@@ -22,31 +22,34 @@ package struct StepRequest: Sendable {
     var aliases: [CacheKey]
     package var inputs: [Assignment.Input]
     var session: (any StepSession)?
-    /// Tells whether the peer that asked was lost, or the build has moved to another home.
+    /// Tracks whether the requester has disconnected or the build has failed over.
     package var link: RequesterConnection?
-    /// Run even if a record exists: for `--no-cache`, or because the records cannot be used.
+    /// Whether to run even if a record exists: for `--no-cache`, or because the records are unusable.
     package var ignoresCache: Bool
-    /// Whether the user asked for that (`--no-cache`): the result then invalidates all older ones.
+    /// Whether the user requested `--no-cache`, in which case the result invalidates all older ones.
     package var refreshes = false
     /// The lowest generation that the result may have (`Invalidation`).
     package var generation: Int64 = 0
-    /// As in `Assignment`.
+    /// See `Assignment.lineage`.
     package var lineage = Lineage()
     package var reads = Lineage()
-    /// For a step that ignores the cache: its key within its build, under which later homes of the build find the run.
+    /// The build-specific key of a step that ignores the cache, under which a later coordinator of the build finds the
+    /// run.
     package var keyInBuild: CacheKey?
-    /// While `key` is such a key: the key that all builds know, which gets the result too.
+    /// The key that all builds share, while `key` is build-specific.
+    ///
+    /// The result is stored under it too.
     var commonKey: CacheKey?
-    /// As in `OperationContext`.
+    /// See `OperationContext.resetMounts`.
     package var resetMounts: Set<String> = []
     var priority: Slots.Priority
-    /// The times that its home expects; nil when that has not said.
+    /// The coordinator's estimate of the step's duration; nil if it sent none.
     package var estimate: DurationEstimate?
-    /// What later vertices of the segment read and that exists already: it may come while this one runs.
+    /// Existing inputs of the segment's later vertices, which may be fetched while this one runs.
     var prefetch: [SnapshotSelection] = []
-    /// Where what a failure leaves behind is kept; nil when no client will look into it.
+    /// Receives the mounts of a failed step; nil if no client will debug it.
     var failedMounts: FailedStepMounts?
-    /// Nodes that the step must not be given back for while it waits for a slot; nil when it has to stay here.
+    /// The nodes to which the step must not be requeued while it waits for a slot; nil if it must stay here.
     package var excludedNodes: [PeerID]?
     /// The requirements by which the coordinator chose this node.
     package var constraints = PlacementConstraints()
@@ -73,9 +76,9 @@ package struct StepRequest: Sendable {
         failedMounts = isDebuggable ? FailedStepMounts() : nil
     }
 
-    /// What goes on, as it happens.
+    /// Receives a step's events as they happen.
     package struct Observer: Sendable {
-        /// The step itself begins: its claim was granted and its inputs are here.
+        /// Called when the step starts: its claim is granted and its inputs are local.
         var started: @Sendable () -> Void
         var log: @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void
         var progress: OperationContext.Progress
@@ -90,24 +93,26 @@ package struct StepRequest: Sendable {
             self.progress = progress
         }
 
-        /// Tells the coordinators that the step's process starts on `node` (`StepAttempt`).
+        /// Notifies the coordinators that the step's process starts on `node` (`StepAttempt`).
         func beginAttempt(on node: PeerID, named name: String) {
             progress(ProgressStatus(name, action: StepAttempt.statusName, current: Int64(bitPattern: node.rawValue)))
         }
     }
 
-    /// How an execution ended.
+    /// The outcome of a request.
     package enum Outcome: Sendable {
-        /// `merged`: somebody else had run it meanwhile; nothing ran here.
+        /// With `merged`, another requester ran the step meanwhile, and nothing ran for this one.
         case finished(FoundRecord, merged: Bool, moved: TransferredBytes, seconds: Double)
         case failed(VertexFailure)
         case inputLost(Int)
-        /// It waited for a slot and has not begun; that node has a free one. A node that drains names itself.
+        /// The step did not start, and that node has a free slot.
+        ///
+        /// A draining node names itself.
         case requeued(for: PeerID)
         /// The node does not satisfy the constraints, or lost its step network during the run; it has these capabilities.
         case rejected(NodeCapabilities)
 
-        /// What its home node may come for: results, and what a failure left behind.
+        /// The snapshots that the coordinator may fetch: results, or the mounts of a failed step.
         var trees: [LayerChain] {
             switch self {
             case .finished(let record, _, _, _): record.result.outputs.compactMap(\.self)
@@ -118,16 +123,16 @@ package struct StepRequest: Sendable {
     }
 }
 
-/// What a failed operation left behind on this node, until its failure is told.
+/// Holds the mounts of a failed operation until its failure is reported.
 final class FailedStepMounts: Sendable {
     private let state = Mutex<(trees: [LayerChain?], action: Int?)>(([], nil))
 
-    /// Takes it from the operation.
+    /// The handler through which the operation passes its mounts.
     var handler: OperationContext.FailureHandler {
         { [self] trees, action in state.withLock { $0 = (trees, action) } }
     }
 
-    /// Adds it to the failure that it belongs to.
+    /// Attaches the mounts to the failure.
     func add(to failure: inout VertexFailure, holder: PeerID) {
         let (trees, action) = state.withLock(\.self)
         failure.left = trees.map { tree in tree.map { .init(chain: $0, holders: [holder]) } }

@@ -54,7 +54,7 @@ package struct WorkerStepRunner: StepRunner {
         guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
         let admitted = ContinuousClock.now
         do {
-            // A device may be sought at many nodes, which need no inputs to say that they lack it.
+            // Check devices first: a step may try many nodes, and each can reject it without fetching inputs.
             if case .exec(let step) = execution.operation.op {
                 try steps.checkDevices(
                     of: step, entitlements: execution.build.entitlements, required: execution.constraints.devices)
@@ -71,7 +71,7 @@ package struct WorkerStepRunner: StepRunner {
 
     private var rejection: StepRequest.Outcome { .rejected(capabilities.node.capabilities) }
 
-    /// A failure with whose fault it is: what the error leaves open an empty container tells.
+    /// Builds a failure with its cause, and probes the runtime if the error leaves the cause open.
     private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
         var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, cause: FailureCause(of: error))
         execution.failedMounts?.add(to: &failure, holder: dialer.selfID)
@@ -86,7 +86,7 @@ package struct WorkerStepRunner: StepRunner {
         } else if case OperationError.notStarted = error, execution.resources == nil, step.network == .unset,
             step.security == .sandbox
         {
-            // The same container runs with another program in it.
+            // The same container works with another program, so the step's command is at fault.
             failure.cause = .work
         }
         return failure
@@ -131,7 +131,7 @@ package struct WorkerStepRunner: StepRunner {
         ) { try await operate(step, observer, share) }
     }
 
-    /// Carries out the operation on inputs that are on this node.
+    /// Runs the operation on local inputs.
     private func operate(
         _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {

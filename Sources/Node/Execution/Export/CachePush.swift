@@ -10,19 +10,19 @@ internal import Solver
 internal import SwiftProtobuf
 internal import Telemetry
 
-/// Puts layers into a cache outside the cluster, on a node that has them.
+/// Writes layers to a remote cache, on a node that holds them.
 package struct CachePush: Sendable {
-    /// Layers that are packed and written at once.
+    /// The number of layers that are packed and written concurrently.
     private static let concurrentLayersMax = 4
     private static let concurrentChecksMax = 16
 
-    /// Layers for one `--cache-to` of a build.
+    /// The layers for one `--cache-to` of a build.
     package struct Request: Sendable {
         package var build: BuildIdentity
-        /// The cache as the client has named it.
+        /// The cache as the client specified it.
         package var cache: CacheOption
         package var layers: [LayerDescriptor]
-        /// Nodes that have the layers, if this one does not.
+        /// The nodes that hold the layers, if this one does not.
         package var holders: [PeerID]
         package var session: (any StepSession)?
 
@@ -38,12 +38,12 @@ package struct CachePush: Sendable {
         }
     }
 
-    /// What it shares with pushes of images.
+    /// Provides the registry client, fetcher and image writer.
     let runner: ExportRunner
 
     /// Writes the blobs that the cache lacks.
     ///
-    /// - Returns: the blob of each layer; layers that no node gives are left out.
+    /// - Returns: the blob of each layer; layers that no node can deliver are omitted.
     package func run(
         _ request: Request, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
@@ -76,7 +76,7 @@ package struct CachePush: Sendable {
         }
     }
 
-    /// Packs a tree of one layer and writes its blob.
+    /// Packs a single layer and writes its blob.
     private static func write(
         _ layer: LayerChain, to writer: any CacheWriter, as target: CacheTarget, by exporter: ImageWriter,
         _ progress: OperationContext.Progress
@@ -92,7 +92,7 @@ package struct CachePush: Sendable {
         return descriptor
     }
 
-    /// Which blobs the cache has, as this node sees it.
+    /// Returns the blobs that the cache has, as seen from this node.
     package func present(_ blobs: [Descriptor], in request: Request) async throws -> Set<Digest> {
         let stores = CacheBackends(registry: runner.registry, session: request.session)
         guard let writer = try stores.writer(to: try CacheTarget(exporting: request.cache)) else { return [] }
@@ -116,9 +116,10 @@ package struct CachePush: Sendable {
     }
 }
 
-/// Both sides of "cachePush": a home node has layers written to a cache by a node that holds them.
+/// The client and server of the `cachePush` service, by which a coordinator has a holder write layers to a remote
+/// cache.
 package struct CachePushService: Sendable {
-    /// Layers in one request: both messages have to fit into a packet of the stream.
+    /// The maximum number of layers per request, so that request and response each fit one stream message.
     package static let layersMax = 256
 
     package let push: CachePush
@@ -129,7 +130,7 @@ package struct CachePushService: Sendable {
         dialer = exports.dialer
     }
 
-    /// Writes for the home node that opened the stream, and stops when that ends it.
+    /// Serves a coordinator's request, and stops if the coordinator ends the stream.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self)
         let request = try request(message)
@@ -174,9 +175,9 @@ package struct CachePushService: Sendable {
             session: message.hasSession_p ? RemoteSession(requester: .build(BuildID(message.build.id)), coordinator: coordinator, dialer: dialer) : nil)
     }
 
-    /// Has a peer write layers that it holds.
+    /// Asks a peer to write layers that it holds.
     ///
-    /// - Throws: when the peer is lost, cannot do it, or does not know how.
+    /// - Throws: if the peer is unreachable or the write fails.
     package func push(
         _ request: CachePush.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {

@@ -10,9 +10,9 @@ package import Solver
 
 /// Runs exporters on this node, for its own builds and for those of other coordinators.
 package struct ExportRunner: ExportHost {
-    /// One platform's tree with what the frontend said of it.
+    /// The result for one platform, with the frontend's metadata.
     package struct Item: Sendable {
-        /// What the result calls the platform.
+        /// The platform's id in the result.
         var id: String
         var platform: Platform
         package var tree: Assignment.Input
@@ -51,7 +51,7 @@ package struct ExportRunner: ExportHost {
         package var metadata: [String: [UInt8]]
         package var isMultiPlatform: Bool
         package var session: (any StepSession)?
-        /// The node that has the client, if it is not this one.
+        /// The node that has the client's session, if it is not this one.
         var coordinator: PeerID?
 
         package init(

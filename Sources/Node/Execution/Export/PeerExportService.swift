@@ -9,7 +9,8 @@ internal import Solver
 internal import SwiftProtobuf
 internal import Telemetry
 
-/// Both sides of "export": a home node has a result pushed by the node that holds it.
+/// The client and server of the `export` service, by which a coordinator has a result exported by the node that holds
+/// it.
 package struct PeerExportService: Sendable {
     private static let itemsMax = 64
 
@@ -17,7 +18,7 @@ package struct PeerExportService: Sendable {
     let dialer: any PeerDialer
     let trees: (any TreeSender)?
 
-    /// Exports for the home node that opened the stream, and stops when that ends it.
+    /// Serves a coordinator's request, and stops if the coordinator ends the stream.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
         let request = try Self.request(message, dialer)
@@ -88,9 +89,9 @@ package struct PeerExportService: Sendable {
         return request
     }
 
-    /// Asks a peer to push, or to send to the client.
+    /// Asks a peer to export a result to a registry or to the client.
     ///
-    /// A failure of the export itself is a `BuildError`; any other error means that the peer is lost, or cannot do it.
+    /// A failure of the export itself is a `BuildError`; any other error means that the peer is unreachable or unable.
     package func export(
         _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: TransferredBytes) {
@@ -132,7 +133,7 @@ package struct PeerExportService: Sendable {
 }
 
 extension PeerMessage {
-    /// Statements about one tree.
+    /// The maximum number of attestation statements per platform.
     private static let statementsMax = 1_024
     private static let subjectsMax = 65_536
 

@@ -6,10 +6,10 @@ internal import OCI
 internal import Solver
 internal import SwiftProtobuf
 
-/// The client of a build as seen from a node that exports the build's result for its home node.
+/// A build's client as seen from a node that exports the build's result for its coordinator.
 ///
-/// Files and directories go by way of the home node, which keeps nothing of them. The client's own directories and
-/// content stores are not for other nodes.
+/// The coordinator relays files and directories without storing them. The client's own directories and content stores
+/// are not available to other nodes.
 final class RemoteClient: ClientSession {
     let id: String
     let sharedKey = ""
@@ -39,7 +39,7 @@ final class RemoteClient: ClientSession {
                     await output.finishWriting()
                     return false
                 }
-                // A client that has the file already says so before all of it was sent.
+                // A client that already has the file responds before all of it is sent.
                 group.addTask {
                     try await output.waitForReply()
                     return true
@@ -59,7 +59,7 @@ final class RemoteClient: ClientSession {
                 try await trees.send(directory, to: output, progress: progress)
                 await output.finishWriting()
             } catch {
-                // The home node's word on it says more than a broken stream.
+                // Prefer the coordinator's error, which is more informative than a broken stream.
                 try output.reply.outcome?.get()
                 throw error
             }
@@ -83,7 +83,7 @@ final class RemoteClient: ClientSession {
         }
     }
 
-    // MARK: What steps ask too
+    // MARK: Step services
 
     func secret(_ id: String) async throws -> [UInt8]? { try await services.secret(id) }
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
@@ -95,7 +95,7 @@ final class RemoteClient: ClientSession {
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { try await services.connectSSHAgent(id) }
     func hasSSHAgent(_ id: String) async throws -> Bool { try await services.hasSSHAgent(id) }
 
-    // MARK: What only the home node has
+    // MARK: Coordinator-only services
 
     private struct CoordinatorOnlyError: ClientCausedError, CustomStringConvertible {
         var description: String { "only the coordinator of a build can read its client's files" }
@@ -132,13 +132,15 @@ final class RemoteClient: ClientSession {
     }
 }
 
-/// The exporting node's end of an output: what is written goes to the client, what the client says comes back.
+/// The exporting node's end of an output: writes go to the client, and reads return the client's packets.
 final class RemoteOutput: ByteDuplex, ByteSink {
-    /// What came of it, once the home node has said so.
+    /// The outcome, once the coordinator has reported it.
     let reply = Promise<Void>()
     private let stream: any PeerStream
 
-    /// Packets are sent whole and marked, as the one that ends a list is empty; bytes of a file are not.
+    /// Directory packets are sent whole with a frame type, because the one that ends a list is empty.
+    ///
+    /// File data is not framed.
     private let isDirectory: Bool
 
     init(_ stream: any PeerStream, isDirectory: Bool) {
@@ -146,7 +148,7 @@ final class RemoteOutput: ByteDuplex, ByteSink {
         self.isDirectory = isDirectory
     }
 
-    /// The client's next packet; nil once the home node has replied.
+    /// Returns the client's next packet; nil once the coordinator has replied.
     func read() async throws -> [UInt8]? {
         guard let message = try await stream.receive() else { throw PeerCallError.ended }
         if message.first == OutputFrameType.packet { return Array(message.dropFirst()) }
@@ -163,17 +165,17 @@ final class RemoteOutput: ByteDuplex, ByteSink {
     func finishWriting() async { await stream.finish() }
     func close() { stream.reset() }
 
-    /// Returns when the client has taken all.
+    /// Waits until the client has received everything.
     func waitForReply() async throws {
         while reply.outcome == nil, try await read() != nil {}
         try reply.outcome?.get()
     }
 }
 
-/// The first byte of each message that a home node sends back on the stream of an output.
+/// The first byte of each message that a coordinator sends back on the stream of an output.
 package enum OutputFrameType {
-    /// A packet of the client.
+    /// A packet from the client.
     package static let packet: UInt8 = 0
-    /// A `SessionReply`: the client has taken all, or will not.
+    /// A `SessionReply`: the client has received everything, or has failed.
     package static let reply: UInt8 = 1
 }

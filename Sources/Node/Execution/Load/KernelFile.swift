@@ -1,13 +1,13 @@
 internal import Files
 internal import Glibc
 
-/// What the kernel says of itself in text, below `/proc` and `/sys`.
+/// Reads and parses text files in `/proc` and `/sys`.
 package enum KernelFile {
-    /// Longest text that is read; of `/proc/stat` only the first line is of use.
+    /// The maximum number of bytes read; only the first line of `/proc/stat` is needed.
     private static let bytesMax = 16_384
     private static let kibibyteShift = 10
 
-    /// The text of a file, cut off at 16 KiB; nil when there is none that may be read.
+    /// Returns a file's text, truncated to 16 KiB; nil if it is missing, empty or unreadable.
     package static func content(of path: String) -> String? {
         guard let file = try? FileDescriptor.open(path, O_RDONLY) else { return nil }
         let bytes = [UInt8](unsafeUninitializedCapacity: bytesMax) { buffer, count in
@@ -21,10 +21,10 @@ package enum KernelFile {
         return bytes.isEmpty ? nil : String(decoding: bytes, as: UTF8.self)
     }
 
-    /// A text that is one number; nil for others, such as the `max` of a group without a limit.
+    /// Parses a file that holds one number; returns nil for anything else, such as the `max` of an unlimited cgroup.
     static func number(_ text: String) -> UInt64? { text.split { $0.isWhitespace }.first.flatMap { UInt64($0) } }
 
-    /// The number in the line `NAME NUMBER`, as `memory.stat` has them.
+    /// Returns the number in the line `NAME NUMBER`, the format of `memory.stat`.
     static func number(named name: String, in text: String) -> UInt64? {
         for line in text.split(separator: "\n") {
             let fields = line.split { $0.isWhitespace }
@@ -33,7 +33,7 @@ package enum KernelFile {
         return nil
     }
 
-    /// `MemAvailable` of `/proc/meminfo` (proc_meminfo(5)) in bytes: what processes get without swapping.
+    /// Returns `MemAvailable` of `/proc/meminfo` (proc_meminfo(5)) in bytes: the memory available without swapping.
     static func memoryAvailable(meminfo text: String) -> UInt64? {
         number(named: "MemAvailable:", in: text).map { $0 << kibibyteShift }
     }

@@ -3,21 +3,21 @@ package import Gossip
 package import Scheduler
 internal import Solver
 
-/// What a load record says of the machine that a node runs on.
+/// The machine's resource usage, as published in a load record.
 package struct MachineSample: Hashable, Sendable {
-    /// In 255ths of the processors' time.
+    /// The CPU usage in 255ths.
     package var cpuBusy: UInt8 = 0
-    /// Bytes; 0 when not known.
+    /// In bytes; 0 if unknown.
     package var memoryFree: UInt64 = 0
-    /// Bytes; 0 when not known.
+    /// In bytes; 0 if unknown.
     package var diskFree: UInt64 = 0
 
-    /// A smaller change of the processors' share is none: a tenth.
+    /// The smallest significant change of CPU usage: a tenth.
     static let cpuStep: UInt8 = 26
-    /// Nor is a smaller change of a size: an eighth, which is a step of load records.
+    /// The smallest significant change of a size is an eighth, which is the resolution of load records.
     static let sizeDivisor: UInt64 = 8
 
-    /// Whether the difference is worth a load record, which each member hears of.
+    /// Whether the difference justifies a new load record, which is gossiped to every member.
     func differsSignificantly(after reported: MachineSample) -> Bool {
         max(cpuBusy, reported.cpuBusy) - min(cpuBusy, reported.cpuBusy) >= Self.cpuStep
             || Self.differ(memoryFree, reported.memoryFree) || Self.differ(diskFree, reported.diskFree)
@@ -29,9 +29,9 @@ package struct MachineSample: Hashable, Sendable {
     }
 }
 
-/// Looks at processors, memory and disk, now and then.
+/// Samples CPU, memory and disk usage.
 package actor MachineSampler {
-    /// Least time between two looks; whoever asks sooner gets the last one.
+    /// The minimum time between samples; earlier calls return the last one.
     static let interval = Duration.seconds(2)
 
     private let root: String
@@ -40,13 +40,14 @@ package actor MachineSampler {
     private var disk = DiskWatermark()
     private var reported = MachineSample()
 
-    /// `root` is a path on the disk that counts.
+    /// `root` is a path on the disk to measure.
     package init(root: String) {
         self.root = root
         times = Self.cpuTimes
     }
 
-    /// What to say of the machine: the last look, unless it differs too little from what was said before.
+    /// Returns the sample to publish: the latest one, or the previously published one if the difference is
+    /// insignificant.
     package func sample(at now: ContinuousClock.Instant = .now) -> MachineSample {
         if let sampledAt, sampledAt.duration(to: now) < Self.interval { return reported }
         sampledAt = now
@@ -66,9 +67,9 @@ package actor MachineSampler {
         KernelFile.content(of: "/proc/stat").flatMap { CPUTimes(stat: $0) }
     }
 
-    /// Bytes that the machine still has, or less where control groups give this process less.
+    /// Returns the machine's available memory, or less if cgroups limit this process.
     ///
-    /// `content` gives the text of a file.
+    /// `content` returns the text of a file.
     static func memoryFree(_ content: (String) -> String?) -> UInt64? {
         let machine = content("/proc/meminfo").flatMap { KernelFile.memoryAvailable(meminfo: $0) }
         let groups = MemoryCgroup.enclosing(cgroup: content("/proc/self/cgroup") ?? "")
@@ -76,25 +77,25 @@ package actor MachineSampler {
     }
 }
 
-/// What the processors of this machine have done since its start, all together, in clock ticks.
+/// The combined time of all CPUs since boot, in clock ticks.
 struct CPUTimes: Hashable, Sendable {
-    /// Fields of the line that are looked at: user, nice, system, idle, iowait, irq, softirq and steal.
+    /// The fields that are read: user, nice, system, idle, iowait, irq, softirq and steal.
     ///
-    /// Those behind, the guests', are part of user and nice.
+    /// The guest fields after them are included in user and nice.
     private static let fieldsMax = 8
-    /// Older kernels end with idle.
+    /// On older kernels the line ends with idle.
     private static let fieldsMin = 4
     private static let idleField = 3
-    /// Waiting for a disk is being idle, too.
+    /// The iowait field, which counts as idle.
     private static let diskWaitField = 4
     private static let shareMax = 255.0
 
     let busy: UInt64
     let total: UInt64
 
-    /// The share that was used since `earlier`, in 255ths, as load records have it.
+    /// Returns the CPU usage since `earlier` in 255ths, the unit of load records.
     ///
-    /// Nil when no time has passed, or when the counters went back, as that of waiting for disks may.
+    /// Returns nil if no time has passed or the counters went backwards, as iowait can.
     func share(since earlier: CPUTimes) -> UInt8? {
         guard total > earlier.total, busy >= earlier.busy else { return nil }
         let share = Double(busy - earlier.busy) / Double(total - earlier.total)
@@ -103,7 +104,7 @@ struct CPUTimes: Hashable, Sendable {
 }
 
 extension CPUTimes {
-    /// Parses the first line of `/proc/stat` (proc_stat(5)); nil when it is none of all processors.
+    /// Parses the first line of `/proc/stat` (proc_stat(5)); fails if it is not the total of all CPUs.
     init?(stat text: String) {
         guard let line = text.split(separator: "\n", maxSplits: 1).first else { return nil }
         let fields = line.split { $0.isWhitespace }
@@ -116,18 +117,22 @@ extension CPUTimes {
     }
 }
 
-/// Whether a disk is low, with two marks, so that one that hovers at a mark is not a change of class again and again.
+/// Tracks whether a disk is low on space, with hysteresis, so that a disk near the threshold does not flap.
 package struct DiskWatermark: Hashable, Sendable {
-    /// Below this a disk is low: gossip's own mark, at which a load record is of another class and is pushed at once.
+    /// The free space below which a disk is low.
+    ///
+    /// It matches the threshold at which gossip sends a load record at once.
     package static let lowBytes: UInt64 = 1 << 30
-    /// A disk that was low is so until this much is free.
+    /// The free space at which a low disk has recovered.
     package static let recoveredBytes: UInt64 = lowBytes + lowBytes / 4
-    /// The unit of load records: less is none, and none means that nothing is known.
+    /// The unit of load records.
+    ///
+    /// Less would round to 0, which means unknown.
     static let unitBytes: UInt64 = 1 << 20
 
     private(set) var isLow = false
 
-    /// What a load record says of a disk with `free` bytes: below the low mark as long as the disk is low.
+    /// Returns the free space to publish, which stays below `lowBytes` as long as the disk is low.
     mutating func reported(_ free: UInt64) -> UInt64 {
         isLow = free < (isLow ? Self.recoveredBytes : Self.lowBytes)
         return max(Self.unitBytes, isLow ? min(free, Self.lowBytes - Self.unitBytes) : free)
@@ -135,12 +140,12 @@ package struct DiskWatermark: Hashable, Sendable {
 }
 
 extension LoadRecord {
-    /// Whether it says that its node's disk is low.
+    /// Whether the record reports a low disk.
     package var isDiskLow: Bool { diskFree > 0 && diskFree < DiskWatermark.lowBytes }
 }
 
 extension Member {
-    /// What it, or who probes it, says of how much it can do now.
+    /// The member's condition for scheduling, from its own load record and from other nodes' probes.
     package var schedulingCondition: NodeCondition {
         if load.fault != nil { return .notReady }
         return condition == .stalled || load.flags.contains(.stalled) || load.isDiskLow ? .degraded : .healthy

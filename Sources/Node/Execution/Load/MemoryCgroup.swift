@@ -1,24 +1,24 @@
-/// A control group that may bound this process's memory, of version 2 or 1 (cgroups(7)).
+/// A cgroup, v2 or v1, that may limit this process's memory (cgroups(7)).
 struct MemoryCgroup: Hashable, Sendable {
     private static let mountPoint = "/sys/fs/cgroup"
     static let controller = "memory"
-    /// Deepest nesting that is looked at.
+    /// The maximum nesting depth that is examined.
     private static let depthMax = 16
 
     let directory: String
-    /// Of the unified hierarchy, version 2.
+    /// Whether it belongs to the unified hierarchy, cgroup v2.
     let isUnified: Bool
 
-    /// The process's own group and those around it, the innermost first: each of them bounds it.
+    /// Returns the process's cgroup and its ancestors, innermost first; each of them limits it.
     ///
-    /// `text` is that of `/proc/self/cgroup`. In a container the path may be one of the machine outside; of its groups
-    /// only the outermost is there then, which is the container's own.
+    /// `text` is the content of `/proc/self/cgroup`. In a container the path may be that of the host. Only the
+    /// outermost cgroup is visible then, and it is the container's own.
     static func enclosing(cgroup text: String, controller: String = controller) -> [MemoryCgroup] {
         var unified: [MemoryCgroup] = []
         for line in text.split(separator: "\n") {
             let fields = line.split(separator: ":", maxSplits: 2, omittingEmptySubsequences: false)
             guard fields.count == 3 else { continue }
-            // A controller that has a hierarchy of version 1 is none of version 2.
+            // A controller that is attached to a v1 hierarchy is not available in v2.
             if fields[1].split(separator: ",").contains(where: { $0 == controller }) {
                 return groups(below: mountPoint + "/" + controller, path: fields[2], isUnified: false)
             }
@@ -29,13 +29,13 @@ struct MemoryCgroup: Hashable, Sendable {
         return unified
     }
 
-    /// The group of a path and those around it, the innermost first.
+    /// Returns the cgroup at a path and its ancestors, innermost first.
     static func enclosing(path: String, isUnified: Bool) -> [MemoryCgroup] {
         groups(below: isUnified ? mountPoint : mountPoint + "/" + controller, path: path[...], isUnified: isUnified)
     }
 
     private static func groups(below root: String, path: Substring, isUnified: Bool) -> [MemoryCgroup] {
-        // `..` leads to what lies outside of the process's namespace.
+        // `..` refers to cgroups outside the process's namespace.
         let names = path.split(separator: "/").filter { $0 != ".." }.prefix(depthMax)
         return (0...names.count).reversed().map { depth in
             MemoryCgroup(
@@ -44,22 +44,22 @@ struct MemoryCgroup: Hashable, Sendable {
         }
     }
 
-    /// Bytes that its processes may have; nil without a limit.
+    /// Returns the memory limit in bytes; nil if there is none.
     func limit(_ content: (String) -> String?) -> UInt64? {
         content(directory + (isUnified ? "/memory.max" : "/memory.limit_in_bytes")).flatMap { KernelFile.number($0) }
     }
 
-    /// Bytes that its processes hold and the kernel cannot take back.
+    /// Returns the bytes that its processes use and the kernel cannot reclaim.
     func held(_ content: (String) -> String?) -> UInt64 {
         guard let text = content("\(directory)/memory.stat") else { return 0 }
         let names = isUnified ? ["anon", "shmem"] : ["total_rss", "total_shmem"]
         return names.compactMap { KernelFile.number(named: $0, in: text) }.reduce(0, +)
     }
 
-    /// Bytes that its processes could still get; nil without a limit.
+    /// Returns the bytes that its processes can still allocate; nil without a limit.
     ///
-    /// Pages of files that nobody has used lately count as free: the kernel gives them up before it refuses memory.
-    /// `content` gives the text of a file.
+    /// Inactive file pages count as free, because the kernel reclaims them before it refuses memory. `content` returns
+    /// the text of a file.
     func free(_ content: (String) -> String?) -> UInt64? {
         let (usageFile, pages) =
             isUnified ? ("memory.current", "inactive_file") : ("memory.usage_in_bytes", "total_inactive_file")
@@ -73,17 +73,16 @@ struct MemoryCgroup: Hashable, Sendable {
     }
 }
 
-/// The memory of all steps of a node together.
+/// The combined memory of all steps on a node.
 package struct StepMemory: Sendable {
-    /// Bytes that running steps hold and the kernel cannot take back.
+    /// The bytes that running steps use and the kernel cannot reclaim.
     let heldBytes: Int64
-    /// Those, and the bytes that steps could still get within the machine and all control groups around them.
+    /// `heldBytes` plus what steps can still allocate within the machine and all enclosing cgroups.
     let totalBytes: Int64
 
-    /// Asks the kernel.
+    /// Reads the values from the kernel; fails if they are unavailable.
     ///
-    /// `parent` is the control group of the node's steps; it need not exist yet. `content` gives the text of a file.
-    /// Nil when the kernel says nothing.
+    /// `parent` is the cgroup of the node's steps, which need not exist yet. `content` returns the text of a file.
     init?(below parent: String, isUnified: Bool, _ content: (String) -> String?) {
         let groups = MemoryCgroup.enclosing(path: parent, isUnified: isUnified)
         let ours = groups.first?.held(content) ?? 0

@@ -12,17 +12,17 @@ internal import SwiftProtobuf
 internal import Synchronization
 internal import Telemetry
 
-/// Runs vertices for other nodes: the serving side of "execute".
+/// Runs vertices for other nodes: the server of the `execute` service.
 package struct ExecutionService: Sendable {
     private static let inputsMax = 4_096
-    /// More than a home has reason to name; it turns down a node beyond them itself.
+    /// More than a coordinator needs to list; it rejects any further node itself.
     private static let excludedNodesMax = 256
-    /// Trees that may come early for one step.
+    /// The maximum number of snapshots to prefetch for one step.
     static let prefetchMax = 64
 
     package let executor: Executor
     let dialer: any PeerDialer
-    /// The clients of this node's own builds that are behind a requester; nil when they have gone.
+    /// Returns the client sessions of this node's own builds for a requester; nil if they have disconnected.
     let clients: @Sendable (Requester) async -> (any StepSession)?
 
     package init(
@@ -34,7 +34,7 @@ package struct ExecutionService: Sendable {
         self.clients = clients
     }
 
-    /// Runs the vertex that a peer sends, or lets the peer join the run of its key here, until the stream ends.
+    /// Runs the vertex that a peer sends, or lets the peer join the local run of its key, until the stream ends.
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_ExecuteRequest.self)
         try await BuildScope.joining(request.build.id) { try await serve(request, on: stream) }
@@ -43,7 +43,7 @@ package struct ExecutionService: Sendable {
     private func serve(_ request: Peerbuild_Peer_V1_ExecuteRequest, on stream: any PeerStream) async throws {
         let session = try await session(for: request)
         let link = RequesterConnection()
-        // Without an operation it asks to join the run of the key.
+        // A request without an operation joins the run of the key.
         guard request.operation.isEmpty else {
             let execution = try Self.execution(request, session, link)
             do {
@@ -72,11 +72,11 @@ package struct ExecutionService: Sendable {
         guard request.hasSession_p else { return nil }
         let (requester, coordinator) = (try PeerMessage.requester(request.requester), PeerID(rawValue: request.coordinator))
         guard coordinator == dialer.selfID else { return RemoteSession(requester: requester, coordinator: coordinator, dialer: dialer) }
-        // A peer that waits for a run of this node may do so for one of this node's own builds.
+        // A peer that waits for a run on this node may do so for one of this node's own builds.
         return await clients(requester)
     }
 
-    /// Sends what a run shows, then its outcome.
+    /// Streams a run's events, then its outcome.
     private func serve(
         _ stream: any PeerStream, _ events: StepEventQueue, _ link: RequesterConnection,
         _ run: @escaping @Sendable (StepRequest.Observer) async throws -> StepRequest.Outcome
@@ -85,7 +85,7 @@ package struct ExecutionService: Sendable {
             group.addTask {
                 defer { events.finish() }
                 let outcome = try await run(events.observer)
-                // Until the home node, which hears of it only now, renews this.
+                // Lease the outputs until the coordinator, which only learns of them now, renews the lease.
                 executor.records.retain(outcome.trees.flatMap(\.layers).map(\.id), for: BuildScope.current?.build ?? "")
                 return Self.event(outcome)
             }
@@ -94,7 +94,7 @@ package struct ExecutionService: Sendable {
                 return nil
             }
             group.addTask {
-                // An end or a reset means that nobody wants the result; a message, that the build moves.
+                // An end or reset of the stream cancels the request; a message means that the build is failing over.
                 if try await link.detectingLoss({ try await stream.receive() }) != nil { link.markLost() }
                 throw CancellationError()
             }
@@ -162,28 +162,28 @@ package struct ExecutionService: Sendable {
     }
 }
 
-/// Ends the steps that a draining node runs for other homes, which place them anew.
+/// Evicts the steps that a draining node runs for other coordinators, which then reschedule them.
 package final class Evictions: Sendable {
-    /// The node has ended the step; that is no fault of either.
+    /// The node has evicted the step, which is not a failure of either.
     struct Evicted: Error {}
 
     private let nextEviction = Mutex(Promise<Evicted>())
 
-    /// Ends the steps that are here now.
+    /// Evicts the steps that are currently here.
     package func evict() { nextEviction.withLock { exchange(&$0, with: Promise()) }.fulfil(Evicted()) }
 
     /// Waits for the next eviction; throws `CancellationError`.
     func next() async throws -> Evicted { try await nextEviction.withLock { $0 }.value }
 }
 
-/// What a step tells its home node, while that reads more slowly.
+/// Buffers a step's events for a coordinator that reads them slowly.
 ///
-/// Output that waits is joined and progress that waits is replaced, so that nothing is left out, least of all the end, and
-/// what waits is bounded by the output that a step may have.
+/// Queued log output is concatenated and queued progress is replaced, so nothing is lost. The step's log limit bounds
+/// the queue.
 final class StepEventQueue: Sendable {
     typealias Event = Peerbuild_Peer_V1_ExecuteEvent
 
-    /// Output in one message.
+    /// The maximum amount of log output per message.
     private static let logBytesMax = 256 << 10
 
     private let waiting = Mutex<[Event]>([])
@@ -222,7 +222,7 @@ final class StepEventQueue: Sendable {
 
     func finish() { signal.finish() }
 
-    /// Sends what is added until `finish`.
+    /// Sends the added events until `finish` is called.
     func send(to stream: any PeerStream) async throws {
         for await _ in signals { try await sendWaiting(to: stream) }
         try await sendWaiting(to: stream)

@@ -11,16 +11,18 @@ internal import Synchronization
 internal import Tasks
 internal import Telemetry
 
-/// Runs a vertex on a peer: the asking side of "execute".
+/// Runs a vertex on a peer: the client of the `execute` service.
 package struct RemoteExecution: Sendable {
-    /// How long a peer has to read that the build moves; then the step ends with its stream.
+    /// The time that a peer has to read the failover message; afterwards the step ends with its stream.
     private static let detachTimeout = Duration.seconds(5)
 
     let dialer: any PeerDialer
     let detachableStreams: DetachableStreams
     let jobs: TaskRegistry
 
-    /// Throws when the peer or the link to it is lost; then the vertex may run elsewhere.
+    /// Runs the vertex on `peer`.
+    ///
+    /// Throws if the peer or the link is lost, in which case the vertex may run elsewhere.
     package func execute(
         _ execution: StepRequest, on peer: PeerID, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
@@ -30,9 +32,10 @@ package struct RemoteExecution: Sendable {
         return outcome
     }
 
-    /// Shows what the peer's run of the same key shows, until it ends, and lends it the client of this execution.
+    /// Streams the events of the peer's run of the same key until it ends, and makes this step's client available to
+    /// it.
     ///
-    /// False when the peer does not run the key. `joined` is called with each word of the run.
+    /// Returns false if the peer is not running the key. `joined` is called for each event of the run.
     func join(
         _ execution: StepRequest, at peer: PeerID, _ observer: StepRequest.Observer, joined: @escaping @Sendable () -> Void
     ) async throws -> Bool {
@@ -46,7 +49,7 @@ package struct RemoteExecution: Sendable {
         return try await run(request, on: peer, execution.link, observer, joined: joined) != nil
     }
 
-    /// Nil when the peer has no room, or nothing to join.
+    /// Returns nil if the peer is busy or has no run to join.
     private func run(
         _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ link: RequesterConnection?,
         _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
@@ -80,7 +83,7 @@ package struct RemoteExecution: Sendable {
         }
     }
 
-    /// Ends a stream so that its step goes on for a while, as if the link had broken.
+    /// Ends a stream so that its step keeps running for a while, as if the link had broken.
     private func detach(_ stream: any PeerStream) {
         jobs.start {
             _ = try? await withTimeout(Self.detachTimeout, clock: dialer.clock) {
@@ -120,21 +123,21 @@ package struct RemoteExecution: Sendable {
     }
 }
 
-/// Ends the streams on which other nodes run steps for this one; when this node stops, it leaves them to break with its
-/// links.
+/// Ends the streams on which other nodes run steps for this one, except while this node is shutting down.
 ///
-/// So the steps go on there for a while, as they do when a home dies: the builds may come back by another node.
+/// During a shutdown the streams break with their links instead. The steps then keep running for a while, as when a
+/// coordinator dies, so that their builds can fail over.
 package final class DetachableStreams: Sendable {
-    /// Nil while the node goes on.
+    /// The streams that are kept open; nil until the shutdown starts.
     private let detached = Mutex<[any PeerStream]?>(nil)
 
-    /// The node begins to stop.
+    /// Marks the start of the shutdown.
     package func begin() { detached.withLock { $0 = $0 ?? [] } }
 
-    /// Lets go of a stream whose step this node no longer waits for.
+    /// Releases a stream whose step this node no longer waits for.
     func end(_ stream: any PeerStream) {
         let isDetached = detached.withLock { detached in
-            // Whoever lets go of the last reference ends the stream.
+            // Keep a reference, because releasing the last one ends the stream.
             detached?.append(stream)
             return detached != nil
         }
@@ -142,21 +145,20 @@ package final class DetachableStreams: Sendable {
     }
 }
 
-/// Whether a peer was lost that asked for a run: the link to it broke before it said that it wants the run no more.
+/// Tracks whether the requester disconnected without cancelling the step.
 ///
-/// A build that moves to another home counts as lost too.
+/// A build that fails over to another coordinator counts as disconnected too.
 package final class RequesterConnection: Sendable {
     private let lost = Atomic(false)
 
     package var isLost: Bool { lost.load(ordering: .acquiring) }
 
-    /// Begins with a requester that is there.
     package init() {}
 
-    /// The requester is about to leave, and its build may come back by another node.
+    /// Records that the requester is leaving, and that its build may fail over to another node.
     package func markLost() { lost.store(true, ordering: .releasing) }
 
-    /// Does something on the peer's stream, and notes when the loss of the link ends it.
+    /// Runs an operation on the peer's stream, and records if it fails because the link was lost.
     func detectingLoss<Value>(_ body: () async throws -> Value) async throws -> Value {
         do {
             return try await body()

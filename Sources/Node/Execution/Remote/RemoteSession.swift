@@ -6,16 +6,18 @@ internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// The client's session as seen from an executor: every question goes to the home node, which has the client.
+/// A client session as seen from an executor.
+///
+/// It forwards every request to the coordinator, which has the client.
 final class RemoteSession: StepSession {
-    /// A client has 60 s, as it may ask its user for a password, and the home node may have to ask a second one.
+    /// A client has 60 s, because it may prompt for a password, and the coordinator may have to try a second client.
     private static let responseTimeout = Duration.seconds(130)
 
     private let requester: Requester
     private let coordinator: PeerID
     private let dialer: any PeerDialer
 
-    /// `requester` is what the home node finds the clients by: a vertex that it gave away, or a build.
+    /// `requester` identifies the client sessions at the coordinator: a dispatched vertex, or a build.
     init(requester: Requester, coordinator: PeerID, dialer: any PeerDialer) {
         self.requester = requester
         self.coordinator = coordinator
@@ -64,7 +66,7 @@ final class RemoteSession: StepSession {
     }
 }
 
-/// A peer stream as a byte stream.
+/// Adapts a peer stream to a byte stream.
 final class StreamDuplex: ByteDuplex {
     private let stream: any PeerStream
 

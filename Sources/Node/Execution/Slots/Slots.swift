@@ -5,41 +5,41 @@ internal import Solver
 internal import Synchronization
 package import Tasks
 
-/// The right to do one kind of work, such as to run steps, a bounded number at a time: carries out what `SlotQueue` decides.
+/// Limits the concurrency of one kind of work, such as exec steps: the shell of `SlotQueue`.
 package actor Slots {
-    /// Whose work it is.
+    /// The origin of the work.
     package enum Priority: Sendable {
         case peer, local
     }
 
-    /// So many requests wait already that no more may.
+    /// The queue has reached its maximum length.
     struct Full: Error {
         var waiting: Int
     }
 
-    /// Shows a line of progress, or ends it; `holders` are the builds in the slots, the longest-running first.
+    /// Shows or ends a progress line; `holders` are the builds in the slots, longest-running first.
     package typealias Notice = @Sendable (_ wait: SlotWait, _ holders: [BuildID], _ isOver: Bool) -> Void
 
-    /// Least time between two looks at the memory.
+    /// The minimum time between memory readings.
     private static let memoryPollInterval = Duration.seconds(1)
 
-    /// Least time between two lines of one wait that differ only in the builds that they name.
+    /// The minimum time between progress lines of one wait that differ only in the builds that they list.
     private static let holdersUpdateInterval = Duration.seconds(30)
 
-    /// Without the spare ones.
+    /// The number of slots, excluding spare ones.
     package nonisolated let count: Int
     private var queue: SlotQueue
-    /// For each request that waits: whether its slot is a spare one.
+    /// The grant of each waiting request, whose value says whether the slot is a spare one.
     private var grants: [SlotQueue.Ticket: Promise<Bool>] = [:]
     private var tickets = 0
-    /// `queue.holders` until the next event: thousands of waiting requests ask for it.
+    /// Caches `queue.holders` until the next event, because thousands of waiting requests may read it.
     private var knownHolders: [BuildID]?
     private let clock: any NodeClock
     private let memory: (@Sendable () -> StepMemory?)?
     private var memoryReadAt: MonotonicInstant?
     private let load = Mutex((running: 0, queued: 0))
 
-    /// `memory` tells how much all the work holds and may have; without it memory does not count.
+    /// `memory` returns how much memory all the work uses and may use; without it, memory is ignored.
     package init(
         count: Int, spare: Int = 0, waitingMax: Int = SlotQueue.waitingMaxDefault, clock: any NodeClock,
         memory: (@Sendable () -> StepMemory?)? = nil
@@ -47,16 +47,16 @@ package actor Slots {
         self.count = count
         self.clock = clock
         self.memory = memory
-        // Placement gives a node without slots no step.
+        // The scheduler places no steps on a node without slots.
         queue = SlotQueue(slots: max(1, count), spareSlots: spare, hasPrioritySlot: true, waitingMax: waitingMax)
     }
 
-    /// Steps that run and that wait, without waiting for the actor.
+    /// The numbers of running and queued steps, readable without entering the actor.
     package nonisolated var current: (running: Int, queued: Int) { load.withLock { $0 } }
 
-    /// Runs `body` in a slot; `notice` hears the reason of each wait that lasts.
+    /// Runs `body` in a slot; `notice` receives the reason for each long wait.
     ///
-    /// - Throws: `CancellationError` when the task is cancelled while it waits, and `Full`.
+    /// - Throws: `CancellationError` if the task is cancelled while it waits, and `Full`.
     package nonisolated func withSlot<T: Sendable>(
         _ request: SlotRequest, notice: @escaping Notice = { _, _, _ in },
         _ body: @Sendable (_ isSpare: Bool) async throws -> T
@@ -73,31 +73,31 @@ package actor Slots {
         }
     }
 
-    /// Whether a step that came now would start at once in a spare slot.
+    /// Whether a step that arrived now would start at once in a spare slot.
     package func wouldGrantSpareSlot(to request: SlotRequest) -> Bool { queue.wouldGrantSpareSlot(to: request, at: now) }
 
-    /// As `SlotQueue` expects it, in seconds.
+    /// Returns the wait that `SlotQueue` expects, in seconds.
     func expectedWait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool) -> Double {
         queue.expectedWait(of: step, behind: arriving, isWaiting: isWaiting, at: now)
     }
 
-    /// Learns that a step of this coarse name held so many bytes at once.
+    /// Records the peak memory usage of a step with this normalized name.
     func measured(_ name: String, peakBytes: Int64) { handle(.measured(name: name, peakBytes: peakBytes)) }
 
     private nonisolated func wait(
         for grant: Promise<Bool>, _ ticket: SlotQueue.Ticket, _ notice: @escaping Notice
     ) async throws -> Bool {
         if let outcome = grant.outcome { return try outcome.get() }
-        // Cancelled, and waited for, at the end of this scope.
+        // The child task is cancelled and awaited at the end of this scope.
         async let _: Void = watch(ticket, notice)
         return try await grant.value
     }
 
-    /// Tells the reason of a wait whenever it changes, until the task is cancelled.
+    /// Reports the reason for a wait whenever it changes, until the task is cancelled.
     private func watch(_ ticket: SlotQueue.Ticket, _ notice: Notice) async {
         var shown: (wait: SlotWait, holders: [BuildID], since: MonotonicInstant)?
         while (try? await clock.sleep(for: WaitNotice.delay)) != nil {
-            // Only waiting steps gain from the passing of time, so they are the queue's alarm clock.
+            // Only waiting steps benefit from the passing of time, so they drive the queue's timer.
             readMemory()
             if let wakeAt = queue.wakeAt, wakeAt <= now { handle(.woke) }
             guard let wait = queue.wait(of: ticket) else { continue }
@@ -120,7 +120,7 @@ package actor Slots {
     private var now: MonotonicInstant { .zero + clock.elapsed }
 
     private func enter(_ request: SlotRequest) -> (SlotQueue.Ticket, Promise<Bool>) {
-        // A step on an empty node starts whatever the memory is.
+        // A step on an empty node starts regardless of the available memory.
         if queue.runningCount > 0 { readMemory() }
         tickets += 1
         let grant = Promise<Bool>()
@@ -130,7 +130,7 @@ package actor Slots {
     }
 
     private func leave(_ ticket: SlotQueue.Ticket) {
-        // The next step must not wait for memory that this one has given back.
+        // The next step must not wait for memory that this one has released.
         if grants.removeValue(forKey: ticket) == nil {
             memoryReadAt = nil
             if queue.waitingCount > 0 { readMemory() }

@@ -7,18 +7,20 @@ package import Solver
 internal import Synchronization
 internal import Tasks
 
-/// The steps on this node that have no slot yet: they fetch their inputs, or stand in the queue.
+/// The steps on this node that have no slot yet, because they are fetching their inputs or are queued.
 package final class WaitingSteps: Sendable {
-    /// A step left the queue, as that node has a free slot.
+    /// A step has left the queue because that node has a free slot.
     struct Requeued: Error {
         var node: PeerID
     }
 
     private struct State {
-        /// The outlook of each step that fetches its inputs.
+        /// The duration estimate of each step that is fetching its inputs.
         var arriving: [DurationEstimate?] = []
         var count = 0
-        /// The oldest first; whoever takes an entry out decides whether its step begins here or is given back.
+        /// Oldest first.
+        ///
+        /// Whoever removes an entry decides whether its step starts here or is requeued.
         var movable: [(step: RebalancePolicy.Step, target: Promise<PeerID>)] = []
 
         mutating func take(_ number: Int) -> Promise<PeerID>? {
@@ -27,7 +29,7 @@ package final class WaitingSteps: Sendable {
         }
     }
 
-    /// Yields when a step that may move has come.
+    /// Yields when a movable step is queued.
     package let arrivals: AsyncStream<Void>
     private let signal: AsyncStream<Void>.Continuation
     private let state = Mutex(State())
@@ -38,32 +40,34 @@ package final class WaitingSteps: Sendable {
         (arrivals, signal) = AsyncStream.makeStream(bufferingPolicy: .bufferingNewest(1))
     }
 
-    /// The time on the clock of `movable`.
+    /// The current time on the clock of `movable`.
     package var now: MonotonicInstant { .zero + clock.elapsed }
 
-    /// Steps in the queue that may run elsewhere, the oldest first.
+    /// The queued steps that may run on another node, oldest first.
     package var movable: [RebalancePolicy.Step] { state.withLock { $0.movable.map(\.step) } }
 
-    /// Whether there is such a step.
+    /// Whether a movable step is queued.
     package var hasMovable: Bool { state.withLock { !$0.movable.isEmpty } }
 
-    /// Whether one of them would take any free slot.
+    /// Whether a movable step would accept any free slot.
     package var isRebalancing: Bool { state.withLock { [now] in $0.movable.contains { $0.step.canMoveAnywhere(at: now) } } }
 
-    /// The load for an offer: steps that fetch their inputs will want a slot before the one that is offered for.
+    /// Returns the load for an offer.
+    ///
+    /// It includes steps that are fetching inputs, because they will need a slot first.
     package func load(of slots: Slots) -> (running: Int, queued: Int) {
         let load = slots.current
         return Candidate.load(load, arriving: state.withLock { $0.arriving.count }, slots: slots.count)
     }
 
-    /// The seconds until a step would have one of the slots; `isWaiting`: it is in their queue already.
+    /// Returns the expected wait for a slot in seconds; `isWaiting` means that the step is already queued.
     package func expectedWait(of step: DurationEstimate, for slots: Slots, isWaiting: Bool = false) async -> Double {
         await slots.expectedWait(of: step, behind: state.withLock { $0.arriving }, isWaiting: isWaiting)
     }
 
-    /// Takes a step out of the queue for the sake of that node; nothing happens when it has begun, or is gone.
+    /// Requeues a step in favour of `node`; does nothing if the step has started or is gone.
     package func requeue(_ number: Int, to node: PeerID) {
-        // Under the lock: a step that finds its entry gone has to see why.
+        // Fulfilled under the lock, so that a step whose entry is gone also sees the reason.
         state.withLock { _ = $0.take(number)?.fulfil(node) }
     }
 
@@ -78,9 +82,9 @@ package final class WaitingSteps: Sendable {
         return try await body()
     }
 
-    /// Runs `body`, which waits for a slot and calls its argument before the step begins.
+    /// Runs `body`, which waits for a slot and calls its argument before the step starts.
     ///
-    /// - Throws: `GivenBack` when the step was given back before that call.
+    /// - Throws: `Requeued` if the step was requeued before that call.
     func queueing<Value: Sendable>(
         _ execution: StepRequest, _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
     ) async throws -> Value {
