@@ -5,9 +5,13 @@ import SwiftProtobuf
 import Testing
 import Transfer
 
-/// Listings of files and comparisons of builds; `EndToEnd.Why` has the cases of real Dockerfiles.
+/// Tests file listings and build comparison.
+///
+/// `EndToEnd.Why` covers real Dockerfiles.
 struct BuildComparisonTests {
-    /// Paths that end with a slash are directories; `=` and a number give a file's content.
+    /// Builds a listing.
+    ///
+    /// A trailing slash marks a directory, and `=NUMBER` sets a file's content.
     private static func listing(
         _ paths: String, _ selector: ContentSelector = ContentSelector(path: "/"), bytesMax: Int = 1 << 20
     ) throws -> ContentListing {
@@ -31,7 +35,7 @@ struct BuildComparisonTests {
             .map { "\($0.path) \($0.text)" }.joined(separator: "; ")
     }
 
-    @Test func `listings name the files that a step reads, and a directory whose names do not fit`() throws {
+    @Test func `listings name the files that a step reads, or only the directory if it has too many`() throws {
         let sources = ContentSelector(path: "/", includePatterns: ["**/*.c"])
         let cases: [(String, String)] = [
             (try Self.changes("a d/ d/x=1", "b d/ d/x=2"), "a was removed; b was added; d/x changed"),
@@ -47,7 +51,7 @@ struct BuildComparisonTests {
                 try Self.changes("a=1 d/ d/x=1 d/y d/z", "a=2 d/ d/x=2 d/y d/z", bytesMax: 100),
                 "a changed; d/ changed (too many files to list)"
             ),
-            // Listed in one build, and too large in the other.
+            // The directory is listed in one build and exceeds the limit in the other.
             (
                 try Self.changes("d/ d/x", "d/ d/x d/y d/z", bytesMax: 70),
                 "d/ changed (too many files to list)"
@@ -56,7 +60,7 @@ struct BuildComparisonTests {
         for (found, expected) in cases { #expect(found == expected) }
     }
 
-    /// Commands one after the other, each with a key of all so far.
+    /// Returns a record of sequential commands, each with a key that covers all commands up to it.
     private static func chain(_ commands: [String], token: String = "") -> BuildInputs {
         var inputs = BuildInputs()
         var key = Digest.of(token.utf8)
@@ -83,7 +87,7 @@ struct BuildComparisonTests {
         ).reasons(ofStep: new.steps.count - 1).reasons.map { "\($0.origin): \($0.text)" }
     }
 
-    @Test func `the first change is found through the longest chain, and reasons have a limit`() {
+    @Test func `the first change is found through the longest chain, and the number of reasons is limited`() {
         let commands = (0..<BuildInputs.stepsMax).map { "step \($0)" }
         #expect(
             Self.reasons(Self.chain(commands, token: "a"), Self.chain(commands, token: "b"))
@@ -92,7 +96,7 @@ struct BuildComparisonTests {
         #expect(many.count == BuildComparison.reasonsMax + 1 && many.last == ": and 10 more")
     }
 
-    @Test func `a record has no values of variables, is read as it was written, and survives damage`() throws {
+    @Test func `a record omits variable values, round-trips, and tolerates corrupt input`() throws {
         var inputs = Self.chain(["a", "b"], token: "hunter2")
         inputs.listings = [try Self.listing("a d/ d/x")]
         let bytes = inputs.encoded
@@ -108,7 +112,7 @@ struct BuildComparisonTests {
         }
     }
 
-    @Test func `builds of one project are alike, and the same target counts before the same directory`() {
+    @Test func `builds of one project are similar, and the same target outranks the same directory`() {
         func likeness(_ commands: [String], target: String = "", directory: String = "") -> BuildFingerprint {
             BuildFingerprint(Self.chain(commands), options: ["target": target], image: "", directory: directory)
         }

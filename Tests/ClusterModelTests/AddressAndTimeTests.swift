@@ -3,12 +3,12 @@ import Testing
 
 @Suite struct AddressAndTimeTests {
     @Test(arguments: ["127.0.0.1:7946", "[::1]:80", "host:0"])
-    func `addresses print as they are read`(text: String) {
+    func `addresses round-trip through text`(text: String) {
         #expect(PeerAddress(text)?.description == text)
     }
 
     @Test(arguments: ["", "host", ":1", "host:", "host:65536", "::1:80", "host:-1"])
-    func `other texts are no address`(text: String) {
+    func `invalid addresses are rejected`(text: String) {
         #expect(PeerAddress(text) == nil)
     }
 
@@ -19,14 +19,14 @@ import Testing
         #expect(instant - .zero == .seconds(2))
     }
 
-    @Test func `the generator gives the published sequence`() {
+    @Test func `SplitMix64 produces the reference sequence`() {
         // First outputs of splitmix64 for seed 1234567 (Vigna's reference).
         var generator = SplitMix64(seed: 1_234_567)
         #expect(generator.next() == 6_457_827_717_110_365_317)
         #expect(generator.next() == 3_203_168_211_198_807_973)
     }
 
-    @Test func `identities have sixteen digits`() {
+    @Test func `IDs are formatted with sixteen digits`() {
         #expect(PeerID(rawValue: 10).description == "000000000000000a")
     }
 }

@@ -14,14 +14,14 @@ import Testing
 
     @Test(
         arguments: [(Int64.min, 0), (-1, 0), (5, 5), (Int64.max, LayerDescriptor.bytesMax)] as [(Int64, Int64)])
-    func `a stored layer has no more bytes than a layer can have, and is read all the same`(
+    func `a decoded layer's size is clamped to the maximum`(
         stored: Int64, read: Int64
     ) throws {
         let json = try JSONEncoder().encode(Self.layer(stored))
         #expect(try JSONDecoder().decode(LayerDescriptor.self, from: json) == Self.layer(read))
     }
 
-    @Test func `a stored layer comes back with all that is known of it`() throws {
+    @Test func `a layer round-trips with all its fields`() throws {
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of([2]), size: 9, annotations: ["a": "b"])
         let layer = LayerDescriptor(id: Digest.of([1]), bytes: 8, diffID: Digest.of([3]), blob: blob)
         #expect(try JSONDecoder().decode(LayerDescriptor.self, from: JSONEncoder().encode(layer)) == layer)

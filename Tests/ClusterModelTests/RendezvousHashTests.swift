@@ -6,7 +6,7 @@ import Testing
     private let peers = (1...8).map { PeerID(rawValue: UInt64($0)) }
     private let keys = (0..<2_000).map { Digest.of([UInt8($0 % 256), UInt8($0 / 256)]) }
 
-    @Test func `every node picks the same owner whatever the order of its view`() {
+    @Test func `the owner of a key does not depend on the order of the members`() {
         for key in keys.prefix(100) {
             #expect(
                 RendezvousHash.owner(of: key, among: peers) == RendezvousHash.owner(of: key, among: peers.reversed()))
@@ -14,7 +14,7 @@ import Testing
         #expect(RendezvousHash.owner(of: keys[0], among: []) == nil)
     }
 
-    @Test func `a member that goes moves only its own keys`() {
+    @Test func `removing a member moves only its own keys`() {
         let rest = peers.dropLast()
         for key in keys {
             let before = RendezvousHash.owner(of: key, among: peers)
@@ -26,7 +26,7 @@ import Testing
     @Test func `keys spread evenly`() {
         var counts: [PeerID: Int] = [:]
         for key in keys { counts[RendezvousHash.owner(of: key, among: peers) ?? peers[0], default: 0] += 1 }
-        // Mean 250, standard deviation under 15: five of them.
+        // The mean is 250 and the standard deviation is below 15. Allow five deviations.
         for peer in peers { #expect((175...325).contains(counts[peer] ?? 0)) }
     }
 }

@@ -4,7 +4,7 @@ internal import Testing
 @testable internal import DockerfileFrontend
 
 struct ConversionTests {
-    @Test func `a build argument that is declared again keeps its place`() {
+    @Test func `a redeclared build argument keeps its position`() {
         var variables = StageVariables(escape: "\\")
         #expect(variables.argumentTexts.isEmpty)
         variables.declare(Instruction.Argument(name: "A", value: "1"))
@@ -15,7 +15,7 @@ struct ConversionTests {
         #expect(variables.displayText("run echo $A", asShell: true, masking: ["A"]) == "RUN echo ****")
     }
 
-    @Test func `what is read of the context is noted, and its fault matters only then`() throws {
+    @Test func `used context paths are recorded, and a context error matters only if the context is used`() throws {
         var context = BuildContext(edge: nil, isLocal: true, excludes: [], failure: nil)
         _ = try context.edge(reading: "/a")
         #expect(context.usedPaths == ["/a"])
@@ -30,12 +30,12 @@ struct ConversionTests {
         (["*.log"], ".", false),
         (["*"], ".", true), (["*", "!a"], "b", false),
     ])
-    func `a path is ignored where no line can take it back`(excludes: [String], path: String, isIgnored: Bool) {
+    func `a path counts as ignored only if no exception can include it again`(excludes: [String], path: String, isIgnored: Bool) {
         let context = BuildContext(edge: nil, isLocal: true, excludes: excludes, failure: nil)
         #expect(context.ignores(path) == isIgnored)
     }
 
-    @Test func `a target needs its base and what it copies from`() throws {
+    @Test func `a target depends on its base and on the stages that it copies from`() throws {
         let text = "FROM a AS one\nFROM b AS two\nFROM one AS three\nCOPY --from=busybox /x /x\n"
         let file = try ParsedDockerfile(Array(text.utf8))
         let options = try DockerfileOptions([:])

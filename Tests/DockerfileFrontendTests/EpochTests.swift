@@ -1,7 +1,7 @@
 internal import DockerfileFrontend
 internal import Testing
 
-/// `SOURCE_DATE_EPOCH` that names a source in place of a number.
+/// Tests `SOURCE_DATE_EPOCH` values that name a source instead of a number.
 struct EpochTests {
     private static let url = "https://h/src.tar"
     private static let stage = """
@@ -13,7 +13,7 @@ struct EpochTests {
         FROM scratch
         """
 
-    /// What a build without local files is dated to.
+    /// Returns the epoch of a build without local files.
     private func epoch(
         _ dockerfile: String, _ attributes: [String: String] = [:], serverTime: Int64? = nil,
         archiveTime: Int64? = nil, start: String = "BZh"
@@ -34,7 +34,7 @@ struct EpochTests {
             ("FROM scratch", ["context:lib": url, "build-arg:SOURCE_DATE_EPOCH": "lib"]), (stage, [:]),
             (stage, ["build-arg:SOURCE_DATE_EPOCH": "SOURCE"]),
         ] as [(String, [String: String])])
-    func `is the time that the server says, else that of the newest file of the archive`(
+    func `a download's epoch is the server's modification time, or else the archive's newest file time`(
         dockerfile: String, attributes: [String: String]
     ) async throws {
         #expect(try await epoch(dockerfile, attributes, serverTime: 7, archiveTime: 9) == 7)
@@ -46,20 +46,20 @@ struct EpochTests {
             ("FROM scratch", ["context:lib": "https://h/a.git#v1", "build-arg:SOURCE_DATE_EPOCH": "lib"]),
             ("ARG SOURCE_DATE_EPOCH=s\nFROM scratch AS s\nADD https://h/a.git#v1 /\nFROM scratch", [:]),
         ] as [(String, [String: String])])
-    func `of a repository is that of its commit`(dockerfile: String, attributes: [String: String]) async throws {
+    func `a repository's epoch is its commit time`(dockerfile: String, attributes: [String: String]) async throws {
         var environment = MemoryEnvironment(files: ["dockerfile/Dockerfile": dockerfile])
         environment.serverTimes["git://h/a.git#v1"] = 11
         let output = try await DockerfileBuild.run(attributes: attributes, environment: environment, inputs: [:])
         #expect(output.results[0].epoch == 11)
     }
 
-    @Test func `of a download with a checksum is that of the archive, as nobody is asked for it`() async throws {
+    @Test func `a download with a checksum takes its epoch from the archive, not from the server`() async throws {
         let digest = "sha256:" + String(repeating: "a", count: 64)
         let pinned = Self.stage.replacing("ADD ", with: "ADD --checksum=\(digest) ")
         #expect(try await epoch(pinned, serverTime: 7, archiveTime: 9) == 9)
     }
 
-    @Test func `is none where the source has no time`() async throws {
+    @Test func `a source without a time has no epoch`() async throws {
         #expect(try await epoch("FROM scratch", ["build-arg:SOURCE_DATE_EPOCH": "context"]) == nil)
         #expect(try await epoch(Self.stage, start: "plain") == nil)
         let image = ["context:lib": "docker-image://alpine", "build-arg:SOURCE_DATE_EPOCH": "lib"]
@@ -71,7 +71,7 @@ struct EpochTests {
         ("ARG A", "must contain exactly one remote ADD"), ("ADD a /", "must be a single HTTP(S) or Git ADD"),
         ("ADD https://h/a /\nENV A=1", "unsupported ENV instruction"),
     ])
-    func `of a stage that does more than download one file is refused`(steps: String, reason: String) async throws {
+    func `an epoch stage that does more than download one file is rejected`(steps: String, reason: String) async throws {
         let error = await #expect(throws: DockerfileError.self) {
             try await epoch("ARG SOURCE_DATE_EPOCH=s\nFROM scratch AS s\n\(steps)\nFROM scratch")
         }

@@ -7,7 +7,7 @@ struct ExpansionTests {
         "name": "value", "empty": "", "path": "a/b/c.tar.gz", "u": "übung", "with": "a b", "p": "b*",
     ]
 
-    /// Words and what BuildKit v0.33 makes of them.
+    /// Pairs of a word and its expansion by BuildKit v0.33.
     static let words: [(String, String)] = [
         ("plain", "plain"), ("$name", "value"), ("${name}s", "values"), ("$unset.", "."), (#"\$name"#, "$name"),
         (#"a\ b"#, "a b"), ("'$name'", "$name"), ("\"$name\"", "value"), (#""\$name \x \\""#, #"$name \x \"#),
@@ -20,10 +20,10 @@ struct ExpansionTests {
         ("${path//?.}", "failed"), ("$", "$"), ("$$name", "name"), ("${u#?}", "bung"), ("$1x", "x"),
         ("${name", "failed"), ("${}", "failed"), ("${name:x}", "failed"), ("'open", "failed"), ("\"open", "failed"),
         ("${unset:?is needed}", "failed"), ("${empty:?}", "failed"), ("${name^}", "failed"), ("a\\", "a"),
-        // Special parameters and numbers are names without a value.
+        // Special and positional parameters are treated as unset variables.
         ("a$?b", "ab"), ("a$!b", "ab"), ("a$-b", "ab"), ("a$10b", "ab"), ("${?}", ""), ("${10}b", "b"), ("$@$*$#", ""),
         ("'$$'", "$$"), ("${#name}", "failed"), ("$name.", "value."), ("$näme", ""),
-        // Quotes go from patterns and replacements, backslashes only from patterns.
+        // Quotes are removed from patterns and replacements, backslashes only from patterns.
         (#"${path//\//\/}"#, #"a\/b\/c.tar.gz"#), (#"${path/b/\\}"#, #"a/\\/c.tar.gz"#),
         ("${path//'.'/-}", "a/b/c-tar-gz"), ("${path%\".\"*}", "a/b/c.tar"), ("${path#\"a\"}", "/b/c.tar.gz"),
         (#"${path/\./-}"#, "failed"), (#"${path#\*}"#, "a/b/c.tar.gz"), (#"${p/\*/x}"#, "bx"),
@@ -35,7 +35,7 @@ struct ExpansionTests {
     ]
 
     @Test(arguments: words)
-    func `words expand as the reference says`(word: String, expected: String) {
+    func `words expand as in BuildKit`(word: String, expected: String) {
         let outcome = try? WordExpander.expand(word, options: .init()) { Self.variables[$0] }
         #expect((outcome?.text ?? "failed") == expected)
     }
@@ -49,7 +49,7 @@ struct ExpansionTests {
         ) { try WordExpander.expand("${x?}", options: .init()) { _ in nil } }
     }
 
-    @Test func `unknown names may stay and quotes too`() throws {
+    @Test func `unset variables and quotes can be preserved`() throws {
         var options = WordExpander.Options()
         options.keepsQuotes = true
         options.keepsUnknown = true

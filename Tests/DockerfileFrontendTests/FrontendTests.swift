@@ -17,7 +17,7 @@ struct FrontendTests {
         try output.results[0].definition.def.map { try DefinitionBuilder.decode([UInt8]($0)) }
     }
 
-    @Test func `a missing Dockerfile is named`() async {
+    @Test func `the error for a missing Dockerfile names the file`() async {
         await #expect(
             throws: DockerfileError(
                 .fileNotFound, "failed to read dockerfile: open Dockerfile: no such file or directory")
@@ -31,11 +31,11 @@ struct FrontendTests {
         }
     }
 
-    @Test func `the lower-case name is tried too`() async throws {
+    @Test func `a lowercase dockerfile is used as a fallback`() async throws {
         #expect(try await run(["dockerfile/dockerfile": "FROM scratch"]).results[0].definition.def.isEmpty)
     }
 
-    @Test func `an ignore file of the Dockerfile's own name goes first`() async throws {
+    @Test func `a Dockerfile-specific ignore file takes precedence`() async throws {
         let files = [
             "dockerfile/D": "FROM scratch\nCOPY . /", "dockerfile/D.dockerignore": "own",
             "context/.dockerignore": "common",
@@ -52,13 +52,13 @@ struct FrontendTests {
         #expect(other.attrs["local.session"] == "s2")
     }
 
-    @Test func `a client that names the frontend itself overrules the syntax line`() async throws {
+    @Test func `a frontend named by the client overrides the syntax directive`() async throws {
         let files = ["dockerfile/Dockerfile": "# syntax=example.com/other\nFROM scratch"]
         await #expect(throws: DockerfileError.self) { try await run(files) }
         _ = try await run(files, ["source": "dockerfile.v0", "cmdline": "dockerfile.v0"])
     }
 
-    @Test func `errors carry the file for an excerpt`() async throws {
+    @Test func `errors carry the source file for an excerpt`() async throws {
         do {
             _ = try await run(["dockerfile/Dockerfile": "FROM a\nNOPE"])
             Issue.record("the build must fail")
@@ -68,7 +68,7 @@ struct FrontendTests {
         }
     }
 
-    @Test func `an input of another build keeps its vertices and its config`() async throws {
+    @Test func `an input from another build keeps its vertices and its config`() async throws {
         let first = try await run(["dockerfile/Dockerfile": "FROM a\nENV X=1\nRUN x"])
         var attributes = ["context:lib": "input:k"]
         attributes["input-metadata:k"] =
@@ -80,7 +80,7 @@ struct FrontendTests {
         #expect(try operations(second)[2].exec.meta.env.contains("X=1"))
     }
 
-    @Test func `a policy may put another image, or for a context anything, in an image's place`() async throws {
+    @Test func `a policy can replace an image with another image, or with any source in a context`() async throws {
         var environment = MemoryEnvironment(files: ["dockerfile/Dockerfile": "FROM a\nCOPY --from=lib /x /"])
         let other = try Reference(parsing: "mirror.example/a:2")
         environment.replacements = [
@@ -114,7 +114,7 @@ struct FrontendTests {
         #expect(try await run(["dockerfile/Dockerfile": "FROM a"]).metadata["containerimage.config"] != nil)
     }
 
-    @Test func `a capability that is unknown is refused by name`() async {
+    @Test func `an unknown capability is rejected by name`() async {
         for name in ["moon", "moon+forward"] {
             let error = await #expect(throws: DockerfileError.self) {
                 try await run(
@@ -130,20 +130,20 @@ struct FrontendTests {
             #"{"syntax": "a.example/b"}"#, "# syntax=a.example/b\n# escape=x\n",
         ],
         ["", "frontend.lint", "frontend.outline", "frontend.targets", "frontend.subrequests.describe", "frontend.own"])
-    func `every request goes to the frontend that the file names`(text: String, request: String) async {
+    func `every request is forwarded to the frontend in the syntax directive`(text: String, request: String) async {
         let error = await #expect(throws: DockerfileError.self) {
             try await run(["dockerfile/Dockerfile": text], ["requestid": request, "frontend.caps": "moon+forward"])
         }
         #expect(error?.code == .unsupportedFrontend("a.example/b"))
     }
 
-    @Test func `a filter for a stage that does not exist gets a warning`() async throws {
+    @Test func `a filter that names an unknown stage produces a warning`() async throws {
         let file = ["dockerfile/Dockerfile": "FROM a AS build\nFROM a AS unused\nFROM a"]
         let output = try await run(file, ["no-cache": "Build,unused,stage-2,biuld"])
         #expect(output.warnings.map(\.short) == ["--no-cache-filter biuld: Dockerfile has no such stage"])
     }
 
-    @Test func `checks answer with warnings and a status`() async throws {
+    @Test func `the lint subrequest returns warnings and a status`() async throws {
         let file = ["dockerfile/Dockerfile": "FROM a\nCMD x"]
         let output = try await run(file, ["requestid": "frontend.lint"])
         #expect(output.results.isEmpty)
@@ -164,7 +164,7 @@ struct FrontendTests {
                 == Array("1.0.0".utf8))
     }
 
-    @Test func `the outline lists what a target takes, from the stages below it too`() async throws {
+    @Test func `the outline lists a target's inputs, including those of the stages that it depends on`() async throws {
         let text = """
             # v which version
             ARG v=1
@@ -201,7 +201,7 @@ struct FrontendTests {
                 """)
     }
 
-    @Test func `a build that copies nothing of its context needs none`() async throws {
+    @Test func `a build that copies nothing from its context does not need one`() async throws {
         var environment = MemoryEnvironment(files: ["dockerfile/Dockerfile": "FROM a\nRUN x"])
         environment.missingLocals = ["context"]
         let output = try await DockerfileBuild.run(attributes: [:], environment: environment, inputs: [:])
@@ -212,7 +212,7 @@ struct FrontendTests {
         }
     }
 
-    @Test func `graphs of the request stand in for context and Dockerfile, and must not be empty`() async throws {
+    @Test func `frontend inputs replace the context and the Dockerfile, and must not be empty`() async throws {
         let tree = try await run(["dockerfile/Dockerfile": "FROM tree"]).results[0].definition
         let files = ["dockerfile/Dockerfile": "FROM scratch\nCOPY x /"]
         let copied = try await run(files, inputs: ["context": tree])
@@ -226,7 +226,7 @@ struct FrontendTests {
         }
     }
 
-    @Test func `a Windows image keeps the version of its base`() async throws {
+    @Test func `a Windows image keeps the OS version of its base`() async throws {
         var environment = MemoryEnvironment(files: ["dockerfile/Dockerfile": "FROM nano"])
         environment.configs["docker.io/library/nano:latest"] =
             #"{"architecture":"amd64","os":"windows","os.version":"10.0.1","rootfs":{"type":"layers","diff_ids":["sha256:"#
@@ -240,7 +240,7 @@ struct FrontendTests {
         )
     }
 
-    @Test func `a check names the faults of all stages and of the build`() async throws {
+    @Test func `the lint subrequest reports problems in all stages and the build error`() async throws {
         let text = "FROM scratch AS first\nCOPY $foo .\nFROM scratch\nCOPY $bar .\nCOPY --from=7 a b"
         let output = try await run(["dockerfile/Dockerfile": text], ["requestid": "frontend.lint"])
         let json = String(decoding: output.metadata["result.json"] ?? [], as: UTF8.self)
@@ -252,7 +252,7 @@ struct FrontendTests {
         #expect(warnings.contains("'$foo'") && warnings.contains("'$bar'"))
     }
 
-    @Test func `a remote file is the Dockerfile and an archive is the context`() async throws {
+    @Test func `a remote file is used as the Dockerfile, and a remote archive as the context`() async throws {
         let url = "https://example.com/x"
         let plain = try await run(["\(url)/context": "FROM scratch\nCOPY a /a"], ["context": url])
         #expect(try operations(plain)[0].source.identifier == url)

@@ -2,22 +2,23 @@ internal import DockerfileFrontend
 internal import Foundation
 internal import Testing
 
-/// Folders of Golden: `Dockerfile`, `expected.txt`, and where needed `attributes.txt` (`key=value` lines) and
-/// `dockerignore`.
+/// Runs the cases in the `Golden` folder.
 ///
-/// With PEERBUILD_UPDATE_GOLDEN=1 the expected texts are written instead of compared.
+/// Each has `Dockerfile` and `expected.txt`, and optionally `attributes.txt` (`key=value` lines) and `dockerignore`.
+///
+/// Set PEERBUILD_UPDATE_GOLDEN=1 to rewrite the expected output.
 struct GoldenTests {
     private static let root = URL(filePath: #filePath).deletingLastPathComponent().appending(path: "Golden")
 
     static let cases: [String] =
         ((try? FileManager.default.contentsOfDirectory(atPath: root.path)) ?? []).filter { !$0.hasPrefix(".") }.sorted()
 
-    @Test func `there are golden cases`() {
+    @Test func `the golden cases are found`() {
         #expect(Self.cases.count >= 40)
     }
 
     @Test(arguments: cases)
-    func `a Dockerfile becomes the expected LLB`(name: String) async throws {
+    func `a Dockerfile converts to the expected LLB`(name: String) async throws {
         let folder = Self.root.appending(path: name)
         let read: (String) -> String? = { try? String(contentsOf: folder.appending(path: $0), encoding: .utf8) }
         var attributes: [String: String] = [:]

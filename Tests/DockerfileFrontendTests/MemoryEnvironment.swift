@@ -3,7 +3,7 @@ internal import FoundationEssentials
 internal import LLB
 internal import OCI
 
-/// A client with files in memory and a registry whose images have fixed digests.
+/// A fake client with in-memory files, and a fake registry whose images have fixed digests.
 struct MemoryEnvironment: FrontendEnvironment {
     /// Keyed by `LOCAL/path`, such as `dockerfile/Dockerfile`, or by a URL's `context` file.
     var files: [String: String]
@@ -20,12 +20,12 @@ struct MemoryEnvironment: FrontendEnvironment {
     /// Directories that the client does not share.
     var missingLocals: Set<String> = []
     var buildPlatforms = [Platform(os: "linux", architecture: "amd64")]
-    /// When servers say that their files were changed, by URL.
+    /// The modification times that servers report, by URL.
     var serverTimes: [String: Int64] = [:]
-    /// The newest file in archives, by URL.
+    /// The time of the newest file in each archive, by URL.
     var archiveTimes: [String: Int64] = [:]
 
-    /// What policies put in the place of images, by reference.
+    /// Source policy replacements, by image reference.
     var replacements: [String: Replacement] = [:]
 
     enum Replacement {
@@ -51,7 +51,7 @@ struct MemoryEnvironment: FrontendEnvironment {
         let op = try DefinitionBuilder.decode([UInt8](bytes))
         let place = op.source.identifier.replacing("local://", with: "")
         guard !missingLocals.contains(place) else { throw NotFound(description: "no access allowed to dir \(place)") }
-        // What was in an archive is copied from it, the archive itself is not there any more.
+        // Once an archive is unpacked, only its contents exist.
         let isUnpacked = definition.def.count > 2 && archiveTimes[place] != nil
         guard !isUnpacked || op.source.attrs["http.filename"] != path else { return nil }
         return files[place + "/" + path].map { Array($0.utf8.prefix(bytesMax ?? .max)) }

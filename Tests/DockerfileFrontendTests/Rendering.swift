@@ -3,7 +3,7 @@ internal import FoundationEssentials
 internal import LLB
 internal import OCI
 
-/// A stable text of a frontend's output, one op a line.
+/// Renders a frontend's output as stable text, one op per line.
 enum Rendering {
     static func text(_ output: FrontendOutput) throws -> String {
         var lines: [String] = []

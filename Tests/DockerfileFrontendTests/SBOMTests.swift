@@ -3,9 +3,9 @@ import LLB
 import OCI
 import Testing
 
-/// Which SBOM a build asks for, and what it covers.
+/// Tests SBOM options and the selection of what is scanned.
 struct SBOMTests {
-    @Test func `a generator and its parameters are fields of one line`() throws {
+    @Test func `the generator and its parameters are parsed from one CSV line`() throws {
         let request = try #require(
             try SBOMRequest(["attest:sbom": "\"generator=localhost:5000/scan\",\"A=hello,world\",B"]))
         #expect(request.generator.description == "localhost:5000/scan:latest")
@@ -40,7 +40,7 @@ struct SBOMTests {
             (["build-arg:BUILDKIT_SBOM_SCAN_STAGE": "silent"], ["context", "silent"]),
             (["target": "files"], ["context"]),
         ] as [([String: String], [String])])
-    func `stages that are built and say so are scanned, and the context`(
+    func `the context and built stages are scanned if they opt in`(
         attributes: [String: String], names: [String]
     ) async throws {
         let environment = MemoryEnvironment(files: ["dockerfile/Dockerfile": Self.dockerfile])

@@ -5,27 +5,27 @@ internal import Testing
 struct SyntaxTests {
     private func read(_ text: String) throws -> [RawInstruction] { try LineReader.read(Array(text.utf8)).instructions }
 
-    @Test func `continuation lines join and comments among them vanish`() throws {
+    @Test func `continuation lines are joined and comments between them are dropped`() throws {
         let raw = try read("RUN a \\\n  # note\n\n  b \\\n  c\nCMD x\n")
         #expect(raw.map(\.arguments) == ["a   b   c", "x"])
         #expect(raw.map(\.lines) == [LineRange(1, 5), LineRange(6, 6)])
     }
 
-    @Test func `a doubled escape does not continue`() throws {
+    @Test func `a doubled escape character does not continue the line`() throws {
         #expect(try read("RUN a\\\\\nCMD b").map(\.name) == ["RUN", "CMD"])
     }
 
-    @Test func `the escape directive changes the character`() throws {
+    @Test func `the escape directive changes the escape character`() throws {
         #expect(try read("# escape=`\nRUN dir c:\\ `\n  x").map(\.arguments) == ["dir c:\\   x"])
     }
 
-    @Test func `directives end at the first other line`() throws {
+    @Test func `directives end at the first line that is not a directive`() throws {
         let result = try LineReader.read(Array("# note\n# escape=`\nRUN a \\\n b".utf8))
         #expect(result.directives.escape == "\\")
         #expect(throws: DockerfileError.self) { try LineReader.read(Array("# escape=\\\n# escape=`\nRUN a".utf8)) }
     }
 
-    @Test func `here-documents are taken whole`() throws {
+    @Test func `heredocs are read in full`() throws {
         let raw = try read("RUN <<A cat <<-'B'\n$x # y\nA\n\tb\n\tB\nCMD z")
         #expect(raw[0].heredocs.map(\.name) == ["A", "B"])
         #expect(raw[0].heredocs.map(\.expands) == [true, false])
@@ -35,7 +35,7 @@ struct SyntaxTests {
         #expect(throws: DockerfileError.self) { try read("RUN <<A\nx") }
     }
 
-    @Test func `a byte order mark and CR LF are no part of the text`() throws {
+    @Test func `a byte order mark and CR LF line endings are stripped`() throws {
         #expect(try read("\u{FEFF}FROM a\r\nRUN b \\\r\n c\r\n").map(\.arguments) == ["a", "b  c"])
         let windows =
             "\u{FEFF}# escape=`\r\nFROM a\r\nRUN b `\r\n  # note\r\n\r\n c:\\d\r\nCOPY <<E /\r\nx\r\nE\r\nCMD e\r\n"
@@ -44,7 +44,7 @@ struct SyntaxTests {
         #expect(raw[2].heredocs.map(\.text) == ["x\r\n"])
     }
 
-    @Test func `comments belong to the next instruction, across empty lines but not across empty comments`() throws {
+    @Test func `comments attach to the next instruction across empty lines, but not across empty comments`() throws {
         let text =
             "# check=skip=A\n# check=skip=B\nRUN a\n# one\n\n# two\nRUN b\n# three\n#\n  # four\nRUN c \\\n# five\n d\nRUN e"
         #expect(throws: DockerfileError.self) { try read(text) }
@@ -61,7 +61,7 @@ struct SyntaxTests {
         #expect(ExecForm.parse(text) == expected)
     }
 
-    @Test func `ignore files become clean patterns`() throws {
+    @Test func `ignore files are parsed into normalized patterns`() throws {
         let text = "# note\n\n/a/ \n!b/../c\n  **/x  \n./d//e\n"
         #expect(try IgnoreFile.patterns(Array(text.utf8)) == ["a", "!c", "**/x", "d/e"])
     }
@@ -74,16 +74,16 @@ struct SyntaxTests {
         ("https://host/a.git?branch=b", "git://host/a.git#refs/heads/b"),
         ("https://host/a.git?tag=t&mtime=commit", "git://host/a.git#refs/tags/t"),
     ])
-    func `git addresses are told from others`(text: String, identifier: String?) throws {
+    func `Git URLs are distinguished from other URLs`(text: String, identifier: String?) throws {
         #expect(try GitReference(text)?.identifier == identifier)
     }
 
     @Test(arguments: ["x=1", "mtime=x", "branch=", "tag=a&branch=b", "ref=a&ref=b", "ref=a#b", "keep-git-dir=maybe"])
-    func `a git address with a query that does not fit is no page to save`(query: String) {
+    func `a Git URL with an invalid query is not treated as an HTTP download`(query: String) {
         #expect(throws: DockerfileError.self) { try GitReference("https://host/a.git?" + query) }
     }
 
-    @Test func `a file that is too long is refused`() {
+    @Test func `a file over the size limit is rejected`() {
         let bytes = [UInt8](repeating: UInt8(ascii: "x"), count: DockerfileLimits.dockerfileBytesMax + 1)
         #expect(throws: DockerfileError.self) { try LineReader.read(bytes) }
     }

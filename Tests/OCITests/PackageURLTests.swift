@@ -1,7 +1,7 @@
 import OCI
 import Testing
 
-/// Names of images in provenance and in statements.
+/// Tests the package URLs that name images in provenance and in-toto statements.
 @Suite struct PackageURLTests {
     @Test(arguments: [
         ("localhost:5000/a/b:1", "linux/arm64", "pkg:docker/localhost%3A5000/a/b@1?platform=linux%2Farm64"),
@@ -20,7 +20,7 @@ import Testing
         #expect(url.description == "pkg:docker/a.b/c?digest=\(digest)&platform=linux%2Famd64")
     }
 
-    @Test func `an image of a layout and a single blob say so`() throws {
+    @Test func `the package URLs of OCI layout images and single blobs state their kind`() throws {
         let digest = Digest.of([3])
         let base = try Reference(parsing: "base@\(digest)")
         #expect(PackageURL(of: base, isLayout: true).description == "pkg:oci/base?digest=\(digest)")
@@ -29,7 +29,7 @@ import Testing
             PackageURL(of: Reference(host: "docker.io", repository: "library/a")).description == "pkg:docker/a@latest")
     }
 
-    @Test func `the address of a repository keeps its own parameters`() throws {
+    @Test func `a repository URL keeps its own parameters`() throws {
         let url = PackageURL(of: try Reference(parsing: "a.b/c"), file: .bundle(of: "https://a@h/x.git?a=1&b#main"))
         #expect(
             url.description
@@ -38,7 +38,7 @@ import Testing
     }
 
     @Test(arguments: ["localhost:5000/a/b:1", "alpine:3.20", "a.b/c:1@\(Digest.of([3]))", "a.b/c@\(Digest.of([3]))"])
-    func `the image is read from its name again`(name: String) throws {
+    func `an image reference is recovered from its package URL`(name: String) throws {
         let image = try Reference(parsing: name)
         let url = PackageURL(of: image, platform: Platform(os: "linux", architecture: "amd64"))
         #expect(PackageURL.image(named: url.description) == image)
@@ -47,7 +47,7 @@ import Testing
     @Test(arguments: [
         "pkg:oci/x@1", "pkg:docker/", "pkg:docker/%zz%", "pkg:docker/x@1?ref_type=blob", "https://x/y", "",
     ])
-    func `what names no image of a registry has none`(url: String) {
+    func `a package URL that names no registry image has no reference`(url: String) {
         #expect(PackageURL.image(named: url) == nil)
     }
 }

@@ -14,11 +14,11 @@ import Testing
         ("ghcr.io/busybox", "ghcr.io/busybox:latest"),
         ("localhost:5000", "docker.io/library/localhost:5000"),
     ])
-    func `familiar names get their full form`(text: String, full: String) throws {
+    func `familiar names are normalized`(text: String, full: String) throws {
         #expect(try Reference(parsing: text).description == full)
     }
 
-    @Test func `a digest stands without a tag`() throws {
+    @Test func `a reference with a digest gets no default tag`() throws {
         let digest = Digest.of([1, 2, 3])
         let reference = try Reference(parsing: "alpine@\(digest)")
         #expect(reference.tag == nil)
@@ -29,11 +29,11 @@ import Testing
     }
 
     @Test(arguments: ["", "Alpine", "a//b", "x:", "x:-a", "x@sha256:12", "-x", "a b", "host.io/"])
-    func `what is no reference is refused by name`(text: String) {
+    func `the error for an invalid reference includes the input`(text: String) {
         #expect { try Reference(parsing: text) } throws: { "\($0)".contains("invalid reference format: \"\(text)\"") }
     }
 
-    @Test func `names of 255 bytes are the longest`() throws {
+    @Test func `names are limited to 255 bytes`() throws {
         let longest = String(repeating: "a", count: 255)
         #expect(throws: Never.self) { try Reference(parsing: "x.io/" + longest) }
         #expect(throws: ReferenceError.self) { try Reference(parsing: "x.io/" + longest + "a") }

@@ -2,7 +2,7 @@ import OCI
 import Testing
 
 @Suite struct SuffixedHashTests {
-    /// Of `abc` (FIPS 180-2, appendices B.1, D.1 and C.1).
+    /// Digests of `abc` (FIPS 180-2, appendices B.1, D.1 and C.1).
     @Test(arguments: [
         (SuffixedHash.Algorithm.sha256, "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"),
         (
@@ -15,7 +15,7 @@ import Testing
                 + "2192992a274fc1a836ba3c23a3feebbd454d4423643ce80e2a9ac94fa54ca49f"
         ),
     ])
-    func `content and suffix are hashed as one`(algorithm: SuffixedHash.Algorithm, expected: String) {
+    func `the hash covers the content followed by the suffix`(algorithm: SuffixedHash.Algorithm, expected: String) {
         for cut in 0...3 {
             let (content, suffix) = (Array("abc".utf8.prefix(cut)), Array("abc".utf8.dropFirst(cut)))
             var hasher = SuffixedHasher(SuffixedHash.Request(algorithm, suffix: suffix))

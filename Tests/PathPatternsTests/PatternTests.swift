@@ -12,12 +12,12 @@ import Testing
         ("a?b", "a/b", false),
         ("*x", "xxx", true), ("", "", true), ("*", "a/b", false), ("x", "", false),
     ])
-    func `names match as Go matches them`(pattern: String, name: String, expected: Bool) throws {
+    func `patterns match as in Go`(pattern: String, name: String, expected: Bool) throws {
         #expect(try GoPattern(pattern).matches(name) == expected)
     }
 
     @Test(arguments: ["[a", "a[", "[]a]", "[a-]", "a\\", "[-x]"])
-    func `broken patterns are refused`(pattern: String) {
+    func `malformed patterns are rejected`(pattern: String) {
         #expect(throws: PatternError.self) { try GoPattern(pattern) }
     }
 
@@ -29,11 +29,11 @@ import Testing
         (["a/**/z"], "a/z", true),
         (["a/**/z"], "a/b/c/z", true), ([".git"], "sub/.git", false), (["!x", "x"], "x", true),
     ])
-    func `the last pattern that matches decides`(patterns: [String], path: String, expected: Bool) throws {
+    func `the last matching pattern wins`(patterns: [String], path: String, expected: Bool) throws {
         #expect(try PatternMatcher(patterns).matches(path) == expected)
     }
 
-    @Test func `a directory is entered only when something below may be taken back`() throws {
+    @Test func `an excluded directory is traversed only if an exception can match below it`() throws {
         let matcher = try PatternMatcher(["*", "!src/keep"])
         #expect(matcher.mayNegateBelow("src"))
         #expect(!matcher.mayNegateBelow("docs"))

@@ -2,20 +2,20 @@ import Testing
 
 @testable import Provenance
 
-/// What clients may write after `attest:provenance=`.
+/// Tests the value of `attest:provenance=`.
 @Suite struct ProvenanceOptionsTests {
     private func options(_ text: String) throws -> ProvenanceOptions? {
         try ProvenanceOptions.of(["attest:provenance": text])
     }
 
-    @Test func `a build that asks for none, or disables it, has no provenance`() throws {
+    @Test func `provenance is off if it is not requested or is disabled`() throws {
         #expect(try ProvenanceOptions.of(["build-arg:X": "1", "attest:sbom": ""]) == nil)
         #expect(try options("disabled=true") == nil)
         #expect(try options("mode=max,disabled=true") == nil)
         #expect(try options("disabled=false") != nil)
     }
 
-    @Test func `without options it is whole, in today's form`() throws {
+    @Test func `the defaults are max mode and the current SLSA version`() throws {
         let plain = try #require(try options(""))
         #expect(plain == ProvenanceOptions())
         #expect(plain.version.predicateType == "https://slsa.dev/provenance/v1")
@@ -23,7 +23,7 @@ import Testing
         #expect(try ProvenanceOptions.of(["build-arg:BUILDKIT_ATTEST_PROVENANCE": "mode=min"])?.mode == .min)
     }
 
-    @Test func `every option is read, and a quoted one may have commas`() throws {
+    @Test func `all options are parsed, and quoted ones may contain commas`() throws {
         let text = """
             version=v0.2,mode=min,"builder-id=https://ci/1,2",filename=p.json,reproducible=true,inline-only=1,\
             complete-materials=t,capture-usage=true
@@ -40,7 +40,7 @@ import Testing
         ("version=v2", "invalid provenance SLSA version: v2"), ("mode=all", "invalid mode \"all\""),
         ("reproducible=maybe", "failed to parse reproducible flag \"maybe\""), ("filename=../x", "invalid filename"),
     ])
-    func `a value that makes no sense is refused by name`(text: String, error: String) {
+    func `the error for an invalid value names it`(text: String, error: String) {
         let found = #expect(throws: ProvenanceError.self) { try options(text) }
         #expect(found?.description.hasPrefix(error) == true)
     }

@@ -7,7 +7,7 @@ import Testing
 
 @testable import Provenance
 
-/// What a predicate says of a build: `FROM busybox`, then a step with a secret, read from a client's directory.
+/// Tests the predicate of a build that runs `FROM busybox` and a step with a secret, from a local context.
 @Suite struct ProvenancePredicateTests {
     private let platform = Platform(os: "linux", architecture: "amd64")
     private let image = Digest.of([1])
@@ -75,14 +75,14 @@ import Testing
         return try ProvenancePredicate(facts, of: definition, in: run, as: options)
     }
 
-    @Test func `the release whose defaults a build had is told with its request`() throws {
+    @Test func `the request records the compatibility version`() throws {
         var other = self
         other.run.compatibilityVersion = 10
         #expect(try other.predicate().buildDefinition.externalParameters.request.compatibilityVersion == 10)
         #expect(try ProvenancePredicateV02(other.predicate()).invocation.parameters.compatibilityVersion == 10)
     }
 
-    @Test func `the request is told with its options, without what belongs to one machine`() throws {
+    @Test func `the request records its options, except machine-specific ones`() throws {
         let asked = try predicate().buildDefinition.externalParameters
         #expect(asked.configSource == .init(uri: nil, digest: nil, path: "Dockerfile"))
         #expect(asked.request.frontend == "dockerfile.v0")
@@ -96,7 +96,7 @@ import Testing
         #expect(details.vcs == ["source": "https://xxxxx:xxxxx@host/x.git", "revision": "12"])
     }
 
-    @Test func `a small one has no arguments, labels, secrets and steps, and says that it is not whole`() throws {
+    @Test func `min mode omits arguments, labels, secrets and steps, and is marked incomplete`() throws {
         let small = try predicate { $0.mode = .min }
         let asked = small.buildDefinition.externalParameters.request
         #expect(asked.args == ["target": "all", "context:more": "https://xxxxx:xxxxx@host/y"])
@@ -107,7 +107,7 @@ import Testing
         #expect(try predicate().runDetails.metadata.completeness.request)
     }
 
-    @Test func `steps are numbered behind their inputs, and name the node that answered for them`() throws {
+    @Test func `steps are numbered after their inputs and name the node that produced their result`() throws {
         let steps = try #require(try predicate().buildDefinition.internalParameters.buildConfig)
         #expect(steps.llbDefinition.map(\.id) == ["step0", "step1", "step2"])
         #expect(steps.llbDefinition.map(\.inputs) == [[], ["step0:0"], ["step1:0"]])
@@ -118,7 +118,7 @@ import Testing
         #expect(steps.llbDefinition[2].op["Op"] == JSONValue([:]))
     }
 
-    @Test func `the source file comes with the lines of each step`() throws {
+    @Test func `the source file is included with the lines of each step`() throws {
         let source = try #require(try predicate().runDetails.metadata.details.source)
         #expect(source.infos.map(\.filename) == ["Dockerfile"])
         #expect(Data(base64Encoded: source.infos[0].data) == Data("FROM busybox".utf8))
@@ -127,13 +127,13 @@ import Testing
         #expect(source.locations["step1"]?["locations"] == .array([JSONValue(["ranges": [range]])]))
     }
 
-    @Test func `outputs are told by the names of their layers, and by blobs where there are any`() throws {
+    @Test func `outputs are recorded by layer ID, and by blob where one exists`() throws {
         let details = try predicate().runDetails.metadata.details
         #expect(details.layerNames == ["step0:0": [Digest.of([3])], "step1:0": [Digest.of([3]), Digest.of([4])]])
         #expect(details.layers?.mapValues { $0.map { $0.map(\.digest) } } == ["step0:0": [[Digest.of([7])]]])
     }
 
-    @Test func `a directory cannot be named, so that the sources are not complete`() throws {
+    @Test func `a local directory makes the materials incomplete`() throws {
         let run = try predicate().runDetails.metadata
         #expect(!run.completeness.resolvedDependencies && run.isHermetic == nil)
         let error = #expect(throws: ProvenanceError.self) { try predicate { $0.requiresCompleteMaterials = true } }
@@ -141,7 +141,7 @@ import Testing
         #expect(error?.description.hasPrefix("provenance materials are incomplete") == true)
     }
 
-    @Test func `a build of an image alone whose steps have no network is hermetic`() throws {
+    @Test func `a build with only image sources and no network access is hermetic`() throws {
         var facts = ProvenanceCapture()
         facts.add(graph, pins: [:])
         #expect(facts.hasCompleteMaterials && facts.usesNetwork)
@@ -160,7 +160,7 @@ import Testing
         #expect(predicate.runDetails.metadata.completeness == .init(request: false, resolvedDependencies: true))
     }
 
-    @Test func `both forms have SLSA's names, and times to the nanosecond`() throws {
+    @Test func `both versions use SLSA's field names and nanosecond timestamps`() throws {
         let predicate = try predicate { $0.builderID = "ci" }
         let new = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v1)))
         let run = new["runDetails"]
@@ -179,7 +179,7 @@ import Testing
         #expect(old["materials"] == new["buildDefinition"]?["resolvedDependencies"])
     }
 
-    @Test func `fields of the node's operator stand beside the others, and take no name of theirs`() throws {
+    @Test func `the operator's custom fields are added but cannot replace standard fields`() throws {
         var run = run
         try run.customFields.add(Array(#"{"site": "a", "n": [1, 2.5]}"#.utf8), from: "a.json")
         try run.customFields.add(Array(#"{"site": "b"}"#.utf8), from: "b.json")

@@ -5,7 +5,7 @@ import Testing
 
 @testable import Provenance
 
-/// How sources are named so that others find them.
+/// Tests how sources are identified in provenance.
 @Suite struct ProvenanceSourcesTests {
     private let digest = Digest.of([1])
     private let amd64 = Platform(os: "linux", architecture: "amd64")
@@ -17,7 +17,7 @@ import Testing
             reference: try Reference(parsing: name), platform: platform, digest: digest, isLocal: isLocal)
     }
 
-    @Test func `images are package addresses with platform and digest`() throws {
+    @Test func `images are package URLs with platform and digest`() throws {
         var sources = ProvenanceSources()
         sources.add(try image("busybox", amd64))
         sources.add(try image("busybox", amd64))
@@ -32,7 +32,7 @@ import Testing
         #expect(sources.materials.allSatisfy { $0.digest == ["sha256": digest.hex] })
     }
 
-    @Test func `an image that was looked up by tag and then read by digest is named once, by tag`() throws {
+    @Test func `an image resolved by tag and then pulled by digest is listed once, by tag`() throws {
         var sources = ProvenanceSources()
         sources.add(try image("busybox:latest@\(digest)", amd64))
         sources.add(try image("busybox", amd64))
@@ -44,7 +44,7 @@ import Testing
             ])
     }
 
-    @Test func `of an image that every platform builds on, a platform names its own`() throws {
+    @Test func `each platform lists only its own variant of a shared base image`() throws {
         var sources = ProvenanceSources()
         for platform in [amd64, arm64] { sources.add(try image("busybox", platform)) }
         sources.add(try image("tool", amd64))
@@ -54,7 +54,7 @@ import Testing
     }
 
     @Test(arguments: [("docker-image", "docker"), ("oci-layout", "oci")])
-    func `a bundle is named beside the repository that it stands for`(scheme: String, type: String) throws {
+    func `a Git bundle is listed next to the repository that it replaces`(scheme: String, type: String) throws {
         let commit = String(repeating: "a", count: 40)
         var builder = DefinitionBuilder()
         let source = builder.add(
@@ -81,7 +81,7 @@ import Testing
             ])
     }
 
-    @Test func `repositories have their commit, files their digest, and no address a password`() {
+    @Test func `repositories record their commit, files their digest, and URLs never a password`() {
         var sources = ProvenanceSources()
         sources.addRepository("https://me:secret@host/x.git#main", commit: String(repeating: "a", count: 40))
         sources.addFile("https://token@host/file", digest: digest)

@@ -6,12 +6,12 @@ import Testing
 
 @testable import Provenance
 
-/// What can be learnt from a provenance for building again.
+/// Tests reading provenance in order to rebuild from it.
 @Suite struct RecordedBuildTests {
     private static let image = Digest.of([1])
     private static let commit = String(repeating: "a", count: 40)
 
-    /// The statement of `FROM busybox`, a step at node `n1`, and a repository as the context.
+    /// Returns the statement of a build with `FROM busybox`, a step on node `n1`, and a Git context.
     private static func statement(
         _ options: ProvenanceOptions = ProvenanceOptions(),
         attributes: [String: String] = ["context": "https://u:p@host/x.git#main:sub", "filename": "a/Dockerfile"],
@@ -74,7 +74,7 @@ import Testing
     }
 
     @Test(arguments: [ProvenanceOptions.Version.v1, .v02])
-    func `both versions say how to build again`(version: ProvenanceOptions.Version) throws {
+    func `both SLSA versions yield the parameters for a rebuild`(version: ProvenanceOptions.Version) throws {
         var options = ProvenanceOptions()
         options.version = version
         let build = try RecordedBuild(
@@ -86,7 +86,7 @@ import Testing
                 ]))
         #expect(build.frontend == "dockerfile.v0" && build.filename == "a/Dockerfile")
         #expect(build.options == ["target": "t", "build-arg:A": "b"])
-        // The mask of a login would be taken for one.
+        // Masked credentials are removed, because they would be used as real ones.
         #expect(build.context == "https://host/x.git#main:sub")
         #expect(build.dockerfile == Array("FROM busybox".utf8))
         #expect(build.clientContexts.isEmpty)
@@ -96,7 +96,7 @@ import Testing
         #expect(build.node(ofLayer: 1, of: 3) == nil)
     }
 
-    @Test func `what only the client had is named`() throws {
+    @Test func `inputs that only the client had are reported`() throws {
         let directory = try RecordedBuild(
             statement: try Self.statement(
                 attributes: ["context:base": "oci-layout://store:latest@\(Self.image)"], source: "local://context"))
@@ -108,7 +108,7 @@ import Testing
         #expect(archive.context == nil && archive.clientContexts == ["context"])
     }
 
-    @Test func `what does not say enough is refused with a remedy`() throws {
+    @Test func `insufficient provenance is rejected with advice`() throws {
         var small = ProvenanceOptions()
         small.mode = .min
         let text = try Self.statement(small)
@@ -126,7 +126,7 @@ import Testing
         #expect("\(RecordedBuildError.minMode)".contains("--provenance=mode=max"))
     }
 
-    @Test func `sources are pinned to what they were`() throws {
+    @Test func `sources are pinned to their recorded versions`() throws {
         let pins = try RecordedBuild(statement: try Self.statement()).materials.flatMap(SourcePin.pins)
         let (image, place) = ("docker-image://docker.io/library/busybox:latest", "git://host/x.git#")
         #expect(
@@ -151,7 +151,7 @@ import Testing
         }
     }
 
-    @Test func `a source that was read otherwise is named, pinned or not`() throws {
+    @Test func `a source that resolved differently is reported, whether pinned or not`() throws {
         let first = try RecordedBuild(statement: try Self.statement())
         var now = first
         #expect(now.changedSources(since: first).isEmpty)
@@ -170,7 +170,7 @@ import Testing
             ])
     }
 
-    @Test func `places of commands survive a request, within bounds`() {
+    @Test func `the source locations of commands round-trip through a request, within limits`() {
         var placements = StepAntiAffinity()
         placements.add(command: ["make"], node: "a")
         placements.add(command: ["make"], node: "b")

@@ -3,11 +3,11 @@ import Testing
 
 @testable import Provenance
 
-/// How requests and those that they come from are told.
+/// Tests how provenance describes requests and their parent requests.
 @Suite struct RequestDescriptionTests {
     private let commit = String(repeating: "b", count: 64)
 
-    @Test func `a repository as the context has its commit, whichever directory of it is built`() {
+    @Test func `a Git context records its commit, whichever subdirectory is built`() {
         var sources = ProvenanceSources()
         sources.addRepository("https://u:p@host/x.git#v1", commit: commit)
         let request = RequestDescription(
@@ -19,7 +19,7 @@ import Testing
         #expect(request.request == .init(frontend: "dockerfile.v0"))
     }
 
-    @Test func `the context may have another key`() {
+    @Test func `the context can use a different option key`() {
         let request = RequestDescription(
             frontend: "x", attributes: ["contextkey": "main", "main": "https://host/a.tar", "context": "b"],
             sources: ProvenanceSources())
@@ -27,13 +27,13 @@ import Testing
         #expect(request.request.args == ["contextkey": "main", "context": "b"])
     }
 
-    @Test func `the built-in frontend by an image's name is itself`() {
+    @Test func `the built-in frontend is not recorded as an external source`() {
         let attributes = ["source": "dockerfile.v0", "cmdline": "dockerfile.v0"]
         let request = RequestDescription(frontend: "dockerfile.v0", attributes: attributes, sources: ProvenanceSources())
         #expect(request.request.args == ["cmdline": "dockerfile.v0"])
     }
 
-    @Test func `what only a whole provenance tells is taken out of inner requests, too`() {
+    @Test func `fields that only max mode includes are also removed from nested requests`() {
         func described(_ attributes: [String: String]) -> RequestDescription {
             RequestDescription(frontend: "dockerfile.v0", attributes: attributes, sources: ProvenanceSources())
         }
@@ -49,7 +49,7 @@ import Testing
         #expect(!isReducedAgain)
     }
 
-    @Test func `requests that take each other twice are counted in no time`() {
+    @Test func `counting requests with shared inputs does not take exponential time`() {
         var request = RequestDescription(frontend: "x", attributes: ["a": "b"], sources: ProvenanceSources())
         #expect(request.size(upTo: 1_000_000) == 10_002)
         for _ in 0..<100 {

@@ -7,7 +7,7 @@ import Testing
 
 @testable import RemoteCache
 
-/// The node's own credentials for S3.
+/// Tests the node's own S3 credentials.
 @Suite struct AWSCredentialTests {
     private static let files = [
         "/home/.aws/credentials":
@@ -30,7 +30,7 @@ import Testing
         try AWSCredentialSource(environment: environment.merging(["HOME": "/home"]) { own, _ in own }) { files[$0] }
     }
 
-    @Test func `sources are chosen in the order of the AWS SDK`() throws {
+    @Test func `credential sources are tried in the same order as in the AWS SDK`() throws {
         var environment = ["HOME": "/nowhere"]
         let steps: [([String: String], AWSCredentialSource)] = [
             ([:], .instance(endpoint: "http://169.254.169.254")),
@@ -58,12 +58,12 @@ import Testing
         (["AWS_PROFILE": "chained"], "uses role_arn"), (["AWS_PROFILE": "typo"], "names typo"),
         (["HOME": "/nowhere", "AWS_EC2_METADATA_DISABLED": "true"], "add access_key_id"),
     ])
-    func `no other identity replaces one that cannot be used`(environment: [String: String], text: String) {
+    func `an unusable credential source does not fall back to another identity`(environment: [String: String], text: String) {
         let error = #expect(throws: AWSCredentialError.self) { try Self.source(environment) }
         #expect(error?.description.contains(text) == true)
     }
 
-    /// STS, the container endpoint and IMDSv2 in one server.
+    /// Starts one server that fakes STS, the container endpoint and IMDSv2.
     private static func services(expiring seconds: Int64) async throws -> LoopbackHTTPServer {
         let expiry = Timestamp(seconds: Int64(Date().timeIntervalSince1970) + seconds).rfc3339
         let json = #"{"AccessKeyId":"ID","SecretAccessKey":"KEY","Token":"SESSION","Expiration":"\#(expiry)"}"#
@@ -89,7 +89,7 @@ import Testing
     }
 
     @Test(arguments: ["web identity", "container", "instance"], [60, 3600] as [Int64])
-    func `temporary keys are fetched, and renewed shortly before they expire`(
+    func `temporary credentials are fetched, and renewed shortly before they expire`(
         source: String, seconds: Int64
     ) async throws {
         let file = FileManager.default.temporaryDirectory.path + "/peerbuild-token-" + UUID().uuidString

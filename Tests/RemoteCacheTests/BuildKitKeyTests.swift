@@ -6,7 +6,8 @@ import Solver
 import SwiftProtobuf
 import Testing
 
-/// Keys that BuildKit itself gave the same operations: `CacheMap` of its source of August 2026, between v0.32 and v0.33.
+/// Compares keys with those that BuildKit's `CacheMap` computed for the same operations (source of August 2026, between
+/// v0.32 and v0.33).
 @Suite struct BuildKitKeyTests {
     private static let whole = "sha256:8a5edab282632443219e051e4ade2d1d5bbc671c781051bf1437897cbdfea0f1"
 
@@ -24,7 +25,7 @@ import Testing
 
     private static func selectors(_ key: BuildKitKey) -> [String?] { key.inputs.map { $0.selector?.description } }
 
-    @Test func `a plain step counts without its root mount, in the text of Go`() throws {
+    @Test func `a plain step's key omits the root mount and uses Go's JSON encoding`() throws {
         let key = try Self.key(1) {
             $0.exec.meta.args = ["/bin/sh", "-c", "cat /src/a.txt > /out && echo '<&> \u{2028} ü' >> /out"]
             $0.exec.meta.env = ["PATH=/bin"]
@@ -36,7 +37,7 @@ import Testing
         #expect(key.inputs[0].content == nil)
     }
 
-    @Test func `mounts count without names of volumes, and what is read counts by content`() throws {
+    @Test func `a key omits cache mount IDs and covers read inputs by content`() throws {
         let key = try Self.key(3) {
             $0.exec.meta.args = ["/bin/sh", "-c", "cat /ctx/b.txt /run/src/a.txt > /wd/last"]
             $0.exec.meta.env = ["PATH=/bin", "A=1"]
@@ -65,7 +66,7 @@ import Testing
         #expect(key.inputs.map { $0.content?.map(\.path) } == [nil, ["/dir"], ["/"]])
     }
 
-    @Test func `several parts of one input count by their contents together`() throws {
+    @Test func `several selectors on one input share one content key`() throws {
         let key = try Self.key(2) {
             $0.exec.mounts = [
                 .with { $0.dest = "/" }, Self.mount("/b", 1, output: -1), Self.mount("/a", 1, output: -1),
@@ -84,18 +85,18 @@ import Testing
         #expect(copy.inputs.map { $0.content?.map(\.includePatterns) } == [nil, [["a/x"], ["b/x"]]])
     }
 
-    /// The keys of steps that mount parts of one input, each given as its path there and its place.
+    /// Returns the keys of a step that mounts parts of one input, given as pairs of selector and destination.
     private static func mounting(_ parts: [(String, String)]) throws -> BuildKitKey {
         try key(2) {
             $0.exec.mounts = [.with { $0.dest = "/" }]
-            for (path, backend) in parts {
-                $0.exec.mounts.append(mount(backend, 1, output: -1))
+            for (path, destination) in parts {
+                $0.exec.mounts.append(mount(destination, 1, output: -1))
                 $0.exec.mounts[$0.exec.mounts.count - 1].selector = path
             }
         }
     }
 
-    @Test func `steps that mount other parts of a tree have other keys, unless the places tell the parts`() throws {
+    @Test func `mounting different subtrees changes the key, unless the destinations identify them`() throws {
         let digests = try [
             [("", "/src"), ("conf/dev", "/conf")], [("", "/src"), ("conf/prod", "/conf")],
             [("", "/src"), ("", "/conf")],
@@ -108,7 +109,7 @@ import Testing
         #expect(usual.digest == moved.digest)
     }
 
-    /// The key of a step that copies these paths of one input to one directory.
+    /// Returns the key of a step that copies these paths from one input to one directory.
     private static func copying(_ paths: [String]) throws -> BuildKitKey {
         try key(2) {
             for (index, path) in paths.enumerated() {
@@ -120,7 +121,7 @@ import Testing
         }
     }
 
-    @Test func `copies of other files have other keys, unless the names tell the files`() throws {
+    @Test func `copying different files changes the key, unless the names identify them`() throws {
         let digests = try [
             ["/a/f", "/b/f"], ["/b/f", "/a/f"], ["/a", "/a/b"], ["/a", "/a/x/b"], ["/x/b", "/y/a"], ["/y/b", "/x/a"],
             ["/", "/a"], ["/", "/b/a"],
@@ -130,7 +131,7 @@ import Testing
         #expect(try usual.digest == Self.copying(["/old/package.json", "/old/package-lock.json"]).digest)
     }
 
-    @Test func `an empty file is no directory`() throws {
+    @Test func `an empty file and a directory have different keys`() throws {
         let file = try Self.key(1) {
             $0.file.actions = [Self.action(0, -1, 0)]
             $0.file.actions[0].mkfile.path = "/x"
@@ -142,7 +143,7 @@ import Testing
         #expect(file.digest != directory.digest)
     }
 
-    @Test func `a repository counts by its commit and by what is taken of it`() {
+    @Test func `a Git source's key covers the commit and the checkout options`() {
         let commit = "0123456789012345678901234567890123456789"
         var checkout = BuildKitKey.Checkout(ref: "refs/heads/main", object: commit)
         #expect(
@@ -162,7 +163,7 @@ import Testing
         }
     }
 
-    @Test func `file operations count by their actions and the places of these`() throws {
+    @Test func `a file operation's key covers its actions and their positions`() throws {
         let key = try Self.key(3) {
             $0.file.actions = [Self.action(0, 1, -1), Self.action(3, 2, -1), Self.action(4, -1, 0)]
             $0.file.actions[0].copy = .with {
@@ -200,7 +201,7 @@ import Testing
         }
     }
 
-    @Test func `merges and diffs count by their inputs' places`() throws {
+    @Test func `merge and diff keys cover the positions of their inputs`() throws {
         let merge = try Self.key(2) { $0.merge.inputs = [Pb_MergeInput(), .with { $0.input = 1 }] }
         #expect(merge.digest.hex == "436287a2dc2ce494f564331be9ea3a9f27ebec398567877043da2f618f33d6c8")
         let diff = try Self.key(2) {
@@ -210,8 +211,9 @@ import Testing
         #expect(diff.digest.hex == "164ae6dac10aea8de6cb7cda35914a10011485523f807ea840bca3e0ab19d8ff")
     }
 
-    /// Records that a buildkitd of that source wrote for `FROM busybox` (`--export-cache type=local,mode=max`).
-    @Test func `an image has a record by its manifest and one by its layers`() throws {
+    /// Compares with records that buildkitd, built from the same source, exported for `FROM busybox` (`--export-cache
+    /// type=local,mode=max`).
+    @Test func `an image has one record keyed by its manifest and one by its layers`() throws {
         let manifest = try #require(Digest(hex: "9175631acb293e019237dc41e87e570cb6c020d193b6793f802dffb7e308205a"))
         let layer = try #require(Digest(hex: "d1caadee2a680c1e64a02aa99b4c09e5aacc0628c9850010b0047cc326a82076"))
         let keys = BuildKitKey.image(

@@ -2,7 +2,7 @@ import RemoteCache
 import OCI
 import Testing
 
-/// BuildKit's cache config: its text, and what is refused.
+/// Tests encoding and validation of BuildKit's cache config.
 @Suite struct CacheConfigTests {
     static let one = Digest.of([1])
     static let two = Digest.of([2])
@@ -11,7 +11,7 @@ import Testing
 
     private func read(_ text: String) throws -> CacheConfig { try CacheConfig(json: Array(text.utf8)) }
 
-    @Test func `a config has the text that BuildKit writes`() throws {
+    @Test func `a config encodes to the same JSON as in BuildKit`() throws {
         let config = CacheConfig(
             layers: [.init(blob: Self.one, parent: nil), .init(blob: Self.two, parent: 0)],
             records: [
@@ -29,12 +29,12 @@ import Testing
         #expect(try read(text) == config)
     }
 
-    @Test func `an empty config is a config`() throws {
+    @Test func `an empty config is valid`() throws {
         #expect(try read("{}") == CacheConfig())
         #expect(try read(#"{"layers":null,"records":null}"#) == CacheConfig())
     }
 
-    @Test func `results are chains whose blobs are all there, the newest first`() throws {
+    @Test func `results are the chains with all blobs present, newest first`() throws {
         let config = CacheConfig(
             layers: [
                 .init(blob: Self.one, parent: nil), .init(blob: Self.two, parent: 0),
@@ -68,17 +68,17 @@ import Testing
         (#"{"layers":[{"blob":"KEY","parent":1},{"blob":"KEY","parent":0}]}"#, .layerLoop),
         (#"{"layers":[{"blob":"KEY","parent":-2}]}"#, .layerIndex(-2)),
     ])
-    func `a config that leads nowhere is refused`(_ text: String, _ error: CacheConfigError) {
+    func `a config with invalid references is rejected`(_ text: String, _ error: CacheConfigError) {
         #expect(throws: error) { try read(text.replacing("KEY", with: Self.key.description)) }
     }
 
-    @Test func `what is no config is refused with the place of the fault`() {
+    @Test func `a malformed config is rejected`() {
         for text in ["", "[]", #"{"records":[{"digest":"md5:0"}]}"#, #"{"layers":[{"parent":-1}]}"#] {
             #expect(throws: CacheConfigError.self) { try read(text) }
         }
     }
 
-    @Test func `a long chain of layers or records ends in an error or in order, not in a crash`() throws {
+    @Test func `very long chains of layers or records do not crash the parser`() throws {
         var config = CacheConfig()
         config.layers = (0...CacheConfig.chainMax).map { .init(blob: Self.one, parent: $0 == 0 ? nil : $0 - 1) }
         #expect(throws: CacheConfigError.longChain) { try config.check() }

@@ -18,11 +18,11 @@ import Testing
         try CacheTarget(importing: CacheOption(type: type, attributes: attributes))
     }
 
-    private func address(_ backend: S3Options) -> String {
-        backend.origin.scheme + backend.origin.host + backend.origin.path
+    private func address(_ options: S3Options) -> String {
+        options.origin.scheme + options.origin.host + options.origin.path
     }
 
-    @Test func `an export has BuildKit's defaults`() throws {
+    @Test func `an export uses BuildKit's defaults`() throws {
         let target = try exporting("registry", ["ref": "example.com/cache"])
         let reference = try Reference(parsing: "example.com/cache:latest")
         #expect(target.backend == .registry(reference, isInsecure: false))
@@ -32,7 +32,7 @@ import Testing
         #expect(target.warnings.isEmpty)
     }
 
-    @Test func `all attributes of an export count`() throws {
+    @Test func `all export attributes are parsed`() throws {
         let target = try exporting(
             "local",
             [
@@ -46,29 +46,29 @@ import Testing
         #expect(target.compression == LayerCompression(.zstd, level: 9))
     }
 
-    @Test func `an attribute that nobody knows is told`() throws {
+    @Test func `unknown attributes are reported`() throws {
         let target = try exporting("registry", ["ref": "example.com/cache", "mod": "max"])
         #expect(target.warnings == ["attribute mod of a cache of type registry is unknown and has no effect"])
     }
 
-    @Test func `a bucket has its names, prefixes and address`() throws {
+    @Test func `S3 attributes set the names, prefixes and endpoint`() throws {
         let more = [
             "name": "one;two", "prefix": "p/", "endpoint_url": "http://localhost:9000/", "touch_refresh": "1h30m",
         ]
-        guard case .bucket(var backend) = try exporting("s3", Self.bucket.merging(more) { $1 }).backend else {
+        guard case .bucket(var options) = try exporting("s3", Self.bucket.merging(more) { $1 }).backend else {
             Issue.record("no bucket")
             return
         }
-        #expect(backend.names == ["one", "two"])
-        #expect(backend.manifestsPrefix == "p/manifests/" && backend.blobsPrefix == "p/blobs/")
-        #expect(backend.refresh == .seconds(5400))
-        #expect(address(backend) == "http://b.localhost:9000")
-        backend.usesPathStyle = true
-        #expect(address(backend) == "http://localhost:9000/b")
-        backend.endpoint = nil
-        #expect(address(backend) == "https://b.s3.r.amazonaws.com")
-        backend.bucket = "with.dots"
-        #expect(address(backend) == "https://s3.r.amazonaws.com/with.dots")
+        #expect(options.names == ["one", "two"])
+        #expect(options.manifestsPrefix == "p/manifests/" && options.blobsPrefix == "p/blobs/")
+        #expect(options.refresh == .seconds(5400))
+        #expect(address(options) == "http://b.localhost:9000")
+        options.usesPathStyle = true
+        #expect(address(options) == "http://localhost:9000/b")
+        options.endpoint = nil
+        #expect(address(options) == "https://b.s3.r.amazonaws.com")
+        options.bucket = "with.dots"
+        #expect(address(options) == "https://s3.r.amazonaws.com/with.dots")
     }
 
     @Test(
@@ -91,14 +91,14 @@ import Testing
             ),
             ("registry", ["ref": "a/b", "compression": "lzma"], "use uncompressed, gzip, estargz or zstd"),
         ] as [(String, [String: String], String)])
-    func `a wrong export is refused in words that help`(
+    func `an invalid export is rejected with a helpful message`(
         _ type: String, _ attributes: [String: String], _ message: String
     ) {
         let error = #expect(throws: (any Error).self) { try exporting(type, attributes) }
         #expect("\(error.map { "\($0)" } ?? "")".contains(message))
     }
 
-    @Test func `an import names its place`() throws {
+    @Test func `import attributes select the backend`() throws {
         let digest = Digest.of([1])
         let target = try importing("local", ["src": "/cache", "digest": digest.description])
         #expect(target.backend == .directory("/cache", manifest: digest))

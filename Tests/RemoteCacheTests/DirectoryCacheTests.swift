@@ -7,9 +7,9 @@ import Testing
 
 @testable import RemoteCache
 
-/// Caches in a directory that the client lends.
+/// Tests the `local` cache backend, which uses a directory on the client.
 @Suite struct DirectoryCacheTests {
-    /// Blobs in memory.
+    /// An in-memory content store.
     private final class Store: SessionContentStore {
         private struct Sink: ByteSink {
             let store: Store
@@ -36,11 +36,11 @@ import Testing
         }
     }
 
-    @Test func `a cache comes back from the manifest that the response names`() async throws {
+    @Test func `an exported cache is imported from the manifest named in the response`() async throws {
         let store = Store()
         let writer = DirectoryCacheWriter(store: store, layout: CacheTarget.Layout())
         let cache = ExchangedCache()
-        // What the client would find in the index.json that it writes.
+        // The descriptor that the client would write to index.json.
         let expected = try CacheManifest.documents(cache.config, blobs: cache.blobs, layout: CacheTarget.Layout())
         let reader = ManifestCacheReader(blobs: SessionBlobs(store, name: "test")) { expected.manifest.descriptor }
         let response = try await cache.exchange(writer, reader)
@@ -48,7 +48,7 @@ import Testing
         #expect(response == named)
     }
 
-    @Test func `a manifest with wrong bytes is refused`() async throws {
+    @Test func `a manifest with a digest mismatch is rejected`() async throws {
         let store = Store()
         let digest = Digest.of([1])
         store.blobs.withLock { $0[digest] = Array("{}".utf8) }

@@ -6,7 +6,7 @@ import Registry
 import Synchronization
 import Testing
 
-/// A cache of two layers that is written to a place and read back.
+/// A two-layer cache for round trips through a backend.
 struct ExchangedCache {
     static let low = Array("the lower layer".utf8)
     static let high = Array("the upper layer".utf8)
@@ -34,7 +34,7 @@ struct ExchangedCache {
             })
     }
 
-    /// Writes the cache, reads it back and compares all of it.
+    /// Writes the cache, reads it back and compares the two.
     func exchange(_ writer: any CacheWriter, _ reader: any CacheReader) async throws -> [String: String] {
         let reads = Mutex(0)
         for bytes in [Self.low, Self.high] {

@@ -7,17 +7,17 @@ import Testing
 
 @testable import RemoteCache
 
-/// Caches in GitHub's cache service, which a small server plays.
+/// Tests the `gha` cache backend against a fake GitHub cache service.
 @Suite struct GitHubCacheTests {
-    private func backend(_ host: String) throws -> GitHubCacheOptions {
+    private func options(_ host: String) throws -> GitHubCacheOptions {
         let attributes = ["token": GitHubCacheServer.token, "url_v2": "http://\(host)/", "scope": "test"]
         return try GitHubCacheOptions(RemoteCacheAttributes(values: attributes))
     }
 
-    @Test func `a cache comes back, and a later one takes its place`() async throws {
+    @Test func `a cache round-trips, and a later export replaces it`() async throws {
         let service = GitHubCacheServer()
         let server = try await LoopbackHTTPServer.start { service.answer($0) }
-        let cache = try GitHubCache(backend(server.host))
+        let cache = try GitHubCache(options(server.host))
         #expect(try await cache.caches().isEmpty)
         _ = try await ExchangedCache().exchange(cache, cache)
         _ = try await cache.finish(CacheConfig(), blobs: [:])
@@ -28,21 +28,21 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a blob that is lost before it is sent takes no key`() async throws {
+    @Test func `a blob that is lost before its upload reserves no key`() async throws {
         struct Lost: Error {}
         let service = GitHubCacheServer()
         let server = try await LoopbackHTTPServer.start { service.answer($0) }
-        let cache = try GitHubCache(backend(server.host))
+        let cache = try GitHubCache(options(server.host))
         let blob = Descriptor(mediaType: "application/octet-stream", digest: Digest.of([1]), size: 1)
         await #expect(throws: Lost.self) { try await cache.write(blob) { throw Lost() } }
         #expect(service.stored.isEmpty)
         try await server.stop()
     }
 
-    @Test func `a large blob is sent in blocks, and only once`() async throws {
+    @Test func `a large blob is uploaded in blocks, and only once`() async throws {
         let server = GitHubCacheServer()
         let http = try await LoopbackHTTPServer.start { server.answer($0) }
-        var service = GitHubService(try backend(http.host))
+        var service = GitHubService(try options(http.host))
         service.partBytes = 10
         let bytes = Array("a blob of more than two blocks".utf8)
         #expect(try await service.save("key") { BlobSource(bytes + [0]) })
@@ -52,7 +52,7 @@ import Testing
         try await http.stop()
     }
 
-    @Test func `a token says which branches it is for`() throws {
+    @Test func `the branch scopes are read from the token`() throws {
         let token = try GitHubToken(GitHubCacheServer.token)
         #expect(token.scopes == [GitHubToken.Scope(name: "refs/heads/main", isWritable: true)])
         #expect(token.writableScope == "refs/heads/main")

@@ -9,7 +9,7 @@ import Testing
 
 @testable import RemoteCache
 
-/// Caches in a real registry.
+/// Tests the `registry` cache backend against a real registry.
 @Suite struct RegistryCacheTests {
     private func withRegistry(_ body: (String, RegistryClient) async throws -> Void) async throws {
         let registry = try await DockerRegistry.start()
@@ -30,7 +30,7 @@ import Testing
         return (try #require(writer), reader)
     }
 
-    @Test func `a cache comes back from a registry in each form of its manifest`() async throws {
+    @Test func `a cache round-trips through a registry in every manifest format`() async throws {
         try await withRegistry { host, client in
             let forms: [(String, [String: String], String)] = [
                 ("artifact", [:], MediaType.ociManifest), ("index", ["image-manifest": "false"], MediaType.ociIndex),
@@ -46,8 +46,10 @@ import Testing
         }
     }
 
-    /// As `docker buildx imagetools create` 0.34.1 gives a cache another tag; buildkitd v0.32 finds nothing there.
-    @Test func `a cache is found in an index around its manifest`() async throws {
+    /// `docker buildx imagetools create` 0.34.1 wraps a cache in an index when it retags it.
+    ///
+    /// buildkitd v0.32 does not find such a cache.
+    @Test func `a cache manifest wrapped in an index is found`() async throws {
         try await withRegistry { host, client in
             let (writer, reader) = try stores(client, "\(host)/cache:branch")
             let written = try #require(try await ExchangedCache().exchange(writer, reader)["cache.manifest"])
@@ -59,7 +61,7 @@ import Testing
         }
     }
 
-    @Test func `an empty cache writes nothing, and a missing one is an error`() async throws {
+    @Test func `an empty cache writes nothing, and a missing cache is an error`() async throws {
         try await withRegistry { host, client in
             let (writer, reader) = try stores(client, "\(host)/empty:cache")
             #expect(try await writer.finish(CacheConfig(), blobs: [:]).isEmpty)
@@ -67,7 +69,7 @@ import Testing
         }
     }
 
-    @Test func `the images of an index carry a cache each`() async throws {
+    @Test func `each image of an index carries its own inline cache`() async throws {
         try await withRegistry { host, client in
             let reference = try Reference(parsing: "\(host)/image:latest")
             let repository = client.repository(of: reference, credentials: SessionCredentials(nil))

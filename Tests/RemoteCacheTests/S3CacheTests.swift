@@ -8,9 +8,9 @@ import Testing
 
 @testable import RemoteCache
 
-/// Caches in S3, which a small server plays.
+/// Tests the `s3` cache backend against a fake S3 server.
 @Suite struct S3CacheTests {
-    /// Keeps objects by path, and refuses one request in three as busy.
+    /// Starts a server that stores objects by path and rejects every third request as busy.
     private static func server() async throws -> LoopbackHTTPServer {
         let objects = Mutex<[String: [UInt8]]>([:])
         let count = Mutex(0)
@@ -45,7 +45,7 @@ import Testing
         return S3Cache(try S3Options(RemoteCacheAttributes(values: attributes.merging(more) { $1 })))
     }
 
-    @Test func `a cache comes back from a bucket under each of its names`() async throws {
+    @Test func `a cache round-trips through a bucket under each of its names`() async throws {
         let server = try await Self.server()
         _ = try await ExchangedCache().exchange(cache(server.host), cache(server.host, ["name": "feature"]))
         #expect(server.requests.contains { $0.target == "/b/manifests/main" })
@@ -54,7 +54,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `the node's environment supplies only what the request leaves out`() async throws {
+    @Test func `the node's environment supplies only the options that the request omits`() async throws {
         let server = try await Self.server()
         let environment = [
             "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "s", "AWS_BUCKET": "other", "AWS_REGION": "here",
@@ -73,7 +73,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a blob is read on where the connection broke`() async throws {
+    @Test func `a blob download resumes after a broken connection`() async throws {
         let bytes = Array("a blob that comes in two parts".utf8)
         let server = try await LoopbackHTTPServer.start { request in
             guard let range = request.header("Range") else { return .init(200, body: bytes, cutAfter: 6) }
@@ -86,7 +86,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a refusal has the words of the service`() async throws {
+    @Test func `an error includes the service's message`() async throws {
         let server = try await Self.server()
         let error = await #expect(throws: RemoteCacheError.self) {
             try await cache(server.host, ["access_key_id": "stranger"]).caches()
@@ -96,7 +96,7 @@ import Testing
     }
 
     /// The example of "Authenticating Requests: Using the Authorization Header", "GET Object".
-    @Test func `a request has the signature that Amazon's documentation gives`() {
+    @Test func `the request signature matches the example in the AWS documentation`() {
         let keys = S3Options.Keys(
             id: "AKIAIOSFODNN7EXAMPLE", secret: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", sessionToken: nil)
         let headers = AWSSignature(keys: keys, region: "us-east-1").headers(

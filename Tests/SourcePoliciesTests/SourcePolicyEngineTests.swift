@@ -12,7 +12,7 @@ struct SourcePolicyEngineTests {
         return source
     }
 
-    /// What becomes of a source, or why it is refused.
+    /// Returns the source after evaluation, or the reason why it was denied.
     private static func outcome(_ rules: [[Rule]], _ source: Pb_SourceOp) -> String {
         do {
             let result = try SourcePolicyEngine(rules.map { SourcePolicy(rules: $0) }).apply(to: source)
@@ -23,7 +23,7 @@ struct SourcePolicyEngineTests {
         }
     }
 
-    @Test func `the last rule that matches decides, and every policy has to agree`() {
+    @Test func `the last matching rule wins, and every policy must allow the source`() {
         let (allow, deny) = (Rule(.allow, .init("a://*")), Rule(.deny, .init("a://x")))
         let denied = "source \"a://x\" denied by policy: source denied by policy"
         #expect(Self.outcome([[deny, allow]], Self.source("a://x")) == "a://x")
@@ -33,7 +33,7 @@ struct SourcePolicyEngineTests {
         #expect(Self.outcome([], Self.source("a://x")) == "a://x")
     }
 
-    @Test func `a conversion fills in what matched, sets attributes, and is judged again`() {
+    @Test func `a conversion expands capture groups, sets attributes, and is evaluated again`() {
         let wildcard = Rule(
             .convert, .init("docker-image://docker.io/library/golang:*"),
             update: .init(identifier: "docker-image://mirror/golang:${1}-alpine", attributes: ["b": "2"]))
@@ -52,18 +52,18 @@ struct SourcePolicyEngineTests {
         #expect(Self.outcome([[pin]], Self.source("https://a/bc")) == "https://a/bc")
     }
 
-    /// Condition, value, and whether it holds for the attribute `k=vw`.
+    /// Each case is a condition, a value, and whether the attribute `k=vw` satisfies it.
     @Test(
         arguments: [
             (.equal, "vw", true), (.equal, "v", false), (.notEqual, "v", true), (.notEqual, "vw", false),
             (.matches, "^v.$", true), (.matches, "x", false),
         ] as [(SourcePolicy.Condition, String, Bool)])
-    func `a rule may ask for attributes`(condition: SourcePolicy.Condition, value: String, holds: Bool) {
+    func `a rule can have attribute constraints`(condition: SourcePolicy.Condition, value: String, holds: Bool) {
         let rule = Rule(.deny, .init("a://*", constraints: [.init("k", condition, value)]))
         #expect(Self.outcome([[rule]], Self.source("a://x", ["k": "vw"])).contains("denied") == holds)
     }
 
-    @Test func `what a rule lacks fails the sources that it is for, in known words`() {
+    @Test func `an incomplete rule fails the sources that it matches, with BuildKit's messages`() {
         let source = Self.source("a://x")
         #expect(Self.outcome([[Rule(.unknown(9000), .init("a://x"))]], source).contains("unknown type"))
         #expect(

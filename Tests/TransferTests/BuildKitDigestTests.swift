@@ -2,7 +2,7 @@ internal import OCI
 internal import Testing
 internal import Transfer
 
-/// What BuildKit's digests of content cover, and what they are.
+/// Tests BuildKit-compatible content digests.
 @Suite struct BuildKitDigestTests {
     private func file(_ path: String, _ content: UInt8, mode: UInt16 = 0o644) -> LayerEntry {
         LayerEntry(
@@ -25,14 +25,14 @@ internal import Transfer
     @Test func `a pattern that selects one file gives the digest of that file`() throws {
         let entries = [directory("d"), file("d/a.c", 1), file("d/b.h", 2)]
         let plain = try digest(entries, ContentSelector(path: "/d/a.c"))
-        // The name of what is selected counts unless it is the pattern's own.
+        // The name of the selected file is hashed unless it equals the pattern.
         #expect(try digest(entries, ContentSelector(path: "/d/*.c", allowsWildcard: true)) != plain)
         #expect(
             try digest(entries, ContentSelector(path: "/d/*.c", allowsWildcard: true))
                 == digest([directory("d"), file("d/a.c", 1)], ContentSelector(path: "/d/*", allowsWildcard: true)))
     }
 
-    @Test func `what patterns leave out does not count`() throws {
+    @Test func `excluded files do not affect the digest`() throws {
         let one = [directory("d"), file("d/a", 1), file("d/b", 2)]
         let two = [directory("d"), file("d/a", 1), file("d/b", 3)]
         let selector = ContentSelector(path: "/d", excludePatterns: ["b"])
@@ -40,7 +40,7 @@ internal import Transfer
         #expect(try digest(one, ContentSelector(path: "/d")) != digest(two, ContentSelector(path: "/d")))
     }
 
-    @Test func `a mode counts and a missing path is an error`() throws {
+    @Test func `the mode affects the digest, and a missing path is an error`() throws {
         let selector = ContentSelector(path: "a")
         #expect(try digest([file("a", 1)], selector) != digest([file("a", 1, mode: 0o755)], selector))
         #expect(throws: TreeError.notFound("/b")) { try digest([file("a", 1)], ContentSelector(path: "b")) }
@@ -70,8 +70,9 @@ internal import Transfer
         ),
     ]
 
-    /// Digests that `contenthash.Checksum` of BuildKit's source of August 2026 gave the same tree on disk.
-    @Test(arguments: known.indices) func `a tree has the digests that BuildKit gives it`(index: Int) throws {
+    /// Compares with digests that BuildKit's `contenthash.Checksum` (source of August 2026) computed for the same tree
+    /// on disk.
+    @Test(arguments: known.indices) func `a tree has the same digests as in BuildKit`(index: Int) throws {
         func file(_ path: String, mode: UInt16 = 0o644) -> LayerEntry {
             let size = Int64((Self.texts[path] ?? "").utf8.count)
             return LayerEntry(
@@ -88,7 +89,7 @@ internal import Transfer
             return Digest.of(header + Array(text.utf8))
         }
         let (selector, known) = Self.known[index]
-        // What an operation reads is a list of such digests.
+        // The digest of an operation's input is computed from a list of such digests.
         #expect(try digests.digest(of: [selector]) == Digest.of("sha256:\(known)".utf8))
     }
 }

@@ -28,7 +28,7 @@ internal import Transfer
         try tree.contentDigest(of: [ContentSelector(path: path, allowsWildcard: wildcard, followsSymlinks: follows)])
     }
 
-    @Test func `times do not count, modes and contents do`() throws {
+    @Test func `modes and contents affect the digest, but times do not`() throws {
         let base = try tree([directory("d"), file("d/a", 1)])
         for path in ["/", "d", "/d/a"] {
             let known = try digest(base, path)
@@ -38,7 +38,7 @@ internal import Transfer
         }
     }
 
-    @Test func `what is not selected does not count`() throws {
+    @Test func `unselected files do not affect the digest`() throws {
         let one = try tree([directory("d"), file("d/a", 1), file("x", 1)])
         let two = try tree([directory("d"), file("d/a", 1), file("x", 2)])
         #expect(try digest(one, "d") == digest(two, "d"))
@@ -50,7 +50,7 @@ internal import Transfer
         #expect(try one.contentDigest(of: including) != one.contentDigest(of: excluding + including))
     }
 
-    @Test func `the split into layers does not count`() throws {
+    @Test func `the division into layers does not affect the digest`() throws {
         let whole = try tree([directory("d"), file("d/a", 1), file("d/b", 2)])
         let split = try tree(
             [directory("d", mode: 0o700), file("d/a", 7), file("d/c", 1)],
@@ -63,7 +63,7 @@ internal import Transfer
                 == digest(tree([directory("d"), file("d/a", 1), file("d/b", 1)]), "d"))
     }
 
-    @Test func `the name of the selected path does not count, names below it do`() throws {
+    @Test func `names below the selected path affect the digest, but its own name does not`() throws {
         let named = try tree([
             directory("d"), file("d/a", 1), directory("e"), file("e/a", 1), directory("g"), file("g/b", 1),
         ])
@@ -71,7 +71,7 @@ internal import Transfer
         #expect(try digest(named, "d") != digest(named, "g"))
     }
 
-    @Test func `wildcards match components and count base names`() throws {
+    @Test func `wildcards match path components, and the matched base names affect the digest`() throws {
         let one = try tree([directory("d"), file("d/a.c", 1), file("d/b.c", 2), file("d/x.h", 3)])
         let two = try tree([directory("d"), file("d/a.c", 1), file("d/b.c", 2), file("d/x.h", 4)])
         #expect(try digest(one, "d/*.c", wildcard: true) == digest(two, "/d/*.c", wildcard: true))
@@ -82,7 +82,7 @@ internal import Transfer
         #expect(throws: TreeError.self) { try digest(one, "d/[", wildcard: true) }
     }
 
-    @Test func `links in the path are followed within the root`() throws {
+    @Test func `symbolic links in the path are resolved within the root`() throws {
         let linked = try tree([
             directory("d"), file("d/a", 1), link("l", "/d"), link("m", "../../../d"), link("n", "l/a"), link("o", "o"),
             link("p", "nowhere"),
@@ -95,12 +95,12 @@ internal import Transfer
         #expect(throws: TreeError.notDirectory("/d/a/x")) { try digest(linked, "d/a/x") }
     }
 
-    @Test func `a missing path is named as BuildKit does`() throws {
+    @Test func `a missing path is reported as in BuildKit`() throws {
         let error = #expect(throws: TreeError.self) { try digest(tree([file("a", 1)]), "nofile") }
         #expect(error.map { "\($0)" } == "\"/nofile\": not found")
     }
 
-    @Test func `lookups see what overlays show`() throws {
+    @Test func `lookups follow overlay semantics`() throws {
         let merged = try tree(
             [directory("d"), file("d/a", 1), file("f", 1)],
             [

@@ -5,8 +5,9 @@ internal import Testing
 
 @testable internal import Transfer
 
-/// A part of a tree has to look, to those who read what it was made for, like the whole: one file too many is as wrong as
-/// one that is missing.
+/// Tests that a partial tree looks like the whole tree to the operation that it was made for.
+///
+/// An extra file is as wrong as a missing one.
 @Suite struct FootprintTests {
     private static func file(_ path: String, _ content: UInt8 = 1) -> LayerEntry {
         LayerEntry(
@@ -22,14 +23,14 @@ internal import Testing
         LayerEntry(path: Array(path.utf8), mode: 0o644, kind: .hardlink(target: Array(target.utf8)))
     }
 
-    /// What the layers' parts hold; nil when all is needed.
+    /// Returns the paths in each partial layer, or nil if the whole tree is needed.
     private static func parts(_ layers: [[LayerEntry]], _ selector: ContentSelector) throws -> [[String]]? {
         let manifests = try layers.map { try LayerManifest(entries: $0) }
         guard let footprint = try TreeFootprint(of: [selector], in: manifests) else { return nil }
         return try manifests.map { try PartialLayer(of: $0, footprint).manifest.entries.map(\.displayPath) }
     }
 
-    @Test func `patterns leave out what they exclude, of the root too`() throws {
+    @Test func `excluded paths are omitted, also when the root is selected`() throws {
         let layers = [
             [
                 Self.directory("d"), Self.file("d/a.o"), Self.file("d/a.txt"), Self.directory("e"),
@@ -40,18 +41,18 @@ internal import Testing
         #expect(try Self.parts(layers, text) == [["/d", "/d/a.txt"]])
         let objects = ContentSelector(path: "/", includePatterns: ["d/*.o"])
         #expect(try Self.parts(layers, objects) == [["/d", "/d/a.o"]])
-        // Directories are looked into as long as something below may be wanted.
+        // A directory is traversed as long as a pattern can match below it.
         let deep = ContentSelector(path: "/", includePatterns: ["**/b.txt"])
         #expect(try Self.parts(layers, deep) == [["/d", "/e", "/e/b.txt"]])
         #expect(try Self.parts(layers, ContentSelector(path: "/")) == nil)
         #expect(try Self.parts(layers, ContentSelector(path: "/d", excludePatterns: ["*.o"])) == [["/d", "/d/a.txt"]])
         #expect(try Self.parts(layers, ContentSelector(path: "/d/*.o", allowsWildcard: true)) == [["/d", "/d/a.o"]])
-        // A file that is selected itself is copied whatever the patterns say.
+        // A directly selected file is copied regardless of the patterns.
         #expect(
             try Self.parts(layers, ContentSelector(path: "/d/a.o", excludePatterns: ["*.o"])) == [["/d", "/d/a.o"]])
     }
 
-    @Test func `a deleted file does not come back where it would be listed`() throws {
+    @Test func `a deleted file does not reappear in a listed directory`() throws {
         let layers = [
             [Self.directory("d"), Self.file("d/gone"), Self.file("d/kept"), Self.file("d/other")],
             [Self.directory("d"), .whiteout(Array("d/gone".utf8)), Self.file("d/new")],
@@ -61,12 +62,12 @@ internal import Testing
             ContentSelector(path: "/d", excludePatterns: ["other"]),
             ContentSelector(path: "/", includePatterns: ["*/[gkn]*"]),
         ] {
-            // The lower layer may be here whole.
+            // The node may have the complete lower layer.
             #expect(try Self.parts(layers, selector)?[1] == ["/d", "/d/gone", "/d/new"])
         }
     }
 
-    @Test func `the file that a hard link shares comes along, and its deletion with it`() throws {
+    @Test func `a hard link's target is included, and so is the target's whiteout`() throws {
         let layers = [
             [
                 Self.directory("d"), Self.file("d/one"), Self.link("d/two", to: "d/one"), Self.directory("e"),
@@ -81,20 +82,20 @@ internal import Testing
         #expect(far?[0].contains("/e/x") == true && far?[1].contains("/e") == true, "\(String(describing: far))")
     }
 
-    @Test func `what has to be there is there whatever the patterns say`() throws {
+    @Test func `required paths are included regardless of the patterns`() throws {
         let way = LayerEntry(path: Array("d/way".utf8), mode: 0o777, kind: .symlink(target: Array("../e".utf8)))
         let layers = [
             [Self.directory("d"), Self.file("d/a"), way, Self.directory("e"), Self.file("e/need"), Self.file("e/no")]
         ]
         let selector = ContentSelector(path: "/d", excludePatterns: ["way"], requiredPaths: ["/d/way/need"])
         #expect(try Self.parts(layers, selector) == [["/d", "/d/a", "/d/way", "/e", "/e/need"]])
-        // One that is not: all of it comes, and the copy says so itself.
+        // If a required path is missing, the whole tree is fetched and the copy reports the error.
         #expect(throws: TreeError.self) {
             try Self.parts(layers, ContentSelector(path: "/d", excludePatterns: ["a"], requiredPaths: ["/d/none"]))
         }
     }
 
-    @Test func `what dots take back is there to be passed`() throws {
+    @Test func `directories that a path leaves through dot-dot are included`() throws {
         let layers = [[Self.directory("a1"), Self.file("a1/x"), Self.file("b")]]
         #expect(try Self.parts(layers, ContentSelector(path: "/a*/../b", allowsWildcard: true)) == [["/a1", "/b"]])
     }
@@ -102,7 +103,7 @@ internal import Testing
     // MARK: Random trees
 
     @Test(arguments: UInt64(0)..<400)
-    func `parts of random trees show what the whole shows, whatever layers are whole`(seed: UInt64) throws {
+    func `random trees look the same for any mix of partial and complete layers`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         var compared = 0
         for _ in 0..<20 {
@@ -125,7 +126,7 @@ internal import Testing
         #expect(compared > 0)
     }
 
-    /// What a copy makes of a tree, and the directories that it looks into.
+    /// Lists what a copy reads from a tree, including the directories that it traverses.
     private static func seen(_ tree: MergedTree, _ selector: ContentSelector) throws -> [String] {
         let isPattern = selector.allowsWildcard && GoPattern.hasWildcards(selector.path)
         let paths =
@@ -133,12 +134,12 @@ internal import Testing
         let filter = try CopyFilter(includes: selector.includePatterns, excludes: selector.excludePatterns)
         var lines: [String] = []
         for path in paths {
-            let location = try tree.resolve(path, followsLast: selector.followsSymlinks)
+            let resolved = try tree.resolve(path, followsLast: selector.followsSymlinks)
             for required in selector.requiredPaths {
                 _ = try tree.resolve(Array(required.utf8), followsLast: true)
             }
-            lines.append("\(location.components) \(location.node.kind) \(location.node.entry.mode)")
-            list(location.node, "", filter, &lines)
+            lines.append("\(resolved.components) \(resolved.node.kind) \(resolved.node.entry.mode)")
+            list(resolved.node, "", filter, &lines)
         }
         return lines
     }
@@ -157,7 +158,7 @@ internal import Testing
     }
 }
 
-/// Small layers of few names, so that they hide, delete and link each other's entries.
+/// Generates small layers from few names, so that they often hide, delete and link to each other's entries.
 private enum RandomLayer {
     private static let names: [[UInt8]] = ["a", "b", "c.o", "d"].map { Array($0.utf8) } + [[0xFF, 0x62]]
     private static let patterns = [
@@ -172,7 +173,7 @@ private enum RandomLayer {
         var entries: [[UInt8]: LayerEntry] = [:]
         fill([], depth: 0, isBelowOpaque: false, &entries, &random)
         var sorted = entries.values.sorted { $0.path.lexicographicallyPrecedes($1.path) }
-        // Some files become names of earlier ones.
+        // Turn some files into hard links to earlier ones.
         for index in sorted.indices {
             guard case .file = sorted[index].kind, Int.random(in: 0..<4, using: &random) == 0,
                 let target = sorted[..<index].last(where: { if case .file = $0.kind { true } else { false } })

@@ -51,7 +51,7 @@ func sampleEntries() -> [LayerEntry] {
 }
 
 @Suite struct ManifestTests {
-    @Test func `a manifest survives its encoding and order does not matter`() throws {
+    @Test func `a manifest round-trips, and the order of its entries does not matter`() throws {
         let manifest = try LayerManifest(entries: sampleEntries().reversed())
         let encoded = manifest.encoded()
         let decoded = try LayerManifest(decoding: encoded)
@@ -62,14 +62,14 @@ func sampleEntries() -> [LayerEntry] {
         #expect(manifest.entries.map(\.displayPath).prefix(5) == ["/", "/d", "/d-e", "/d/f", "/d/h"])
     }
 
-    @Test func `the encoding is as it was: ids are in caches of other nodes`() throws {
+    @Test func `the encoding is stable, because other nodes store the resulting layer IDs`() throws {
         #expect(
             try LayerManifest(entries: [entry("a", .file(size: 1, content: someContent))]).encoded()
                 == Array("PBLM".utf8) + [2, 1, 2, 1, 0x61, 0xA4, 3, 0, 0, 0, 0, 0, 1] + someContent.digest.bytes)
         #expect(try LayerManifest(entries: []).encoded() == Array("PBLM".utf8) + [2, 0])
     }
 
-    @Test func `every cut is refused and every flipped bit is another manifest or none`() throws {
+    @Test func `truncated manifests are rejected, and bit flips yield a different manifest or an error`() throws {
         let manifest = try LayerManifest(entries: sampleEntries())
         let encoded = manifest.encoded()
         for length in 0..<encoded.count {
@@ -81,12 +81,12 @@ func sampleEntries() -> [LayerEntry] {
             damaged[bit / 8] ^= 1 << UInt8(bit % 8)
             guard let other = try? LayerManifest(decoding: damaged) else { continue }
             #expect(other.entries != manifest.entries)
-            // What is accepted is the one encoding of what it says.
+            // Only the canonical encoding is accepted.
             #expect(other.encoded() == damaged)
         }
     }
 
-    @Test func `entries that no tree can have are refused`() {
+    @Test func `invalid entries are rejected`() {
         let directory = entry("d", .directory(isOpaque: false))
         let file = entry("f", .file(size: 1, content: someContent))
         var otherOwner = entry("g", .hardlink(target: Array("f".utf8)))
@@ -129,7 +129,7 @@ func sampleEntries() -> [LayerEntry] {
         }
     }
 
-    @Test func `a count without entries allocates nothing`() {
+    @Test func `a large entry count without entries allocates nothing`() {
         #expect(throws: ManifestError.self) {
             try LayerManifest(decoding: Array("PBLM".utf8) + [2, 0xFF, 0xFF, 0xC0, 0x01])
         }

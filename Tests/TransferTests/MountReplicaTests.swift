@@ -26,7 +26,7 @@ import Transfer
             _ = replica.record(try tree(files), at: replica.vector.nextStamp(writer: writer, unixMilliseconds: time))
         }
 
-        /// Merges by way of the encoding, as between nodes.
+        /// Merges another replica through its encoded form, as nodes do.
         mutating func merge(_ other: Node) throws {
             let manifest = try LayerManifest(entries: other.replica.entries)
             replica = replica.merging(try MountReplica(manifest, index: other.replica.encodedIndex))
@@ -51,7 +51,9 @@ import Transfer
         return try LayerManifest(entries: Array(entries))
     }
 
-    /// The files after two concurrent changes of `base`, of which the second is the later one; merged both ways.
+    /// Applies two concurrent changes to `base`, merges them in both directions and returns the files.
+    ///
+    /// The second change is the later one.
     private func merged(
         _ base: [String: String], _ first: [String: String], _ second: [String: String]
     ) throws -> [String: String] {
@@ -74,20 +76,20 @@ import Transfer
         #expect(try merged(base, first, second) == ["both": "3", "kept": "1", "y": "3", "first": "2", "second": "3"])
     }
 
-    @Test func `a new file keeps its deleted directory, and goes with one that a file replaces`() throws {
+    @Test func `a new file preserves its deleted directory, but is dropped if a file replaces the directory`() throws {
         let (base, added) = (["d/e/old": "1"], ["d/e/old": "1", "d/e/new": "2"])
         #expect(try merged(base, added, [:]) == ["d/e/new": "2"])
         #expect(try merged(base, added, ["d": "3"]) == ["d": "3"])
     }
 
-    @Test func `hard links stay links, and keep their content when their file loses`() throws {
+    @Test func `hard links are preserved, and keep their content when their target loses a conflict`() throws {
         let linked = ["a": "1", "b": "=a", "c": "=a"]
         #expect(try merged(["a": "1"], linked, ["a": "1", "z": "2"]) == linked.merging(["z": "2"]) { $1 })
         #expect(try merged(["a": "1"], linked, ["a": "2"]) == ["a": "2", "b": "1", "c": "=b"])
     }
 
     @Test(arguments: UInt64(0)..<200)
-    func `replicas converge on the last write to each path, whatever the clocks say`(seed: UInt64) throws {
+    func `replicas converge on the last write to each path despite clock skew`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         var nodes = (1...3).map { Node(writer: $0) }
         var last: [String: (stamp: WriteStamp, content: String?)] = [:]
@@ -99,7 +101,7 @@ import Transfer
             let time = UInt64.random(in: 0..<100, using: &random)
             let stamp = nodes[own].replica.vector.nextStamp(writer: nodes[own].writer, unixMilliseconds: time)
             try nodes[own].write(at: time) { $0[path] = content }
-            // A write supersedes all that its replica had seen.
+            // A write supersedes everything that its replica has seen.
             try nodes[own].merge(nodes[own])
             #expect(nodes[own].files[path] == content)
             if last[path].map({ $0.stamp < stamp }) ?? true { last[path] = (stamp, content) }
@@ -111,7 +113,7 @@ import Transfer
         for node in nodes { #expect(node.files == last.compactMapValues(\.content)) }
     }
 
-    @Test func `an index that is cut, or belongs to another tree, is refused`() throws {
+    @Test func `a truncated index, or one for another tree, is rejected`() throws {
         var node = Node(writer: 1)
         try node.write(at: 1) { $0 = ["a": "1", "b": "1"] }
         try node.write(at: 2) { $0["b"] = nil }

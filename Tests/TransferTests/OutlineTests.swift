@@ -3,7 +3,7 @@ internal import OCI
 internal import Testing
 internal import Transfer
 
-/// Chunks that changed in some places, put together of what an old version has and what comes.
+/// Tests reassembling modified chunks from an old version and the transferred pieces.
 @Suite struct OutlineTests {
     private func noise(_ count: Int, seed: UInt64) -> [UInt8] {
         var random = SplitMix64(seed: seed)
@@ -15,7 +15,7 @@ internal import Transfer
     }
 
     @Test(arguments: UInt64(0)..<8)
-    func `a chunk with a stretch changed, left out or added needs little more than that`(seed: UInt64) throws {
+    func `an edit, deletion or insertion in a chunk transfers little more than the change`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed &+ 1_000)
         let old = noise(150_000 + Int(random.next() % 100_000), seed: seed)
         let at = Int(random.next() % 100_000)
@@ -42,7 +42,7 @@ internal import Transfer
         }
     }
 
-    @Test func `an outline of another length than the chunks is refused, and too few bytes give no chunk`() throws {
+    @Test func `an outline of the wrong length is rejected, and incomplete data yields no chunk`() throws {
         let piece = ChunkOutline.Piece(length: 600, key: 1)
         let known = KnownPieces()
         for (pieces, lengths) in [
@@ -56,7 +56,7 @@ internal import Transfer
         #expect(merge.chunks(with: [1, 2, 3]) == [[1, 2, 3]])
     }
 
-    @Test func `a holder tells nothing of small chunks and gives no pieces that are not there`() throws {
+    @Test func `a holder sends no outline for small chunks and rejects requests for nonexistent pieces`() throws {
         func file(_ name: UInt8, _ size: Int) -> LayerEntry {
             let content = [UInt8](repeating: name, count: size)
             return LayerEntry(

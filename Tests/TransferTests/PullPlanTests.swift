@@ -2,11 +2,13 @@ internal import ClusterModel
 internal import Testing
 internal import Transfer
 
-/// Which holder is asked for what, and which is given up.
+/// Tests how requests are assigned to holders, and when a holder is dropped.
 @Suite struct PullPlanTests {
     private static let chunkBytes = 64 << 10
 
-    /// A pull that is carried out here: holders answer at their rate, in the order in which they were asked.
+    /// A simulated pull.
+    ///
+    /// Each holder answers its requests in order, at its own rate.
     private struct Exchange {
         var plan: PullPlan
         var now = MonotonicInstant.zero
@@ -15,7 +17,7 @@ internal import Transfer
         var served: [Int: Int] = [:]
         var isStarved = false
         var isFinished = false
-        /// How often each request was checked.
+        /// The number of times that each request was verified.
         var checked: [Int: Int] = [:]
 
         init(chunks: Int, holders: Int) {
@@ -36,7 +38,9 @@ internal import Transfer
             }
         }
 
-        /// The holder answers what it was asked first; false when that is nothing.
+        /// Answers the holder's oldest request.
+        ///
+        /// Returns false if it has none.
         mutating func answer(_ holder: Int) -> Bool {
             guard var line = inFlight[holder], !line.isEmpty else { return false }
             let request = line.removeFirst()
@@ -48,7 +52,9 @@ internal import Transfer
             return true
         }
 
-        /// Lets holders answer, each after its own milliseconds, until nothing is missing or nobody answers.
+        /// Runs until the pull completes or no holder answers.
+        ///
+        /// Each holder takes the given milliseconds per request.
         mutating func run(_ milliseconds: [Int: Int]) {
             var next = milliseconds
             while !isFinished, let (holder, at) = next.min(by: { ($0.value, $0.key) < ($1.value, $1.key) }) {
@@ -59,7 +65,7 @@ internal import Transfer
         }
     }
 
-    @Test func `a faster holder gives more, each chunk is stored once, and the end waits for no slow one`() {
+    @Test func `a faster holder serves more, each chunk is stored once, and a slow holder does not delay the end`() {
         var exchange = Exchange(chunks: 1_000, holders: 2)
         exchange.tell(.joined(1))
         exchange.tell(.joined(2))
@@ -69,12 +75,12 @@ internal import Transfer
         #expect(exchange.checked.values.allSatisfy { $0 == 1 })
         let (fast, slow) = (exchange.served[1] ?? 0, exchange.served[2] ?? 0)
         #expect(fast > 5 * slow && slow > 0, "\(fast) \(slow)")
-        // What the slow one had at the end was asked of the fast one: without that its window of two takes 200 ms.
+        // The slow holder's last requests were repeated to the fast one. Otherwise its window of two would take 200 ms.
         let alone = Double(exchange.plan.requests.count) * 10
         #expect((exchange.now - .zero).inSeconds * 1_000 < alone + 20)
     }
 
-    @Test func `a fast holder has more under way than a slow one`() {
+    @Test func `a fast holder has more requests in flight than a slow one`() {
         var exchange = Exchange(chunks: 4_000, holders: 2)
         exchange.tell(.joined(1))
         exchange.tell(.joined(2))
@@ -88,7 +94,7 @@ internal import Transfer
         #expect(most == [1: 8, 2: 2], "\(most)")
     }
 
-    @Test func `what a holder that lied, left or fell silent had is asked of another`() {
+    @Test func `requests move to another holder if theirs sends bad data, leaves or goes silent`() {
         for way in 0..<3 {
             var exchange = Exchange(chunks: 200, holders: 2)
             exchange.tell(.joined(1))
@@ -120,7 +126,7 @@ internal import Transfer
         }
     }
 
-    @Test func `without holders a pull starves once, and goes on with the next one`() {
+    @Test func `a pull without holders reports starvation once, and resumes when a holder is added`() {
         var exchange = Exchange(chunks: 50, holders: 1)
         exchange.tell(.joined(1))
         exchange.tell(.left(1))
@@ -134,7 +140,7 @@ internal import Transfer
         #expect(exchange.isFinished)
     }
 
-    @Test func `a holder that sends drop by drop is replaced, and not as a liar`() {
+    @Test func `a holder that trickles data is replaced, but not reported as corrupt`() {
         let limits = TransferLimits()
         var exchange = Exchange(chunks: 50, holders: 1)
         exchange.tell(.joined(1))
@@ -152,7 +158,7 @@ internal import Transfer
         #expect(exchange.isFinished)
     }
 
-    @Test func `a slow holder that keeps the least rate is not replaced`() {
+    @Test func `a slow holder that sustains the minimum rate is not replaced`() {
         let limits = TransferLimits()
         var exchange = Exchange(chunks: 50, holders: 1)
         exchange.tell(.joined(1))
@@ -164,7 +170,7 @@ internal import Transfer
         #expect(exchange.dropped.isEmpty)
     }
 
-    @Test func `a holder that serves others first is waited for as long as it says so`() {
+    @Test func `a busy holder does not time out while it sends waiting messages`() {
         var exchange = Exchange(chunks: 50, holders: 1)
         exchange.tell(.joined(1))
         for _ in 0..<3_600 {
@@ -177,7 +183,7 @@ internal import Transfer
         frozen.now = frozen.now + TransferLimits().idleTimeout + .milliseconds(1)
         frozen.tell(.tick)
         #expect(frozen.dropped == [1: .stalled])
-        // Its rate is that of the time in which it served.
+        // The rate excludes the time spent waiting.
         exchange.now = exchange.now + .milliseconds(10)
         for _ in 0..<3 {
             let answers = exchange.answer(1)
@@ -187,7 +193,7 @@ internal import Transfer
         #expect((exchange.inFlight[1]?.count ?? 0) > 2)
     }
 
-    @Test func `what a holder that serves others first was asked for comes from one that serves now`() {
+    @Test func `requests queued at a busy holder move to an available one`() {
         var exchange = Exchange(chunks: 50, holders: 2)
         exchange.tell(.joined(1))
         exchange.tell(.joined(2))
@@ -203,7 +209,7 @@ internal import Transfer
         #expect(exchange.checked.values.allSatisfy { $0 == 1 })
     }
 
-    @Test func `a pack is expected once, and from a holder that was asked for it`() throws {
+    @Test func `a pack is accepted once, and only from a holder that it was requested from`() throws {
         var exchange = Exchange(chunks: 200, holders: 2)
         exchange.tell(.joined(1))
         exchange.tell(.joined(2))
@@ -221,7 +227,7 @@ internal import Transfer
         #expect(!exchange.plan.isActive(1) && exchange.plan.expected(next.number, of: 1) == nil)
     }
 
-    @Test func `a request that is stored before it has come is a bug`() async {
+    @Test func `storing a request before it has arrived fails a precondition`() async {
         await #expect(processExitsWith: .failure) {
             var plan = PullPlan(missing: [0, 1], holders: 1) { _ in 100 }
             _ = plan.handle(.joined(1), at: .zero)
@@ -229,7 +235,7 @@ internal import Transfer
         }
     }
 
-    @Test func `chunks that are missing out of order are a bug`() async {
+    @Test func `missing chunks that are not in order fail a precondition`() async {
         await #expect(processExitsWith: .failure) { _ = PullPlan(missing: [1, 0], holders: 1) { _ in 100 } }
     }
 }

@@ -14,14 +14,14 @@ internal import Transfer
         ])
     }
 
-    @Test func `a layer's chunks are counted once and in its order`() throws {
+    @Test func `a layer's chunks are deduplicated and kept in order`() throws {
         let table = try ChunkTable(manifest())
         #expect(table.chunks.map(\.length) == [3, 1, 2])
         #expect(table.locations(of: 0).map(\.entry) == [0, 2])
         #expect(table.bytes == 6)
     }
 
-    @Test func `chunks of one digest and several lengths are told apart, in a part of the layer too`() throws {
+    @Test func `chunks with equal digests but different lengths stay distinct, also in a partial layer`() throws {
         func file(_ path: String, _ size: Int64) -> LayerEntry {
             let content = ChunkedContent(whole: Digest.of([1]))
             return LayerEntry(path: Array(path.utf8), mode: 0o644, kind: .file(size: size, content: content))
@@ -45,7 +45,7 @@ internal import Transfer
         }
     }
 
-    @Test func `a manifest comes in packs and is checked against its name`() throws {
+    @Test func `a manifest arrives in packs and is verified against its digest`() throws {
         let manifest = try manifest()
         let encoded = manifest.encoded()
         var pull = ManifestPull(manifest.id)
@@ -65,7 +65,7 @@ internal import Transfer
         }
     }
 
-    @Test func `a pack is as long as what was asked for, whatever the holder says`() throws {
+    @Test func `a pack must have the requested length, whatever the holder claims`() throws {
         func pack(
             _ plain: Int, _ encoded: Int, _ bytes: Int, _ coding: TransferMessage.Coding = .plain
         ) -> TransferMessage {
@@ -97,13 +97,13 @@ internal import Transfer
         }
     }
 
-    @Test func `a holder refuses want lists that make no sense`() throws {
+    @Test func `a holder rejects invalid want lists`() throws {
         let served = try ServedChunks(manifest())
         #expect(try served.wanted([0..<1, 2..<3]).map(\.length) == [3, 2])
         for ranges in [[], [0..<4], [1..<2, 0..<1], [0..<2, 1..<3], [0..<0], [0..<1_000_000_000]] {
             #expect(throws: TransferError.self) { try served.wanted(ranges) }
         }
-        // A pack is the most that is sent for one request.
+        // A request may not exceed one pack.
         let chunk = Int64(FastCDC.chunkBytesMax)
         let pieces = (0..<17).map { ChunkedContent.Piece(digest: Digest.of([UInt8($0)]), length: chunk) }
         let large = LayerEntry(
@@ -113,7 +113,7 @@ internal import Transfer
         #expect(throws: TransferError.self) { try many.wanted([0..<17]) }
     }
 
-    @Test func `messages survive their encoding, and cuts and flipped bits of them never crash`() throws {
+    @Test func `messages round-trip, and truncation or bit flips never crash the decoder`() throws {
         let pack = TransferMessage.Pack(request: 3, coding: .zstd, plainBytes: 900, encodedBytes: 500, bytes: [1, 2])
         let messages: [TransferMessage] = [
             .head(total: 300, [1, 2]), .part([]), .getManifest, .manifest(total: 1 << 40), .failure("why"),
@@ -135,7 +135,7 @@ internal import Transfer
         #expect(throws: TransferError.self) { try TransferMessage(decoding: [99]) }
     }
 
-    @Test func `compression stops on a fast link and pauses on what does not shrink`() {
+    @Test func `compression stops on a fast link and pauses for incompressible data`() {
         var choice = CompressionPolicy()
         func tries(_ count: Int) -> [Bool] { (0..<count).map { _ in choice.nextLevel() != nil } }
         #expect(tries(1) == [true])
@@ -148,7 +148,7 @@ internal import Transfer
         #expect(tries(1) == [true])
     }
 
-    @Test func `a burst does not make a shaped link fast, and a slow sample not a fast one slow`() {
+    @Test func `outlier samples do not change the estimated link speed`() {
         var shaped = CompressionPolicy()
         for _ in 0..<5 { shaped.measured(linkRate: 120e6) }
         #expect(shaped.nextLevel() == -3)
@@ -160,10 +160,10 @@ internal import Transfer
         for _ in 0..<2 { fast.measured(linkRate: 5e6) }
         for _ in 0..<9 { fast.measured(linkRate: 1e6, isLowerBound: true) }
         #expect(fast.nextLevel() == nil)
-        // A link that became fast is found out even if it never has enough to send.
+        // A link that became fast is detected even if it is never saturated.
         for _ in 0..<30 { shaped.measured(linkRate: 2e9, isLowerBound: true) }
         #expect(shaped.nextLevel() == nil)
-        // The slower the link, the more effort.
+        // Slower links use higher compression levels.
         let levels = [5e6, 40e6, 120e6, 200e6].map { rate in
             var choice = CompressionPolicy()
             choice.measured(linkRate: rate)

@@ -5,16 +5,18 @@ internal import PathPatterns
 /// If each layer is reduced to these paths and the whiteouts in these directories, the selected content stays the same
 /// and no deleted file reappears. This also holds if only some of the layers are reduced.
 package struct TreeFootprint: Sendable {
-    /// Paths that are needed with all below them, from the root, without links.
+    /// Paths that are needed with all their descendants.
+    ///
+    /// They are relative to the root, with symbolic links resolved.
     private var subtrees: Set<[UInt8]> = []
-    /// Paths that lead there, directories that are listed, and what is needed by itself.
+    /// Paths that are needed without their descendants: ancestors of needed paths, listed directories and single
+    /// entries.
     private var ancestors: Set<[UInt8]> = [[]]
 
-    /// What of the tree of `layers`, lowest first, is needed to read what `selectors` select, and to find that nothing
-    /// else is there.
+    /// Computes the footprint of `selectors` in the tree of `layers`, lowest layer first.
     ///
-    /// Nil when that is all of it.
-    /// - Throws: `TreeError`; `.notFound` for a path that is not there.
+    /// Returns nil if the whole tree is needed.
+    /// - Throws: `TreeError.notFound` if a selected path does not exist, or another `TreeError`.
     package init?(of selectors: [ContentSelector], in layers: [LayerManifest]) throws(TreeError) {
         let tree = MergedTree(layers: layers)
         for selector in selectors {
@@ -23,10 +25,10 @@ package struct TreeFootprint: Sendable {
         addLinkTargets(in: layers)
     }
 
-    /// Whether an entry of one of the layers is needed.
+    /// Returns whether a layer entry is needed.
     package func includes(_ entry: LayerEntry) -> Bool {
         if includes(path: entry.path) { return true }
-        // What a layer deletes from a directory that is listed must not show.
+        // Keep the whiteouts in listed directories, so that deleted files do not reappear.
         return entry.isWhiteout && ancestors.contains(LayerEntry.parent(of: entry.path))
     }
 
@@ -39,9 +41,11 @@ package struct TreeFootprint: Sendable {
         return false
     }
 
-    // MARK: Making one
+    // MARK: Construction
 
-    /// False when the selector needs the whole tree.
+    /// Adds the paths that a selector needs.
+    ///
+    /// Returns false if it needs the whole tree.
     private mutating func insert(
         _ selector: ContentSelector, in tree: MergedTree, of layers: [LayerManifest]
     ) throws(TreeError) -> Bool {
@@ -69,13 +73,13 @@ package struct TreeFootprint: Sendable {
         return true
     }
 
-    /// What a filter selects in a directory, and the directories that are looked into for it.
+    /// Adds the entries that a filter selects in a directory, and the directories that it traverses.
     private mutating func insert(
         _ directory: MergedTree.Node, at path: [UInt8], _ relative: String, _ filter: CopyFilter,
         _ layers: [LayerManifest]
     ) {
         for child in directory.children {
-            // As those who copy see names: bytes that are not UTF-8 are replaced in patterns' eyes only.
+            // Invalid UTF-8 is replaced for pattern matching only, as in the copy operation.
             let name = String(decoding: child.name, as: UTF8.self)
             let childRelative = relative.isEmpty ? name : relative + "/" + name
             let childPath = path.isEmpty ? child.name : path + [UInt8(ascii: "/")] + child.name
@@ -84,13 +88,13 @@ package struct TreeFootprint: Sendable {
                 ancestors.insert(childPath)
                 insert(child.node, at: childPath, childRelative, filter, layers)
             } else if filter.selects(childRelative) || layers.contains(where: { $0.hasDirectory(at: childPath) }) {
-                // One that nobody wants may hide a directory of a lower layer that would be looked into.
+                // An unselected file is needed too if it hides a lower layer's directory that would be traversed.
                 ancestors.insert(childPath)
             }
         }
     }
 
-    /// The files that hard links among what is needed share, in whatever layer, until no more come.
+    /// Adds the targets of the needed hard links in all layers, repeating until nothing is added.
     private mutating func addLinkTargets(in layers: [LayerManifest]) {
         var isComplete = false
         while !isComplete {

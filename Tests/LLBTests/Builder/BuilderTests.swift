@@ -12,7 +12,7 @@ struct BuilderTests {
         return (builder, edge)
     }
 
-    @Test func `an image source has the bytes and digest of BuildKit's own`() throws {
+    @Test func `an image source has the same bytes and digest as in BuildKit`() throws {
         let (builder, edge) = image()
         let definition = try builder.definition(of: edge)
         #expect(
@@ -27,7 +27,7 @@ struct BuilderTests {
         #expect(try DefinitionBuilder().definition(of: nil).def.isEmpty)
     }
 
-    @Test func `equal ops are one vertex and unused ones are left out`() throws {
+    @Test func `equal ops share one vertex and unused ops are omitted`() throws {
         var (builder, first) = image()
         var source = Pb_SourceOp()
         source.identifier = "docker-image://127.0.0.1:5961/busybox:latest"
@@ -43,7 +43,7 @@ struct BuilderTests {
         #expect(op.inputs.count == 2 && op.inputs[0] == op.inputs[1])
     }
 
-    @Test func `attributes are written in one order and may be amended`() throws {
+    @Test func `attributes are encoded in a fixed order and can be amended`() throws {
         let digests = try (0..<20).map { round in
             var builder = DefinitionBuilder()
             var source = Pb_SourceOp()
@@ -56,7 +56,7 @@ struct BuilderTests {
         #expect(Set(digests).count == 1)
     }
 
-    @Test func `foreign graphs keep their bytes`() throws {
+    @Test func `imported graphs keep their bytes`() throws {
         let (builder, edge) = image()
         let original = try builder.definition(of: edge)
         var other = DefinitionBuilder()
@@ -73,7 +73,7 @@ struct BuilderTests {
         #expect(throws: DefinitionBuilderError.self) { try other.add(broken) }
     }
 
-    @Test func `capabilities and locations come with the ops`() throws {
+    @Test func `the definition includes capabilities and source locations`() throws {
         var builder = DefinitionBuilder()
         var info = Pb_SourceInfo()
         info.filename = "Dockerfile"

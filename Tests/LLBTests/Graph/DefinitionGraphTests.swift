@@ -24,8 +24,8 @@ import Testing
         #expect(try DefinitionGraph(Pb_Definition()).target == nil)
     }
 
-    @Test func `digests are those of the received bytes`() throws {
-        // The image source of the wire's test vectors: a client orders fields as swift-protobuf would not.
+    @Test func `digests are computed from the received bytes`() throws {
+        // The image source from the wire test vectors. The client orders fields differently from swift-protobuf.
         let hex =
             "520e0a05616d64363412056c696e75785a001a2e0a2c646f636b65722d696d6167653a2f2f3132372e302e302e313a353936312f62757379626f783a6c6174657374"
         let bytes = Data(
@@ -39,12 +39,12 @@ import Testing
         #expect(graph.vertices[0].name == "docker-image://127.0.0.1:5961/busybox:latest")
     }
 
-    @Test func `a single op is no definition`() {
+    @Test func `a definition with a single op is rejected`() {
         let lone = Pb_Definition.with { $0.def = [marshal(source)] }
         #expect { try DefinitionGraph(lone) } throws: { "\($0)" == "invalid LLB with 1 vertexes" }
     }
 
-    @Test func `an input that comes later is unknown`() {
+    @Test func `a forward reference to an input is rejected`() {
         let base = marshal(source)
         let step = marshal(
             .with {
@@ -82,7 +82,7 @@ import Testing
         },
         Pb_Op(),
     ])
-    func `ops that make no sense are refused with their digest`(operation: Pb_Op) {
+    func `invalid ops are rejected with their digest`(operation: Pb_Op) {
         let bytes = marshal(operation)
         #expect { try DefinitionGraph(definition([bytes], target: bytes)) } throws: {
             "\($0)".hasPrefix("invalid LLB")
@@ -90,7 +90,7 @@ import Testing
     }
 
     @Test(arguments: UInt8(0)..<64)
-    func `damaged definitions give a graph or an error`(seed: UInt8) {
+    func `corrupt definitions produce a graph or an error, never a crash`(seed: UInt8) {
         var bytes = [UInt8](marshal(source))
         let index = Int(seed) % bytes.count
         bytes[index] ^= 1 << (seed % 8)
@@ -99,7 +99,7 @@ import Testing
         _ = try? DefinitionGraph(definition([damaged.dropLast(Int(seed) % 8)], target: damaged))
     }
 
-    @Test func `places in the sources are found by vertex`() throws {
+    @Test func `source locations are found by vertex`() throws {
         let bytes = marshal(source)
         var whole = definition([bytes], target: bytes)
         whole.source.infos = [.with { $0.filename = "Dockerfile" }]

@@ -3,7 +3,7 @@ import OCI
 import Testing
 
 struct SourceReplacementTests {
-    @Test func `a graph with another source is the graph that a client would have made of it`() throws {
+    @Test func `replacing a source yields the graph that a client would have built with that source`() throws {
         func definition(_ first: String) throws -> Pb_Definition {
             var builder = DefinitionBuilder()
             var info = Pb_SourceInfo()
@@ -37,7 +37,7 @@ struct SourceReplacementTests {
         #expect(new == (try definition("docker-image://c")))
         source = try #require(try DefinitionGraph(new).vertices.first)
         #expect(source.name == "docker-image://c")
-        // Two that become one are one vertex, with the places of both.
+        // Two sources that become equal merge into one vertex with the source locations of both.
         other.identifier = "docker-image://b"
         let joined = try DefinitionGraph(try old.replacing([DefinitionGraph(old).vertices[0].digest: other]))
         #expect(joined.vertices.count == 2)

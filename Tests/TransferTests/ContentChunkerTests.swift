@@ -10,17 +10,17 @@ private func bytes(_ count: Int, seed: UInt64) -> [UInt8] {
 }
 
 private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
-    var cutter = ContentChunker(size: Int64(bytes.count))
+    var chunker = ContentChunker(size: Int64(bytes.count))
     var rest = bytes[...]
     while !rest.isEmpty {
-        rest.prefix(pieces).withUnsafeBytes { cutter.update($0) }
+        rest.prefix(pieces).withUnsafeBytes { chunker.update($0) }
         rest = rest.dropFirst(pieces)
     }
-    return cutter.finish()
+    return chunker.finish()
 }
 
-@Suite struct CutterTests {
-    @Test func `the gear table is as it was: ids are in caches of other nodes`() {
+@Suite struct ContentChunkerTests {
+    @Test func `the gear table is stable, because other nodes store the resulting chunk IDs`() {
         #expect(FastCDC.gear.count == 256)
         let content = cut(bytes(300_000, seed: 1))
         #expect(content.pieces.map(\.length) == Self.known)
@@ -31,7 +31,7 @@ private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
     static let knownDigest = "520c91600ac0f550"
 
     @Test(arguments: UInt64(0)..<8)
-    func `how the bytes come does not matter`(seed: UInt64) {
+    func `chunk boundaries do not depend on how the input is buffered`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         var content: [UInt8] = []
         while content.count < 1 << 20 {
@@ -41,22 +41,22 @@ private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
         let whole = cut(content)
         #expect(cut(content, pieces: Int.random(in: 1_000...100_000, using: &random)) == whole)
         #expect(whole.pieces == cut(content, pieces: 65_536).pieces)
-        // Zeros that are told instead of given.
-        var cutter = ContentChunker(size: Int64(content.count))
+        // Pass runs of zeros as counts instead of bytes.
+        var chunker = ContentChunker(size: Int64(content.count))
         var start = 0
         while start < content.count {
             var end = start
             let isZero = content[start] == 0
             while end < content.count, (content[end] == 0) == isZero { end += 1 }
             if isZero {
-                cutter.update(zeros: Int64(end - start))
+                chunker.update(zeros: Int64(end - start))
             } else {
-                content[start..<end].withUnsafeBytes { cutter.update($0) }
+                content[start..<end].withUnsafeBytes { chunker.update($0) }
             }
             start = end
         }
-        #expect(cutter.finish().pieces == whole.pieces)
-        // The pieces are the bytes.
+        #expect(chunker.finish().pieces == whole.pieces)
+        // The pieces must reproduce the content.
         var position = 0
         for piece in whole.pieces {
             let part = content[position..<position + Int(piece.length)]
@@ -70,7 +70,7 @@ private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
         #expect(position == content.count && whole.validationError(size: Int64(content.count)) == nil)
     }
 
-    @Test func `a small file is one chunk, also of zeros`() {
+    @Test func `a small file is one chunk, even if it contains only zeros`() {
         #expect(cut([]) == .empty)
         #expect(cut([7]).digest == Digest.of([7]))
         let zeros = cut([UInt8](repeating: 0, count: 65_536))
@@ -78,14 +78,14 @@ private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
         #expect(cut([UInt8](repeating: 0, count: 65_537)).pieces == [.init(digest: nil, length: 65_537)])
     }
 
-    @Test func `terabytes of hole cost nothing`() {
-        var cutter = ContentChunker(size: 1 << 42)
-        cutter.update(zeros: 1 << 41)
-        cutter.update(zeros: 1 << 41)
-        #expect(cutter.finish().pieces == [.init(digest: nil, length: 1 << 42)])
+    @Test func `a hole of several terabytes becomes one piece without being read`() {
+        var chunker = ContentChunker(size: 1 << 42)
+        chunker.update(zeros: 1 << 41)
+        chunker.update(zeros: 1 << 41)
+        #expect(chunker.finish().pieces == [.init(digest: nil, length: 1 << 42)])
     }
 
-    @Test func `chunks meet again behind an insertion`() {
+    @Test func `chunk boundaries resynchronize after an insertion`() {
         let old = bytes(4 << 20, seed: 3)
         let new = Array(old[..<1_000_000]) + [1, 2, 3] + Array(old[1_000_000...])
         let (before, after) = (cut(old), cut(new))
