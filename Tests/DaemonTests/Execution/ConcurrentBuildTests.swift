@@ -11,7 +11,7 @@ import Testing
 @testable import Worker
 
 /// Builds that share real nodes.
-struct SideBySideTests {
+struct ConcurrentBuildTests {
     /// A build under way, with what it shows.
     private struct Run {
         let screen = Screen()

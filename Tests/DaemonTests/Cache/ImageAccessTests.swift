@@ -13,7 +13,7 @@ import Testing
 @testable import Daemon
 
 /// What one build pulled is no present for the next: its registry decides who may have it.
-@Suite(.serialized, .timeLimit(.minutes(3))) struct `An image that is in the cluster` {
+@Suite(.serialized, .timeLimit(.minutes(3))) struct ImageAccessTests {
     private typealias Pushed = `An image that all nodes want at once`
 
     /// The result of a build that is an image and nothing else; the build stays open until `body` has ended.

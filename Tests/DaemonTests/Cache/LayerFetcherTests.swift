@@ -21,7 +21,7 @@ import Testing
 
 /// What a node that pulls, or waits to, does for the layers that it has not come to.
 @Suite(.serialized, .timeLimit(.minutes(3)))
-struct PullingTests {
+struct LayerFetcherTests {
     /// A layer on a node with one file.
     private func layer(_ name: String, at node: Node, over chain: LayerChain = .scratch) throws -> LayerChain {
         let work = try node.parts.snapshots.prepare(over: chain)
@@ -29,7 +29,7 @@ struct PullingTests {
         return chain.appending(try #require(try node.parts.snapshots.commit(work)))
     }
 
-    private func fetcher(of node: Node, _ dialer: WatchedDialer, period: Duration) -> LayerFetcher {
+    private func fetcher(of node: Node, _ dialer: RecordingDialer, period: Duration) -> LayerFetcher {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         return LayerFetcher(
             snapshots: node.parts.snapshots, blobs: node.parts.blobs, dialer: dialer, counters: RuntimeCounters(),
@@ -50,7 +50,7 @@ struct PullingTests {
         try await TestCluster.with(2) { cluster in
             let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])
             let chain = try layer("second", at: holder, over: try layer("first", at: holder))
-            let dialer = WatchedDialer(puller.cluster)
+            let dialer = RecordingDialer(puller.cluster)
             // No layer comes before the holder has been asked three times to keep both.
             dialer.opens = { service, _ in
                 guard service == .layer else { return }
@@ -119,7 +119,7 @@ struct PullingTests {
         try await TestCluster.with(2) { cluster in
             let (node, holder) = (cluster.nodes[0], cluster.nodes[1])
             let chain = try layer("wanted", at: holder)
-            let dialer = WatchedDialer(node.cluster)
+            let dialer = RecordingDialer(node.cluster)
             // What comes early never gets its turn on the link.
             dialer.opens = { service, priority in
                 guard service == .layer, priority == .prefetch else { return }
@@ -156,7 +156,7 @@ struct PullingTests {
         try await TestCluster.with(2) { cluster in
             let (node, holder) = (cluster.nodes[0], cluster.nodes[1])
             let chain = try layer("wanted", at: holder)
-            let dialer = WatchedDialer(node.cluster)
+            let dialer = RecordingDialer(node.cluster)
             let prefetcher = Prefetcher(fetcher(of: node, dialer, period: .seconds(8)), jobs: node.jobs)
             let input = Assignment.Input(chain: chain, holders: [holder.selfID])
             prefetcher.add([SnapshotSelection(tree: input, selections: nil)])
@@ -176,7 +176,7 @@ struct PullingTests {
             let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])
             let chain = try layer("second", at: holder, over: try layer("first", at: holder))
             let layers = chain.layers.map(\.id)
-            let dialer = WatchedDialer(puller.cluster)
+            let dialer = RecordingDialer(puller.cluster)
             // A collection of all that can be done without, each time that a layer is to come.
             dialer.opens = { service, _ in
                 guard service == .layer else { return }
@@ -206,7 +206,7 @@ struct PullingTests {
         try await TestCluster.with(2) { cluster in
             let coordinator = cluster.nodes[0]
             try await coordinator.setDraining(node: "n0", true)
-            let (parts, dialer) = (coordinator.parts, WatchedDialer(coordinator.cluster))
+            let (parts, dialer) = (coordinator.parts, RecordingDialer(coordinator.cluster))
             dialer.opens = { service, _ in
                 guard service == .layer else { return }
                 try await coordinator.removeUsage(coordinator.diskUsage().records) { _ in }
@@ -250,7 +250,7 @@ struct PullingTests {
 }
 
 /// A node's dialer that a test watches, and may hold up.
-private final class WatchedDialer: PeerDialer {
+private final class RecordingDialer: PeerDialer {
     private let real: any PeerDialer
     private let opened = Mutex<[(service: PeerService, priority: StreamPriority)]>([])
     private let hook = Mutex<@Sendable (PeerService, StreamPriority) async throws -> Void>({ _, _ in })

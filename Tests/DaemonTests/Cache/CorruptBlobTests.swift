@@ -20,7 +20,7 @@ import Testing
 
 /// What a node makes of peers that give wrong bytes of a registry's blob, or not all of it, while the registry is down.
 @Suite(.serialized, .timeLimit(.minutes(3)))
-struct WrongBlobTests {
+struct CorruptBlobTests {
     @Test func `a holder of wrong bytes is passed over, and asked last from then on`() async throws {
         try await Bench.with { bench in
             let blob = bench.blob(seed: 1)

@@ -10,7 +10,7 @@ import Testing
 ///
 /// Their news of each other is late, and sometimes wrong. A collection goes on for a while between its steps, and others begin
 /// meanwhile.
-private struct SimulatedCopies {
+private struct SimulatedReplicas {
     static let layerBytes: Int64 = 10
     private static let second: Int64 = 1_000_000_000
     private static let layers = (0..<24).map { Digest.of([UInt8($0)]) }
@@ -116,10 +116,10 @@ private struct SimulatedCopies {
     }
 }
 
-struct CopySimulationTests {
+struct ReplicaEvictionSimulationTests {
     @Test(arguments: UInt64(0)..<10)
     func `no node removes a last copy because another one was said to have it`(seed: UInt64) throws {
-        var cluster = SimulatedCopies(seed: seed)
+        var cluster = SimulatedReplicas(seed: seed)
         try cluster.run(steps: 1_000)
         #expect(cluster.faults == [])
         #expect(cluster.spared > 0 && cluster.removed > cluster.spared)

@@ -15,7 +15,7 @@ import Testing
 
 /// Builds that keep their reference from home to home.
 @Suite(.serialized, .timeLimit(.minutes(3)))
-struct MovingBuildTests {
+struct BuildMigrationNodeTests {
     private static let random = "cat /proc/sys/kernel/random/uuid > /o"
 
     /// A build at one home, and its steps one after the other.

@@ -11,7 +11,7 @@ import Testing
 
 /// Steps that wait in the queue of one node while another one becomes free.
 @Suite(.serialized, .timeLimit(.minutes(3)))
-struct QueueReliefNodeTests {
+struct RebalancerTests {
     /// Takes the only slot of a node until the promise is kept, so urgently that no spare slot is lent.
     private func occupy(_ node: Node, until freed: Promise<Void>) async throws {
         try await node.executing.slots.withSlot(SlotRequest(build: "other", priority: .high)) { _ in

@@ -12,7 +12,7 @@ import Testing
 @testable import Daemon
 
 /// Results that a build leaves for others.
-@Suite(.serialized, .timeLimit(.minutes(3))) struct `The cache` {
+@Suite(.serialized, .timeLimit(.minutes(3))) struct RemoteCacheBuildTests {
     /// A copy of the client's directory, and a step on it that gives other bytes each time; as a stage, only its file is
     /// in the result.
     private static func definition(asStage: Bool = false) throws -> Pb_Definition {

@@ -12,7 +12,7 @@ import RegistryFixtures
 import Sodium
 import Testing
 
-@Suite(.serialized) struct `An image that all nodes want at once` {
+@Suite(.serialized) struct ImageShareTests {
     private static let layers = 5
 
     @Test func `is read once from its registry, and without the registry from each other`() async throws {

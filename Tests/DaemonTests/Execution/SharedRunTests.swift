@@ -13,7 +13,7 @@ import Testing
 @Suite(.timeLimit(.minutes(1)))
 struct SharedRunTests {
     /// What a follower heard, in words.
-    private final class Ear: Sendable {
+    private final class RecordingFollower: Sendable {
         let words = Mutex<[String]>([])
 
         var heard: [String] { words.withLock { $0 } }
@@ -31,7 +31,7 @@ struct SharedRunTests {
 
     @Test func `who joins late hears the output from the beginning, then what comes, and how it ended`() async throws {
         let run = SharedRun(abandon: { Issue.record("somebody waits") }, orphaned: { _, _ in })
-        let (early, late) = (Ear(), Ear())
+        let (early, late) = (RecordingFollower(), RecordingFollower())
         let first = try #require(run.join(early.follower))
         run.observer.progress(ProgressStatus("pull", current: 1, total: 2))
         run.observer.progress(ProgressStatus("pull", current: 2, total: 2, isDone: true))
@@ -55,7 +55,7 @@ struct SharedRunTests {
         let isAbandoned = Mutex(false)
         let run = SharedRun(
             abandon: { isAbandoned.withLock { $0 = true } }, orphaned: { _, _ in Issue.record("nobody was lost") })
-        let numbers = try [Ear(), Ear()].map { try #require(run.join($0.follower)) }
+        let numbers = try [RecordingFollower(), RecordingFollower()].map { try #require(run.join($0.follower)) }
         for (number, isLast) in zip(numbers, [false, true]) {
             let waiting = Task { try await run.outcome(for: number) }
             waiting.cancel()
@@ -63,7 +63,7 @@ struct SharedRunTests {
             #expect(isAbandoned.withLock { $0 } == isLast)
         }
         // It is being stopped: who comes now has to run it anew.
-        #expect(run.join(Ear().follower) == nil)
+        #expect(run.join(RecordingFollower().follower) == nil)
     }
 
     @Test func `a run whose home is lost goes on, but not for ever`() async throws {
@@ -74,7 +74,7 @@ struct SharedRunTests {
         let run = SharedRun(abandon: { ended.finish() }, orphaned: { orphans.keep($0, $1, step: "RUN make") })
         run.observer.started()
         let (coordinator, executor) = MemoryStream.pair()
-        var follower = Ear().follower
+        var follower = RecordingFollower().follower
         let link = RequesterConnection()
         follower.link = link
         let number = try #require(run.join(follower))
@@ -85,6 +85,6 @@ struct SharedRunTests {
         await #expect(throws: CancellationError.self) { try await waiting.value }
         for await _ in ends {}
         #expect(lines.lines(with: "the step keeps running").count == 1)
-        #expect(run.join(Ear().follower) == nil)
+        #expect(run.join(RecordingFollower().follower) == nil)
     }
 }

@@ -54,7 +54,7 @@ struct KeylessClusterTests {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         let registry = RegistryClient(configuration: RegistryConfiguration(), logger: logger)
         defer { registry.shutdown() }
-        let dialer = CuriousDialer()
+        let dialer = CredentialsProbingDialer()
         let share = ImageShare(
             content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
             counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: hasKey, logger: logger)
@@ -85,7 +85,7 @@ private struct ClosedRegistry: BlobProvider {
 }
 
 /// Leads to one member, which asks for a login and breaks off.
-private final class CuriousDialer: PeerDialer {
+private final class CredentialsProbingDialer: PeerDialer {
     private let words = Mutex<[String]>([])
 
     /// What the member was told.

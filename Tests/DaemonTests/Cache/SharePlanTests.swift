@@ -8,7 +8,7 @@ import Testing
 @testable import ClusterCache
 @testable import Daemon
 
-@Suite struct `Sharing a registry's blobs` {
+@Suite struct SharePlanTests {
     private static let nodes = (1...5).map { PeerID(rawValue: $0) }
 
     private static func plan(
