@@ -80,7 +80,7 @@ struct ProvenanceWriter: Sendable {
     private func writing(of result: BuildResult, as options: ProvenanceOptions) async throws -> Writing {
         if case .none = result.references { return { [:] } }
         let platforms = try ResultPlatforms(result.metadata).entries
-        let journal = await journal(isModeMax: options.mode == .max)
+        let capture = await capture(isModeMax: options.mode == .max)
         var known: [String: (facts: ProvenanceCapture, reference: BuildReference)] = [:]
         for entry in platforms {
             let reference: BuildReference? =
@@ -91,20 +91,20 @@ struct ProvenanceWriter: Sendable {
                 }
             guard let reference, !reference.isScratch else { continue }
             let others = result.isMultiPlatform ? platforms.map(\.platform) : []
-            known[entry.id] = (facts(of: reference, in: result, for: entry.platform, of: others, journal), reference)
+            known[entry.id] = (facts(of: reference, in: result, for: entry.platform, of: others, capture), reference)
         }
-        return { [known] in try known.mapValues { try text($0.facts, of: $0.reference, journal, as: options) } }
+        return { [known] in try known.mapValues { try text($0.facts, of: $0.reference, capture, as: options) } }
     }
 
     /// Encodes one predicate.
     ///
     /// If `mode=max` would be too large, it falls back to `mode=min` with a warning.
     private func text(
-        _ facts: ProvenanceCapture, of reference: BuildReference, _ journal: BuildRecord, as options: ProvenanceOptions
+        _ facts: ProvenanceCapture, of reference: BuildReference, _ capture: BuildCapture, as options: ProvenanceOptions
     ) throws -> [UInt8] {
         func write(_ options: ProvenanceOptions) throws -> [UInt8] {
             do {
-                return try ProvenancePredicate(facts, of: reference.definition, in: journal.run, as: options)
+                return try ProvenancePredicate(facts, of: reference.definition, in: capture.run, as: options)
                     .json(options.version)
             } catch {
                 throw BuildError("\(error)")
@@ -148,14 +148,14 @@ struct ProvenanceWriter: Sendable {
     // MARK: Capture
 
     /// The data that all results of a build share.
-    private struct BuildRecord: Sendable {
+    private struct BuildCapture: Sendable {
         var run: BuildInvocation
         /// The sources that the build read, by solved reference.
         var facts: [String: ProvenanceCapture] = [:]
     }
 
     /// `isModeMax` includes the layers of each step.
-    private func journal(isModeMax: Bool) async -> BuildRecord {
+    private func capture(isModeMax: Bool) async -> BuildCapture {
         var run = BuildInvocation(
             id: build.request.reference, started: build.progress.started, finished: UnixTime.now(),
             platform: node.platforms.first ?? .host, dockerfileVersion: DockerfileBuild.version)
@@ -168,7 +168,7 @@ struct ProvenanceWriter: Sendable {
         }
         let outcomes = await node.solver.outcomes(for: build.id)
         if isModeMax { run.outputs = await outputs(outcomes) }
-        var journal = BuildRecord(run: run)
+        var capture = BuildCapture(run: run)
         var pins: [Digest: ProvenanceCapture.Pin] = [:]
         for (id, graph) in build.graphs {
             guard let target = graph.target, outcomes[target.vertex]?.result != nil else { continue }
@@ -177,9 +177,9 @@ struct ProvenanceWriter: Sendable {
             }
             var facts = ProvenanceCapture()
             facts.add(graph, pins: pins)
-            journal.facts[id] = facts
+            capture.facts[id] = facts
         }
-        return journal
+        return capture
     }
 
     /// The layers of each vertex, including the vertices that the build skipped because a later one was cached.
@@ -220,14 +220,14 @@ struct ProvenanceWriter: Sendable {
 
     private func facts(
         of reference: BuildReference, in result: BuildResult, for platform: Platform, of platforms: [Platform],
-        _ journal: BuildRecord
+        _ capture: BuildCapture
     ) -> ProvenanceCapture {
         let origin = build.requests.origin(of: reference.id)
-        var facts = journal.facts[reference.id] ?? ProvenanceCapture()
+        var facts = capture.facts[reference.id] ?? ProvenanceCapture()
         // The build's other results have their own provenance.
         let results = Set(result.allReferences.map(\.id))
         for id in Set(origin.references).subtracting(results).sorted() {
-            if let other = journal.facts[id] { facts.merge(other) }
+            if let other = capture.facts[id] { facts.merge(other) }
         }
         var lookedUp = ProvenanceSources()
         for image in origin.images { lookedUp.add(image) }

@@ -31,14 +31,14 @@ struct AdmissionControl: Sendable {
         } else {
             request.build = "\(request.build) files"
         }
-        let notice: Slots.Notice = { [feed = work.feed] wait, _, isOver in
+        let notice: Slots.Notice = { [broadcaster = work.broadcaster] wait, _, isOver in
             let line =
                 if case .limit(let steps) = wait {
                     "waiting for another step of this build, whose max-parallelism is \(steps)"
                 } else {
                     "waiting: the coordinator has reached its limit of \(Self.verticesMax) steps in progress"
                 }
-            feed.status(ProgressStatus(line, isDone: isOver))
+            broadcaster.status(ProgressStatus(line, isDone: isOver))
         }
         return try await slots.withSlot(request, notice: notice) { _ in await body() }
     }

@@ -26,7 +26,7 @@ package struct Dispatcher: Sendable {
         /// The build whose `max-parallelism` the step counts against, and that limit.
         var parallelism: (build: BuildID, stepsMax: Int?)
         var session: (any StepSession)?
-        var feed: ProgressBroadcaster
+        var broadcaster: ProgressBroadcaster
         /// The names of the segment's vertices from this one on.
         var segment: [String]
         /// Returns the existing snapshots that the rest of the segment reads, other than its own results.
@@ -110,7 +110,7 @@ package struct Dispatcher: Sendable {
         var activity = StepActivity()
         (activity.build, activity.key, activity.queued) = (work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds)
         activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
-        work.feed.updateActivity { $0 = activity }
+        work.broadcaster.updateActivity { $0 = activity }
         do { return try await admission.admitting(work) { await dispatch(work, placed: placed) } } catch {
             return .failed(VertexFailure("\(error)"))
         }
@@ -168,7 +168,7 @@ package struct Dispatcher: Sendable {
                 // A node that rejects the vertex twice does so for a reason that its capabilities do not show.
                 if reported.updateValue(capabilities, forKey: decision.node) != nil { moves.exclude(decision.node) }
                 let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
-                work.feed.status(.done(line))
+                work.broadcaster.status(.done(line))
                 continue
             case .requeued(let node): free = node
             }
@@ -176,12 +176,12 @@ package struct Dispatcher: Sendable {
                 guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
                 antiAffinity.append(free)
                 let line = "node \(dialer.name(of: free)) is draining: restarting the step on another node"
-                work.feed.status(.done(line))
+                work.broadcaster.status(.done(line))
                 continue
             }
             guard !Task.isCancelled, moves.requeued(for: free) else { return .lost(decision.node) }
             let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
-            work.feed.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
+            work.broadcaster.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
         }
         return .unplaceable(await scheduler.explain(moves.request.constraints, reported: reported))
     }
@@ -218,8 +218,8 @@ package struct Dispatcher: Sendable {
     }
 
     private func report(_ decision: PlacementDecision, of work: Work) {
-        if !dialer.livePeers.isEmpty { work.feed.place(on: dialer.name(of: decision.node)) }
-        work.feed.updateReport { report in
+        if !dialer.livePeers.isEmpty { work.broadcaster.place(on: dialer.name(of: decision.node)) }
+        work.broadcaster.updateReport { report in
             report.node = dialer.name(of: decision.node)
             report.attempts = work.assignment.excluded.count + 1
             report.candidates =
@@ -299,25 +299,25 @@ package struct Dispatcher: Sendable {
             if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
                 await scheduler.downloaded(bytes: moved.registry, seconds: seconds)
             }
-            work.feed.updateReport {
+            work.broadcaster.updateReport {
                 $0.seconds = seconds
                 $0.moved = moved
             }
             let holder = record.result.holders.first ?? node
-            if merged, holder != node { work.feed.place(on: dialer.name(of: holder)) }
+            if merged, holder != node { work.broadcaster.place(on: dialer.name(of: holder)) }
             return .ended(.finished(record.result, merged ? .merged(with: holder) : .executed(on: node)))
         }
     }
 
     private func observer(of work: Work) -> StepRequest.Observer {
-        let feed = work.feed
+        let broadcaster = work.broadcaster
         return StepRequest.Observer(
             started: {
-                feed.updateActivity { $0.ran = clock.unixNanoseconds }
-                feed.begin()
-            }, log: { feed.log($0, $1) },
+                broadcaster.updateActivity { $0.ran = clock.unixNanoseconds }
+                broadcaster.begin()
+            }, log: { broadcaster.log($0, $1) },
             progress: { [crashes = work.crashes, key = work.assignment.key] status in
-                guard status.action == StepAttempt.statusName else { return feed.status(status) }
+                guard status.action == StepAttempt.statusName else { return broadcaster.status(status) }
                 let node = PeerID(rawValue: UInt64(bitPattern: status.current))
                 for build in crashes { build.began(key, on: node, named: status.id) }
             })

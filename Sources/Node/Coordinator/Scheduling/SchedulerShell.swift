@@ -63,7 +63,7 @@ package actor SchedulerShell {
     ///
     /// A negative result is cached for `UnplacedStepWaiter.pollInterval`.
     func canPlace(_ constraints: PlacementConstraints) -> Bool {
-        if clock.elapsed - unplaceable.since >= UnplacedStepWaiter.period { unplaceable = ([], clock.elapsed) }
+        if clock.elapsed - unplaceable.since >= UnplacedStepWaiter.pollInterval { unplaceable = ([], clock.elapsed) }
         guard !unplaceable.constraints.contains(constraints) else { return false }
         if constraints.canBePlaced(among: [coordinator] + peers([:])) { return true }
         unplaceable.constraints.insert(constraints)

@@ -11,7 +11,7 @@ internal import Tasks
 /// Lets steps wait for a node that can run them (`--placement-timeout`), and counts them for autoscalers.
 final class UnplacedStepWaiter: Sendable {
     /// The interval between checks of a waiting step.
-    static let period = Duration.milliseconds(250)
+    static let pollInterval = Duration.milliseconds(250)
     /// A node that failed the step and has crashed is declared dead within this time.
     ///
     /// If it is still alive afterwards, the step stops waiting and reports that failure.
@@ -51,14 +51,14 @@ final class UnplacedStepWaiter: Sendable {
         else { return .notNeeded }
 
         let line = "waiting up to \(timeout.components.seconds) s for a node with a slot for \(first.summary)"
-        work.feed.status(.started(line))
+        work.broadcaster.status(.started(line))
         counts.withLock { $0[architecture, default: 0] += 1 }
         defer {
             counts.withLock { $0[architecture, default: 0] -= 1 }
-            work.feed.status(.done(line))
+            work.broadcaster.status(.done(line))
         }
         let start = clock.elapsed
-        while clock.elapsed - start < timeout, (try? await clock.sleep(for: Self.period)) != nil {
+        while clock.elapsed - start < timeout, (try? await clock.sleep(for: Self.pollInterval)) != nil {
             if await canPlace(choices, excluding: work.assignment.excluded) { return .nodeAppeared }
             if clock.elapsed - start > Self.failureDetectionTimeout, await canPlace(choices, excluding: []) { break }
         }

@@ -79,8 +79,8 @@ extension SolverShell {
         guard let vertex = solver.vertex(id) else { return }
         let span = beginSpan("load cache: ", of: id)
         defer { span?.end() }
-        let feed = feed(of: id)
-        let progress: OperationContext.Progress = { feed.status($0) }
+        let broadcaster = broadcaster(of: id)
+        let progress: OperationContext.Progress = { broadcaster.status($0) }
         let backend = Promise<String>()
         let record = try? await dispatcher.executor.importResult(
             key, expected: offers[id]?.fetchSeconds ?? 0, progress, accepts: filter(for: id)
@@ -91,7 +91,7 @@ extension SolverShell {
         guard !Task.isCancelled else { return }
         handle(.lookedUp(id, key: key, record: record))
         // Not set if another build or node produced the result in the meantime.
-        if case .success(let name) = backend.outcome { feed.updateReport { $0.node = name } }
+        if case .success(let name) = backend.outcome { broadcaster.updateReport { $0.node = name } }
     }
 
     /// Loads from the first cache that has the result, and reports its name in `backend`.

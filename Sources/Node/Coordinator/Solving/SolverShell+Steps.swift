@@ -25,7 +25,7 @@ extension SolverShell {
         build.priority = sharers.map(\.identity.priority).max() ?? .normal
         let widest = sharers.max { $0.limits.stepsMax ?? .max < $1.limits.stepsMax ?? .max } ?? client
         var work = Dispatcher.Work(
-            assignment: assignment, vertex: pinned, build: build, parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id), feed: feed(of: id),
+            assignment: assignment, vertex: pinned, build: build, parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id), broadcaster: broadcaster(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
         work.buildLabels = sharers.map(\.limits.labels)

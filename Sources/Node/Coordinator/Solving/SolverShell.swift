@@ -19,7 +19,7 @@ package actor SolverShell {
     private(set) var solver = Solver()
     private(set) var clients: [BuildID: Client] = [:]
     /// The progress broadcasters of live vertices, created on first use.
-    private var feeds: [VertexID: ProgressBroadcaster] = [:]
+    private var broadcasters: [VertexID: ProgressBroadcaster] = [:]
     /// The remote cache hits of live vertices that were compared with running them.
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
     private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
@@ -95,10 +95,10 @@ package actor SolverShell {
         clients[build]?.crashes.close()
         apply(solver.handle(.released(build: build)))
         if let client = clients.removeValue(forKey: build) {
-            for feed in feeds.values { feed.leave(client.progress) }
+            for broadcaster in broadcasters.values { broadcaster.leave(client.progress) }
             for imports in client.imports { imports.close() }
         }
-        feeds = feeds.filter { solver.vertex($0.key) != nil }
+        broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
         for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
             for continuation in continuations { continuation.resume(throwing: CancellationError()) }
@@ -194,12 +194,12 @@ package actor SolverShell {
     }
 
     /// Returns the broadcaster of a vertex's progress to its builds.
-    func feed(of id: VertexID) -> ProgressBroadcaster {
-        if let feed = feeds[id] { return feed }
-        let feed = ProgressBroadcaster(digest: id.digest, name: solver.vertex(id)?.name ?? "")
-        for (_, client) in owners(of: id) { feed.join(client.progress) }
-        feeds[id] = feed
-        return feed
+    func broadcaster(of id: VertexID) -> ProgressBroadcaster {
+        if let broadcaster = broadcasters[id] { return broadcaster }
+        let broadcaster = ProgressBroadcaster(digest: id.digest, name: solver.vertex(id)?.name ?? "")
+        for (_, client) in owners(of: id) { broadcaster.join(client.progress) }
+        broadcasters[id] = broadcaster
+        return broadcaster
     }
 
     private func apply(_ effects: [SolverEffect]) {
@@ -212,7 +212,7 @@ package actor SolverShell {
         case .lookUp(let id, let key): start(id) { await $0.lookUp(id, key) }
         case .compared(let id, let offer):
             offers[id] = offer
-            feed(of: id).updateReport { $0.candidates = offer.candidates }
+            broadcaster(of: id).updateReport { $0.candidates = offer.candidates }
         case .fellBack(let id, let failure):
             for (_, client) in owners(of: id) { client.progress.warn(failure, instead: solver.vertex(id)?.name ?? "") }
         case .load(let id, let key): start(id) { await $0.load(id, key) }
@@ -236,9 +236,9 @@ package actor SolverShell {
             }
         case .completed(let id, let outcome, let ancestors): completed(id, outcome, ancestors)
         case .joined(let id, let build):
-            if let client = clients[build] { feeds[id]?.join(client.progress) }
-        case .follows(let id, let duplicate): feed(of: duplicate).relay(to: feed(of: id))
-        case .vertexFailed(let id, let failure): feed(of: id).complete(isCached: false, error: failure.message)
+            if let client = clients[build] { broadcasters[id]?.join(client.progress) }
+        case .follows(let id, let duplicate): broadcaster(of: duplicate).relay(to: broadcaster(of: id))
+        case .vertexFailed(let id, let failure): broadcaster(of: id).complete(isCached: false, error: failure.message)
         case .fulfilled(let build, let edge, let tree):
             for continuation in waiting[build]?.removeValue(forKey: edge) ?? [] { continuation.resume(returning: tree) }
         case .buildFailed(let build, let id, let failure):
@@ -258,14 +258,14 @@ package actor SolverShell {
 
     private func completed(_ id: VertexID, _ outcome: VertexOutcome, _ ancestors: [VertexID]) {
         announce(id)
-        for ancestor in ancestors { feed(of: ancestor).complete(isCached: true) }
-        let feed = feed(of: id)
+        for ancestor in ancestors { broadcaster(of: ancestor).complete(isCached: true) }
+        let broadcaster = broadcaster(of: id)
         let isCached = if case .cached = outcome { true } else { false }
-        feed.complete(isCached: isCached)
+        broadcaster.complete(isCached: isCached)
         // A source that the coordinator read itself was never placed.
         let isLoaded = solver.vertex(id)?.isReadByCoordinator == true
         if case .executed = outcome, !isLoaded { countSharing(of: id) }
-        feed.updateReport { report in
+        broadcaster.updateReport { report in
             switch outcome {
             case .executed(let node):
                 report.outcome = isLoaded ? .loaded : .executed
@@ -298,8 +298,8 @@ package actor SolverShell {
 
     private func identifySource(_ id: VertexID) async {
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
-        let feed = feed(of: id)
-        feed.begin()
+        let broadcaster = broadcaster(of: id)
+        broadcaster.begin()
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
         let held = LayerPins(layers)
@@ -308,7 +308,7 @@ package actor SolverShell {
             let reader = SourceClients(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held)
-            let identity = try await sources.identify(vertex, for: reader) { feed.status($0) }
+            let identity = try await sources.identify(vertex, for: reader) { broadcaster.status($0) }
             handle(.sourceIdentified(id, identity.key, result: identity.result))
         } catch {
             // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.
