@@ -7,7 +7,7 @@ internal import Testing
         try DockerConfig(json: Array(json.utf8), path: "config.json")
     }
 
-    @Test func `logins are found by host, with and without scheme, and for the hub by all its names`() async throws {
+    @Test func `credentials are found by host, with or without a scheme, and by all names of Docker Hub`() async throws {
         let auth = Data("user:pa:ss".utf8).base64EncodedString()
         let config = try Self.config(
             """
@@ -23,16 +23,16 @@ internal import Testing
     }
 
     @Test(arguments: ["{", #"{"auths": {"r": {"auth": "%%%"}}}"#, #"{"auths": {"r": {"auth": "bm9jb2xvbg=="}}}"#])
-    func `a file that can't be read is named`(json: String) {
+    func `the error for a malformed config.json includes its path`(json: String) {
         let error = #expect(throws: DockerConfigError.self) { try Self.config(json) }
         #expect(error?.description.hasPrefix("config.json: ") == true)
     }
 
-    @Test func `a missing file means no logins`() async throws {
+    @Test func `a missing config.json means no credentials`() async throws {
         #expect(try await DockerConfig(directory: "/no/such/directory").credentials(forHost: "r") == nil)
     }
 
-    @Test func `a helper that does not exist is an error that names it`() async throws {
+    @Test func `the error for a missing credential helper includes its name`() async throws {
         let config = try Self.config(#"{"credHelpers": {"r.example": "no-such-helper-here"}}"#)
         let error = await #expect(throws: DockerConfigError.self) { _ = try await config.credentials(forHost: "r.example") }
         #expect(error?.description.contains("docker-credential-no-such-helper-here") == true)

@@ -22,14 +22,14 @@ struct FailoverPolicyTests {
         #expect(last == nil)
     }
 
-    @Test func `an address at which no node has ever answered is not redialed`() {
+    @Test func `an address at which no node has ever responded is not redialed`() {
         var policy = FailoverPolicy([balancer, other])
         #expect(policy.unreachable(at: .zero) == nil)
         let delays = [balancer, other].map { fail(&policy, .unanswered, at: $0, second: 0) }
         #expect(delays == [.zero, nil])
     }
 
-    @Test func `other addresses come first, and a Unix socket is dropped`() {
+    @Test func `failover tries the other addresses first and drops a lost Unix socket`() {
         var policy = FailoverPolicy([balancer, socket, other, balancer])
         _ = fail(&policy, .lost, at: balancer, second: 0)
         #expect(policy.candidates == [socket, other, balancer])
@@ -38,7 +38,7 @@ struct FailoverPolicyTests {
     }
 
     @Test(arguments: [FailoverPolicy.Failure.lost, .refused])
-    func `a build that keeps ending its coordinators fails over three times`(failure: FailoverPolicy.Failure) {
+    func `a build that keeps killing its coordinators fails over three times`(failure: FailoverPolicy.Failure) {
         var policy = FailoverPolicy([balancer])
         let delays = (1...4).map {
             policy.failed(failure, at: balancer, start: .seconds($0 * 100), now: .seconds($0 * 100 + 60))

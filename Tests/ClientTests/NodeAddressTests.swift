@@ -6,7 +6,7 @@ internal import Testing
         ("unix:///run/x.sock", NodeAddress.unix(path: "/run/x.sock")), ("tcp://h:1", .tcp(host: "h", port: 1)),
         ("tcp://[::1]:65535", .tcp(host: "::1", port: 65_535)),
     ])
-    func `addresses are read and written`(text: String, address: NodeAddress) throws {
+    func `node addresses are parsed and formatted`(text: String, address: NodeAddress) throws {
         #expect(try NodeAddress(parsing: text) == address)
         #expect(address.description == text)
     }
@@ -14,11 +14,11 @@ internal import Testing
     @Test(arguments: [
         "", "unix://relative", "tcp://", "tcp://h", "tcp://:1", "tcp://h:0", "tcp://h:65536", "http://h:1", "tcp:/",
     ])
-    func `texts that are no address are refused`(text: String) {
+    func `invalid node addresses are rejected`(text: String) {
         #expect(throws: NodeAddressError.self) { try NodeAddress(parsing: text) }
     }
 
-    @Test func `nobody at any address is one error that names them all`() async throws {
+    @Test func `the error for unreachable nodes lists all addresses`() async throws {
         let addresses: [NodeAddress] = [.unix(path: "/no/such/socket"), .tcp(host: "127.0.0.1", port: 1)]
         let error = await #expect(throws: UnreachableError.self) {
             _ = try await NodeConnection.firstListening(addresses)
@@ -26,10 +26,10 @@ internal import Testing
         #expect(error?.failures.map(\.address) == addresses)
     }
 
-    @Test func `a build goes round the nodes, and comes to none twice that has died`() {
+    @Test func `failover cycles through the addresses and never retries a lost one`() {
         var rest = (1...4).map { NodeAddress.tcp(host: "n\($0)", port: 1) }
         var lost: [NodeAddress] = []
-        // The first one did not answer then, and is back at the end.
+        // The first node was unreachable at the start, and is tried last.
         for index in [1, 0, 0, 0] {
             lost.append(rest[index])
             rest = ClientBuild.failoverOrder(after: rest[index], in: rest)
@@ -38,7 +38,7 @@ internal import Testing
         #expect(rest.isEmpty)
     }
 
-    @Test func `an excerpt marks the lines of a failure`() {
+    @Test func `a source excerpt marks the failing lines`() {
         let source = SolveError.Source(filename: "Dockerfile", text: "FROM a\n\nRUN b\nRUN c\n", ranges: [3...3])
         #expect(
             source.excerpt == """

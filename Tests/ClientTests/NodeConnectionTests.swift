@@ -18,14 +18,14 @@ import Testing
         return number
     }
 
-    @Test func `a call after the end of the connection says that the node is gone`() async throws {
+    @Test func `a call on a closed connection reports the node as unreachable`() async throws {
         let path = NSTemporaryDirectory() + "peerbuild-\(UUID().uuidString).sock"
         defer { unlink(path) }
         let listener = try Self.listener(at: path)
         await #expect(throws: UnreachableError.self) {
             try await NodeConnection.with(anyOf: [.unix(path: path)]) { connection in
                 close(listener)
-                // Calls fail as such until the client has noticed the end.
+                // Calls fail with an RPC error until the client notices that the connection has closed.
                 while !Task.isCancelled {
                     do { _ = try await connection.control.listWorkers(.init()) } catch is RPCError {}
                 }

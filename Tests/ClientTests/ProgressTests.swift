@@ -32,7 +32,7 @@ internal import Testing
         return update
     }
 
-    @Test func `plain progress of a build reads as docker's`() {
+    @Test func `plain progress has the format of docker build`() {
         var status = ProgressUpdate.Status(id: "transferring dockerfile:", vertex: "a")
         status.current = 120
         status.started = Self.second
@@ -105,7 +105,7 @@ internal import Testing
                 + "2.0s\n")
     }
 
-    @Test func `raw progress is one JSON object a line`() throws {
+    @Test func `rawjson progress is one JSON object per line`() throws {
         let update = Self.update([Self.vertex("sha256:a", "RUN", 1.5, 2)], logs: [("sha256:a", 2, "x")])
         #expect(
             JSONProgress().text(for: update)
@@ -114,7 +114,7 @@ internal import Testing
                 + #""started":"1970-01-01T00:00:01.500000000Z"}]}"# + "\n")
     }
 
-    @Test func `quiet progress says nothing`() {
+    @Test func `quiet progress prints nothing`() {
         var printer = ProgressMode.quiet.printer(isTerminal: true) { 80 }
         #expect(printer.text(for: Self.update([Self.vertex("a", "RUN", 1, 2)])) == "")
         #expect(printer.end(at: 0) == "")

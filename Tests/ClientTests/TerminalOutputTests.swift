@@ -12,7 +12,7 @@ struct TerminalOutputTests {
         return vertex
     }
 
-    /// A step that is done, one that failed, and one with 30 lines that runs.
+    /// Renders one finished step, one failed step, and one running step with 30 log lines.
     private static func screen(_ environment: [String: String], lines: Int = 50) -> [Substring] {
         var update = ProgressUpdate()
         let long = "c " + String(repeating: "語\n", count: 40) + " @node-b"
@@ -25,7 +25,7 @@ struct TerminalOutputTests {
         return printer.tick(at: 1_000_000_000).split(separator: "\n")
     }
 
-    @Test func `colours are those of buildx, and follow its variables`() {
+    @Test func `colours match buildx and follow its environment variables`() {
         let cases: [([String: String], [String])] = [
             ([:], ["34m", "31m", "2m"]), (["NO_COLOR": ""], ["34m", "31m", "2m"]),
             (["BUILDKIT_COLORS": "run=123,20,245:ERROR=light-cyan:x=red:cancel=1,2"], ["38;5;93m", "96m", "2m"]),
@@ -38,7 +38,7 @@ struct TerminalOutputTests {
         #expect(ProgressStyle(environment: cases[2].0).warnings.count == 2)
     }
 
-    @Test func `the block has the lines that are asked for, fits the screen, and keeps the node of a long step`() {
+    @Test func `tty progress honours the log height, fits the screen and keeps a truncated step's node name`() {
         let many = ["BUILDKIT_TTY_LOG_LINES": "25", "NO_COLOR": "1"]
         let counts = [Self.screen([:]).count, Self.screen(many).count, Self.screen(many, lines: 10).count]
         #expect(counts == [10, 29, 9])
@@ -46,7 +46,7 @@ struct TerminalOutputTests {
         #expect(ScreenText.width(of: line) == 40 && line.contains("... @node-b"), "\(line)")
     }
 
-    @Test func `the summary has the longest chain, and the time in the slots of one node`() {
+    @Test func `the summary shows the critical path and the estimated time on one node`() {
         var (update, summary) = (ProgressUpdate(), BuildSummary())
         update.vertices = [
             Self.vertex("0 base", 0, 0), Self.vertex("a @n", after: ["0"], 1, 5),

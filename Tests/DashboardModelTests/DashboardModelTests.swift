@@ -10,7 +10,7 @@ internal import Testing
         (table.changes(since: cursor)?.lines ?? []).map { String(decoding: $0, as: UTF8.self) }.sorted()
     }
 
-    @Test(arguments: UInt64(0)..<8) func `a reader at any pace ends with the writer's lines`(seed: UInt64) {
+    @Test(arguments: UInt64(0)..<8) func `a reader of any speed converges to the writer's lines`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         var (table, copy) = (ItemTable(number: 1), ItemTable(number: 2))
         var cursor: ItemTable.Cursor?
@@ -31,11 +31,11 @@ internal import Testing
             cursor = table.cursor
             #expect(lines(copy) == lines(table) && copy.bytes == table.bytes)
         }
-        // Once at the beginning, once after it had fallen behind.
+        // One reset at the start, and one after the reader fell behind.
         #expect(wholes == 2)
     }
 
-    @Test func `a peer can neither speak for another node nor fill the memory`() {
+    @Test func `a peer can neither forge another node's lines nor exceed the size limits`() {
         var table = ItemTable(number: 1)
         table.merge(ArraySlice("@ other whole\t{}\nno tab\na\t{}\rb\t{}\nc\t{}\nd\t{\"long\":1}\n".utf8), bytesAvailable: 10)
         #expect(lines(table) == ["c\t{}"])
@@ -44,7 +44,7 @@ internal import Testing
         #expect(table.changes(since: nil)?.lines.count == ItemTable.linesMax)
     }
 
-    @Test func `any text stays within one line of JSON`() throws {
+    @Test func `any text is encoded within one line of JSON`() throws {
         var line = ItemLine("k")
         line.add("name", "\"\\\n\r\t\u{0}</script>" + String(repeating: "ü", count: 1_000))
         line.add("time", seconds: .nan)
@@ -53,7 +53,7 @@ internal import Testing
         #expect(line.bytes.count < 450 && !line.bytes.dropFirst(2).contains { $0 < 0x20 })
     }
 
-    @Test func `a step's changes make one line each, and a build that is gone leaves none`() {
+    @Test func `each change of a step emits one line, and a removed build leaves no lines`() {
         let progress = VertexProgress(digest: Digest.of([1]), inputs: [], name: "RUN make")
         var timeline = BuildTimeline(
             BuildTimeline.Summary(reference: "x", attributes: [:], imageNames: [], started: 0),
@@ -75,7 +75,7 @@ internal import Testing
         #expect(table.bytes == 0)
     }
 
-    @Test func `a week leaves one day of savings and the last pulls`() {
+    @Test func `only one day of savings and the most recent pulls are kept`() {
         var (savings, pulls, counts) = (HourlySavings(), RecentPulls(), HourlySavings.Counts())
         counts.saved = 3
         for half in Int64(0)..<7 * 48 {

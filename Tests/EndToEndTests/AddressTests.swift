@@ -2,10 +2,10 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// How nodes find each other, and under which addresses.
+/// Node discovery and advertised addresses.
 extension EndToEnd {
     @Suite struct Addresses {
-        @Test func `nodes of one link find each other by multicast DNS when they are told to`() async throws {
+        @Test func `nodes on one network discover each other with --mdns`() async throws {
             try await withWorkspace { workspace in
                 let names = ["a", "b", "quiet"]
                 let network = try await NamespaceNetwork.make(names, in: workspace)
@@ -25,7 +25,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a cluster name with SRV records leads to its nodes`() async throws {
+        @Test func `a seed name with SRV records resolves to the cluster's nodes`() async throws {
             try await withWorkspace { workspace in
                 let names = ["a", "b", "dns"]
                 let network = try await NamespaceNetwork.make(names, in: workspace)
@@ -41,12 +41,13 @@ extension EndToEnd {
                     "b", in: workspace, bind: network.address(of: "b") + ":7946", join: ["cluster.test"], keyFile: key,
                     namespace: network.namespace(of: "b"), resolver: resolver)
                 try await b.start()
-                // Without a name server it says so and goes on.
+                // Without a DNS server, the node logs the failure and keeps running.
                 try await eventually("b says that its seed means nothing", state: { b.log }) {
                     b.log.contains("seed cluster.test: ")
                 }
-                // dnsmasq closes all files that it inherits, by which Foundation takes it for ended, and then waits for its
-                // end: a parent keeps them open. It goes with its process namespace, and that with its first process.
+                // dnsmasq closes all inherited files, so Foundation assumes that it has exited and blocks waiting for
+                // it. A parent process keeps the files open. dnsmasq is killed with its PID namespace when that parent
+                // exits.
                 let nameServer = try workspace.start(
                     [
                         "nsenter", "--net=/run/netns/\(network.namespace(of: "dns"))", "unshare", "--fork",
@@ -65,7 +66,7 @@ extension EndToEnd {
         }
 
         @Test(arguments: [("[::]:7946", "0.0.0.0:7946", false), ("[::]:7946", "[::]:7946", true)])
-        func `a node on all addresses is reached at one that peers have a way to`(
+        func `a node bound to a wildcard address advertises one that peers can reach`(
             _ first: String, _ second: String, overIPv6: Bool
         ) async throws {
             try await withWorkspace { workspace in
@@ -88,7 +89,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a node on all addresses of a machine without any says what to do`() async throws {
+        @Test func `a node bound to a wildcard address reports a remedy if the machine has no address`() async throws {
             try await withWorkspace { workspace in
                 let network = try await NamespaceNetwork.make(["a"], in: workspace)
                 let space = network.namespace(of: "a")

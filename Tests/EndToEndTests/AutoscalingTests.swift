@@ -61,7 +61,7 @@ extension EndToEnd {
                 for client in [sleeper, foreign] { client.send(SIGINT) }
                 try await Self.expect(Load(slots: 2), at: b, in: workspace)
 
-                // The last worker hands its results to the coordinators, so the same build needs no slot.
+                // The last worker replicates its results to the coordinators, so the same build needs no slot.
                 try await worker.stop()
                 try await Self.expect(Load(), at: b, in: workspace)
                 try await b.mustBuild(context, base: cluster.base)

@@ -3,13 +3,13 @@ internal import Glibc
 internal import RegistryFixtures
 internal import Testing
 
-/// What users see when they, or their machines, are at fault: one clear message, the right status, nothing left.
+/// Errors of users and their machines: each gives one clear message and the right exit code, and leaves nothing behind.
 extension EndToEnd {
     @Suite struct BadInput {
         private static let failed: Int32 = 1
         private static let unreachable: Int32 = 75
 
-        @Test func `builds that can't succeed say why and leave nothing behind`() async throws {
+        @Test func `invalid builds report the cause and leave nothing behind`() async throws {
             try await withWorkspace { workspace in
                 let registry = try await DockerRegistry.start()
                 defer { registry.stop() }
@@ -62,7 +62,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a step that fills the disk fails with that word, and the node goes on`() async throws {
+        @Test func `a step that fills the disk fails with a disk-full error, and the node keeps working`() async throws {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace)
                 let disk = try workspace.addMemoryFileSystem("disk", bytes: 48 << 20)
@@ -74,7 +74,7 @@ extension EndToEnd {
                 #expect(result.status == Self.failed)
                 let message = result.errors.split(separator: "\n").last ?? ""
                 #expect(message.contains("no space left on device: \(node.root)"), "\(result.errors)")
-                // What the step wrote is gone: there is room again.
+                // The step's files are removed, so there is free space again.
                 let small = try workspace.context("FROM base\nRUN head -c 10000000 /dev/zero > /small\n")
                 try await node.mustBuild(small, base: base)
                 try await node.stop()
@@ -82,7 +82,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `an address that nobody listens on is a status of its own`() async throws {
+        @Test func `an unreachable address has its own exit code`() async throws {
             try await withWorkspace { workspace in
                 let context = try workspace.context("FROM scratch\n")
                 let addresses = [
@@ -99,7 +99,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `nodes that may not start say why and leave the root alone`() async throws {
+        @Test func `a node that cannot start reports the cause and leaves the root directory unchanged`() async throws {
             try await withWorkspace { workspace in
                 let key = try await TestCluster.writeKey(in: workspace)
                 let open = try workspace.write(try workspace.text(of: key), to: "open-key", mode: 0o644)
@@ -126,7 +126,7 @@ extension EndToEnd {
             let result = try #require(try await node.process?.end(within: 60))
             #expect(result.status == status)
             for text in texts { #expect(result.errors.contains(text), "\(result.errors)") }
-            // Faults of the configuration stand below a heading.
+            // Configuration errors are listed below a heading.
             #expect(result.errors.split(separator: "\n").count <= 2, "\(result.errors)")
             let socket = node.address.dropFirst("unix://".count)
             #expect(!FileManager.default.fileExists(atPath: String(socket)))

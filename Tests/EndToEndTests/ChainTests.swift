@@ -1,7 +1,7 @@
 internal import Foundation
 internal import Testing
 
-/// P1 and P3 of the design: where layers go, counted by the kernel.
+/// Data locality of linear builds, measured with the kernel's byte counters.
 extension EndToEnd {
     @Suite struct Chains {
         static let dockerfile = """
@@ -12,12 +12,14 @@ extension EndToEnd {
             RUN cat /greeting /size > /both
             CMD ["cat", "/both"]
             """
-        /// Steps of the chain that a node executes; the base is loaded.
+        /// The number of executed steps in the chain.
+        ///
+        /// The base image is only loaded.
         static let steps = 4
-        /// Gossip's exchanges, confirmations and claims of a build take less.
+        /// An upper bound for the gossip, cache confirmations and claims of one build.
         static let controlBytesMax = 64 * 1_024
 
-        @Test func `a linear build moves no layers, and a second node takes it over without running anything`()
+        @Test func `a linear build transfers no layers, and is fully cached on a second node`()
             async throws
         {
             try await withWorkspace { workspace in
@@ -35,21 +37,21 @@ extension EndToEnd {
                 let moved = try await network.tcpBytes() - before
                 #expect(moved < Self.controlBytesMax)
 
-                // Without an output nothing has to come to the second node.
+                // Without an output, no layers have to be transferred to the second node.
                 try await cluster["b"].mustBuild(context, base: cluster.base)
                 #expect(try await cluster["b"].explain().executed == [])
                 #expect(try await cluster.executions() == Self.steps)
                 #expect(try await cluster.layerBytesPulled() == 0)
                 #expect(try await network.tcpBytes() - before < 2 * Self.controlBytesMax)
 
-                // An export needs the layers once, and nothing else.
+                // An export transfers the layers once, and nothing else.
                 let image = workspace.path + "/image.tar"
                 try await cluster["c"].mustBuild(context, base: cluster.base, ["-o", "type=oci,dest=\(image)"])
                 #expect(try await cluster["c"].explain().executed == [])
                 #expect(try await cluster.executions() == Self.steps)
                 let pulled = try await cluster.layerBytesPulled()
                 #expect((3_000_000..<3_500_000).contains(pulled), "pulled \(pulled) bytes for layers of 3,000,000")
-                // The counter that saw none of it before is one that sees layers.
+                // Prove that the counter does see layer transfers.
                 #expect(try await network.tcpBytes() - before > 3_000_000)
 
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])

@@ -5,7 +5,7 @@ internal import Testing
 /// Configuration files and command lines that were written for buildkitd and buildx.
 extension EndToEnd {
     @Suite struct Compatibility {
-        @Test func `a node reads the file in etc, and follows buildkitd's keys in it`() async throws {
+        @Test func `a node reads its configuration from /etc and honours buildkitd's keys`() async throws {
             try await withWorkspace { workspace in
                 try workspace.write(
                     """
@@ -45,7 +45,7 @@ extension EndToEnd {
                 try await node.mustBuild(try workspace.context("FROM base\nRUN true"), base: base)
                 for (name, isRefused) in [("other", true), ("allowed", false)] {
                     let context = try workspace.context("# syntax=127.0.0.1:1/\(name)\nname: app")
-                    // No registry listens there: only who is asked counts.
+                    // No registry listens there. The test checks only which one is contacted.
                     let errors = try await node.build(context, base: base, ["--call", "outline"]).errors
                     let expected = isRefused ? "not an allowed gateway source" : "127.0.0.1:1/allowed:latest"
                     #expect(errors.contains(expected), "\(errors)")
@@ -53,7 +53,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a file without a CA gives TLS for any client, but not to a node with a cluster key`() async throws {
+        @Test func `TLS without a CA admits any client, unless the node has a cluster key`() async throws {
             try await withWorkspace { workspace in
                 let files = try await TestCertificates.make("tls", in: workspace).directory + "/node/"
                 let port = try DockerRegistry.freePort()
@@ -79,7 +79,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `the flags of buildx do what they do there`() async throws {
+        @Test func `the flags of buildx behave as in buildx`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
                 let (node, base, out) = (cluster.nodes[0], cluster.base, workspace.path + "/out")

@@ -1,13 +1,13 @@
 internal import Foundation
 internal import Testing
 
-/// What of a client's directory crosses to the home node.
+/// The transfer of a client's build context to the coordinator.
 extension EndToEnd {
     @Suite struct Contexts {
         private static let largeBytes = 2_000_000
         private static let addedBytes = 30_000
 
-        @Test func `after a COPY and an ignored path more only what was not there yet is uploaded`() async throws {
+        @Test func `after a change to COPY and .dockerignore, only new files are uploaded`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a"], in: workspace)
                 let a = try cluster["a"]
@@ -37,7 +37,7 @@ extension EndToEnd {
             }
         }
 
-        /// A build that has to succeed, exported to a directory of the workspace; its progress is told in JSON.
+        /// Runs a build that must succeed, with JSON progress, and exports it to a directory of the workspace.
         private static func build(
             _ context: String, at node: TestNode, _ base: BaseImage, _ workspace: Workspace, to directory: String
         ) async throws -> Command.Result {
@@ -59,7 +59,7 @@ extension EndToEnd {
             return try await workspace.check(["sh", "-c", "cd \(workspace.path)/\(directory) && \(listing)"])
         }
 
-        /// Bytes of the context that came to the node.
+        /// Returns the number of context bytes that were uploaded.
         private static func uploaded(_ result: Command.Result) throws -> Int {
             let lines = result.errors.split(separator: "\n")
             let statuses = lines.flatMap { line in

@@ -2,19 +2,21 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// Two processes with one identity, as after the copy of a root directory or of a machine: one of them is the member.
+/// Two processes with one identity, as after cloning a root directory or a machine.
+///
+/// Only one of them is a member.
 extension EndToEnd {
     @Suite struct CopiedNodes {
-        /// How long a settled cluster is watched for another change of mind: several probes of each member.
+        /// The time for which a converged cluster is observed for further changes: several probes of each member.
         private static let watched = Duration.seconds(6)
 
-        @Test func `a copy beside its original gives way, and the original goes on under a new boot id`() async throws {
+        @Test func `a clone of a running node yields, and the original continues with a new boot ID`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
                 let (a, b, c) = (try cluster["a"], try cluster["b"], try cluster["c"])
                 let address = try await c.peerAddress()
                 let firstBoot = try Self.boot(c.root, in: workspace)
-                // Streams of c that others hold: what c runs for a build of theirs.
+                // Give the other nodes open streams to c, by running their build's step there.
                 try await a.drain([a, b])
                 try await a.mustBuild(try workspace.context("FROM base\nRUN echo 1 > /1\n"), base: cluster.base)
 
@@ -38,7 +40,7 @@ extension EndToEnd {
                 #expect(try await c.status().gossip.bootsTaken == 1)
                 #expect(try Self.boot(c.root, in: workspace) > Self.boot(root, in: workspace))
                 #expect(try Self.boot(c.root, in: workspace) > firstBoot)
-                // There and back, and no more.
+                // One restart for the clone and one for the original, and no more.
                 for node in [a, b] { #expect(Self.restarts(in: node.log) == 2, "\(node.log)") }
 
                 let status = try await copy.status()
@@ -57,7 +59,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `of a node and its copy that start together one is the member, and both end when told`()
+        @Test func `if a node and its clone start together, one becomes the member and both stop on request`()
             async throws
         {
             try await withWorkspace { workspace in
@@ -67,7 +69,7 @@ extension EndToEnd {
                 let original = try TestNode("original", in: workspace, join: [seed], keyFile: key)
                 try original.launch()
                 let root = workspace.path + "/copied"
-                // What makes the node's identity; the rest is still being made.
+                // Copy only the node's identity. Its other files are still being created.
                 let files = ["identity", "boot"]
                 try await eventually("the node has an identity", state: { original.log }) {
                     files.allSatisfy { FileManager.default.fileExists(atPath: original.root + "/" + $0) }
@@ -115,7 +117,7 @@ extension EndToEnd {
             return Dictionary(alive.map { ($0.name, $0.address) }) { first, _ in first }
         }
 
-        /// Nobody sees the member leave its address or be anything but alive for a while.
+        /// Checks for a while that all nodes see the member alive at the same address.
         private static func expectCalm(_ nodes: [TestNode], _ name: String, at address: String) async throws {
             let before = nodes.map { restarts(in: $0.log) }
             let end = ContinuousClock.now + watched

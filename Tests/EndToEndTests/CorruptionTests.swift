@@ -1,7 +1,7 @@
 internal import Foundation
 internal import Testing
 
-/// Builds after files below a node's root directory were damaged.
+/// Builds after files in a node's root directory were corrupted.
 extension EndToEnd {
     @Suite struct Corruption {
         private let content = DamagedCluster.content("f")
@@ -11,7 +11,7 @@ extension EndToEnd {
             DamagedCluster.dockerfile(name) + "RUN cat /\(name) > /read\nFROM scratch\nCOPY --from=0 /read /\n"
         }
 
-        @Test func `each exporter runs the step of a damaged layer again`() async throws {
+        @Test func `every exporter reruns the step of a corrupt layer`() async throws {
             try await DamagedCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let cases: [(String, DamagedCluster.Damage)] = [
@@ -31,7 +31,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a remote cache gets the result of a step that ran again`() async throws {
+        @Test func `a remote cache export contains the result of the rerun step`() async throws {
             try await DamagedCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let context = try await test.make("f", at: a)
@@ -45,7 +45,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a replica replaces a damaged layer, and a peer tells the holder of one`() async throws {
+        @Test func `a replica repairs a corrupt layer, and a peer reports corruption to the holder`() async throws {
             try await DamagedCluster.with(["a", "b"]) { test in
                 let (a, b) = (try test.cluster["a"], try test.cluster["b"])
                 let replicated = try await test.make("r", at: a)
@@ -71,7 +71,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `results built on a damaged layer are revoked on all nodes, also after a restart`() async throws {
+        @Test func `results built on a corrupt layer are revoked on all nodes, also after a restart`() async throws {
             try await DamagedCluster.with(["a", "b"]) { test in
                 let (a, b) = (try test.cluster["a"], try test.cluster["b"])
                 let first = try await test.make("f", at: a)
@@ -94,7 +94,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a build that reads a damaged layer succeeds with the right bytes`() async throws {
+        @Test func `a build that reads a corrupt layer succeeds with the correct bytes`() async throws {
             try await DamagedCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let steps = [
@@ -117,7 +117,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `the scrub revokes a result whose damaged input is never exported`() async throws {
+        @Test func `the scrub revokes a result whose corrupt input is never exported`() async throws {
             try await DamagedCluster.with(["a"], more: ["--scrub-interval", "1s"]) { test in
                 let a = try test.cluster["a"]
                 _ = try await test.make("f", at: a)
@@ -129,7 +129,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a damaged blob or blob index entry is packed again`() async throws {
+        @Test func `a corrupt blob or blob index entry is recreated`() async throws {
             try await DamagedCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let context = try await test.make("f", at: a)
@@ -144,7 +144,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `the client sends damaged files of a kept context again`() async throws {
+        @Test func `the client resends corrupt files of a cached context`() async throws {
             try await DamagedCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let dockerfile = "FROM base\nCOPY . /c/\nRUN cat /c/kept > /out\nFROM scratch\nCOPY --from=0 /out /\n"
@@ -168,7 +168,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a node with a damaged record store starts and builds`() async throws {
+        @Test func `a node with a corrupt record store starts and builds`() async throws {
             try await DamagedCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let path = a.root + "/records.sqlite"

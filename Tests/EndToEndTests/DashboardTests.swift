@@ -1,7 +1,7 @@
 internal import Foundation
 internal import Testing
 
-/// The live page in Debian's Chromium, and `peerbuild top`.
+/// The dashboard in Debian's Chromium, and `peerbuild top`.
 extension EndToEnd {
     @Suite struct Dashboard {
         private static let script =
@@ -13,13 +13,13 @@ extension EndToEnd {
             return line.dropFirst("#1 [live] ".count).split(separator: "#").map { String($0) }
         }
 
-        @Test func `a browser sees a step wait, run and end, and the link outlives the home`() async throws {
+        @Test func `the dashboard shows a step queued, running and done, and its link survives the coordinator`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["a", "b"], in: workspace, slots: 1, more: ["--http", "127.0.0.1:0", "--spare-slots", "0"])
                 let (coordinator, other) = try (cluster["a"], cluster["b"])
-                // One build holds the home's slot, and the other one waits for it. The script ends each `sleep` when it
-                // has seen enough.
+                // One build holds the coordinator's slot, and the other waits for it. The script kills each `sleep`
+                // when it has seen enough.
                 let mark = "9\(UInt32.random(in: 1_000_000...9_999_999))"
                 let holding = try workspace.context("FROM base\nRUN sleep \(mark)1 || true")
                 let waiting = try workspace.context("FROM base\nRUN echo '<img>' $((6*7)); sleep \(mark)2; echo end")
@@ -32,7 +32,7 @@ extension EndToEnd {
                 try await eventually("the second step waits", state: { build.errors }) {
                     try await other.command(["top"]).output.contains("steps running 1, waiting 1")
                 }
-                // The first link names the other node; the second does not, as that one is out of service.
+                // The first link points to the other node. The second does not, because that node is cordoned.
                 let link = try Self.link(of: holder)[0] + "#" + Self.link(of: build)[1]
                 let browser = try workspace.start(["python3", "-B", Self.script, link, mark])
                 try await eventually("the browser has seen it", within: 120, state: { browser.output }) {

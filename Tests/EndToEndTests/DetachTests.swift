@@ -4,7 +4,9 @@ internal import Testing
 /// `build --detach`, `attach` and `cancel`.
 extension EndToEnd {
     @Suite struct Detach {
-        /// The step waits while the secret says so; a run that begins later reads it anew.
+        /// The step waits as long as the secret says so.
+        ///
+        /// A later run reads the secret again.
         private static let dockerfile = """
             FROM base
             RUN --mount=type=secret,id=seconds echo "waits $(cat /run/secrets/seconds) s"; sleep $(cat /run/secrets/seconds)
@@ -31,13 +33,13 @@ extension EndToEnd {
             return (reference, attached)
         }
 
-        @Test func `any node shows and cancels a detached build, which outlives its home unless its files change`()
+        @Test func `any node attaches to or cancels a detached build, which fails over unless its files change`()
             async throws
         {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
                 let (a, b, c) = (try cluster["a"], try cluster["b"], try cluster["c"])
-                // Steps run at the home of their build.
+                // Make steps run on their build's coordinator.
                 try await a.drain([b, c])
                 let context = try workspace.context(Self.dockerfile, ["file": "first"])
 
@@ -62,7 +64,7 @@ extension EndToEnd {
                 let again = try await c.command(["attach", moved.reference])
                 #expect(again.status == 0 && again.errors.contains("COPY file /file"), "\(again.errors)")
                 #expect(try await c.command(["cancel", moved.reference]).errors.contains("succeeded already"))
-                // A crash leaves what the next start removes.
+                // Restart the node so that it cleans up after the crash.
                 try await a.start()
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }

@@ -2,7 +2,7 @@ internal import Foundation
 internal import RegistryFixtures
 internal import Testing
 
-/// `peerbuild doctor` on machines and networks that are really broken.
+/// `peerbuild doctor` on machines and networks with real faults.
 extension EndToEnd {
     @Suite struct Doctor {
         private struct Report: Decodable {
@@ -48,7 +48,7 @@ extension EndToEnd {
 
         private static let json = ["doctor", "--format", "json"]
 
-        @Test func `blocked ports are named with their direction, and so is a path that drops large packets`()
+        @Test func `doctor reports blocked ports with their direction, and a path that drops large packets`()
             async throws
         {
             try await withWorkspace { workspace in
@@ -78,7 +78,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a wrong clock, an expired certificate, a wrong key and bad seeds are named`() async throws {
+        @Test func `doctor reports clock skew, an expired certificate, a wrong key and bad seeds`() async throws {
             let tls = try DockerRegistry.certificates()
             defer { try? FileManager.default.removeItem(atPath: tls) }
             try await withWorkspace { workspace in
@@ -100,7 +100,7 @@ extension EndToEnd {
                     return node
                 }
                 let node = try await start("a", key: key, join: [])
-                // The certificates last two days.
+                // The certificates are valid for two days.
                 let library = workspace.path + "/future.so"
                 let source = try workspace.write(Self.futureClock, to: "future.c")
                 try await workspace.check(["clang", "-shared", "-fPIC", "-o", library, source])
@@ -139,7 +139,7 @@ extension EndToEnd {
             ("export PEERBUILD_TLSCACERT=no PEERBUILD_TLSCERT=no PEERBUILD_TLSKEY=no", "error", ["certificates"]),
         ]
 
-        @Test func `a machine without a node is checked, and nothing is left on it`() async throws {
+        @Test func `doctor checks a machine without a node and leaves nothing behind`() async throws {
             try await withWorkspace { workspace in
                 for (defect, status, checks) in Self.defects {
                     let script = """

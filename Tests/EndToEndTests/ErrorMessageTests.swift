@@ -2,7 +2,9 @@ internal import Foundation
 internal import Testing
 
 extension EndToEnd {
-    /// The mistakes of a newcomer's first minutes: each message says what happened, and what to do.
+    /// Common mistakes of new users.
+    ///
+    /// Each message says what happened and what to do.
     @Suite struct ErrorMessage {
         /// A command line for the shell, its exit status, what happened and what to do.
         private typealias Case = (line: String, status: Int32, happened: String, remedy: String)
@@ -29,7 +31,7 @@ extension EndToEnd {
             ("$P build podman", 1, "no Dockerfile in podman", "`-f podman/Containerfile`?"),
             ("$P status -H unix:///nowhere", 75, "no node reachable", "`peerbuild node`"),
             ("$P status -H tcp://127.0.0.1:$PORT", 1, "status failed at tcp://", "not its --bind"),
-            // Root without the right to pass over modes is as anybody.
+            // Without CAP_DAC_OVERRIDE, root is subject to file modes like any user.
             (
                 "chmod 0 a.sock; setpriv --bounding-set -dac_override $P status -H $A; s=$?; chmod 660 a.sock; exit $s",
                 75, "no permission to use the node's socket", "sudo"
@@ -43,7 +45,7 @@ extension EndToEnd {
             ("$P build -H $A context", 1, "no OCI runtime found", "install crun"),
         ]
 
-        @Test func `each mistake has its message`() async throws {
+        @Test func `each common mistake gives its exit code, cause and remedy`() async throws {
             try await withWorkspace { workspace in
                 let key = try await TestCluster.writeKey(in: workspace)
                 let node = try TestNode("a", in: workspace, keyFile: key, more: ["--runtime", "/no/crun"])
@@ -75,14 +77,14 @@ extension EndToEnd {
             }
         }
 
-        @Test func `of two builds without a node the second waits, and says so`() async throws {
+        @Test func `builds without a node wait for the locked state directory and say so`() async throws {
             try await withWorkspace { workspace in
                 let environment = ["XDG_STATE_HOME": workspace.path, "PEERBUILD_HOST": "", "BUILDKIT_HOST": ""]
-                // A node of this machine must not answer.
+                // Hide the socket of any node on this machine.
                 let hide = "[ ! -d /run/peerbuild ] || mount -t tmpfs none /run/peerbuild; exec \"$0\" \"$@\""
                 let peerbuild = ["unshare", "--mount", "sh", "-c", hide, try TestNode.binary()]
                 let context = try workspace.context("FROM scratch\nCOPY file /\n", ["file": "1"])
-                // Both find the directory locked, as by a third build.
+                // Lock the directory, as a third build would.
                 let lock = open(try workspace.write("", to: "peerbuild/lock"), O_RDWR | O_CLOEXEC)
                 defer { close(lock) }
                 try #require(flock(lock, LOCK_EX) == 0)

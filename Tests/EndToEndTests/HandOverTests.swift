@@ -2,10 +2,10 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// What a node leaves to others when it goes.
+/// Build migration and cleanup when a node stops.
 extension EndToEnd {
     @Suite struct HandOver {
-        @Test func `a client with one address follows its build to another node, and the step goes on`() async throws {
+        @Test func `a build with one address migrates off a draining node, and its step keeps running`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace, more: ["--drain-timeout", "2s"])
                 let (a, b) = (try cluster["a"], try cluster["b"])
@@ -31,7 +31,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `the container of a node that is killed ends with it`() async throws {
+        @Test func `killing a node kills its containers`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a"], in: workspace)
                 let (node, seconds) = (try cluster["a"], "\(Int.random(in: 100_000...999_999))")
@@ -46,7 +46,7 @@ extension EndToEnd {
                 try await eventually("the step runs", state: { build.errors }) { try isRunning() }
                 try await node.crash()
                 try await eventually("the step has ended", state: { node.log }) { try !isRunning() }
-                // A crash leaves what the next start removes.
+                // Restart the node so that it cleans up after the crash.
                 try await node.start()
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }

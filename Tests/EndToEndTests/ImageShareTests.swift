@@ -6,7 +6,7 @@ internal import Testing
 extension EndToEnd {
     @Suite struct SharedImages {
         private static let nodes = ["a", "b", "c", "d", "e"]
-        /// The base image's one, and these.
+        /// The number of layers in addition to the base image's.
         private static let layers = 5
         private static let image = """
             FROM base
@@ -16,7 +16,7 @@ extension EndToEnd {
             RUN head -c 3000000 /dev/urandom > /4
             """
 
-        @Test func `five nodes that want one image at once read each blob once, and a sixth none`() async throws {
+        @Test func `five nodes that pull one image at once fetch each blob from the registry once, a sixth never`() async throws {
             try await withWorkspace { workspace in
                 let network = try await NamespaceNetwork.make(
                     Self.nodes + ["late", "maker", "registry"], in: workspace)
@@ -42,7 +42,7 @@ extension EndToEnd {
                 try await eventually("the registry has written its log") {
                     try Self.reads(registry, since: pushed).count >= Self.layers + 1
                 }
-                // The layers and the config, each for one node of the five.
+                // The layers and the config, each read by one of the five nodes.
                 let reads = try Self.reads(registry, since: pushed)
                 #expect(reads.count == Self.layers + 1 && reads.values.allSatisfy { $0 == 1 }, "\(reads)")
                 let sum = try workspace.text(of: workspace.path + "/tree-a/sum")
@@ -70,7 +70,7 @@ extension EndToEnd {
             }
         }
 
-        /// Makes the image on a node that is gone afterwards; gives the registry's reads so far.
+        /// Pushes the image from a temporary node, and returns the registry's reads so far.
         private static func push(
             _ name: String, from network: NamespaceNetwork, to registry: DockerRegistry, _ workspace: Workspace,
             _ more: [String]
@@ -87,7 +87,9 @@ extension EndToEnd {
             return try registry.blobReads()
         }
 
-        /// One step on the image, another one at each node: nobody gets it from another.
+        /// Creates a context with one step on the image.
+        ///
+        /// It differs per node, so that no node gets a cache hit.
         private static func context(_ name: String, _ node: TestNode, _ workspace: Workspace) throws -> String {
             try workspace.context("FROM \(name)\nRUN cat /1 /2 /3 /4 | sha256sum > /sum; echo \(node.name) > /name\n")
         }

@@ -39,7 +39,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `an image is pushed to a registry, found equal there, and built on by another node`() async throws {
+        @Test func `a pushed image is intact in the registry, and another node builds on it`() async throws {
             try await withWorkspace { workspace in
                 let registry = try await DockerRegistry.start()
                 defer { registry.stop() }
@@ -61,12 +61,12 @@ extension EndToEnd {
                 let image = try JSONDecoder().decode(
                     Inspection.self, from: Data(try await workspace.check(source).utf8))
                 #expect(image.Digest == digest)
-                // All blobs are there and what they say they are.
+                // All blobs exist and match their digests.
                 let copy = workspace.path + "/copy"
                 try await workspace.check(
                     ["skopeo", "copy", "--src-tls-verify=false", "docker://" + name, "oci:\(copy):one"])
 
-                // Over HTTP, on the node that has nothing of it.
+                // Pull over HTTP, on the node that has none of the layers.
                 let onTop = try workspace.context(
                     "FROM \(name)\nUSER root\nRUN test $GREETING = hello && cp /data/file /copy\n")
                 let tree = workspace.path + "/tree"

@@ -2,7 +2,7 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// The cluster key changes while the cluster runs.
+/// Key rotation in a running cluster.
 extension EndToEnd {
     @Suite struct Keys {
         private struct Key: Codable, Hashable {
@@ -15,7 +15,7 @@ extension EndToEnd {
             return try JSONDecoder().decode([Key].self, from: Data(result.output.utf8))
         }
 
-        @Test func `a rotation while a build runs fails nothing, and a node that was away catches up`() async throws {
+        @Test func `a key rotation does not fail a running build, and an offline node catches up`() async throws {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace)
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
@@ -35,7 +35,7 @@ extension EndToEnd {
                 #expect(ring.map(\.state) == ["seals", "retired"] && ring.last?.fingerprint == old.fingerprint)
                 #expect(try await Self.keys(b) == ring)
 
-                // It comes back with the old key only, and nobody tells it anything by hand.
+                // The node restarts with only the old key, and gets no manual help.
                 let again = try TestNode(
                     "c", in: workspace, bind: port, keyFile: workspace.path + "/key", root: c.root)
                 try await again.start()
@@ -46,7 +46,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `halves that both rotated while cut apart are one cluster with one key again`() async throws {
+        @Test func `partitions that both rotated their keys converge on one key after healing`() async throws {
             try await withWorkspace { workspace in
                 let names = ["a", "b", "c", "d"]
                 let cluster = try await TestCluster.start(names, in: workspace, namespaces: true)
@@ -62,7 +62,7 @@ extension EndToEnd {
                 var apart: Set<[Key]> = []
                 for node in cluster.nodes { apart.insert(try await Self.keys(node)) }
                 #expect(apart.count == 2)
-                // Links outlive short cuts and changes of keys; these nodes have none to the other half.
+                // Links survive short partitions and key changes. These nodes have no link to the other half.
                 for (name, other) in [("c", "d"), ("d", "c")] {
                     try await cluster[name].crash()
                     try await cluster[name].start()
@@ -75,7 +75,8 @@ extension EndToEnd {
                         try await node.status().alive == Set(names)
                     }
                 }
-                // Both halves' keys open, the old one for its grace; the same one seals.
+                // The keys of both halves decrypt, the old one during its grace period. All nodes encrypt with the same
+                // key.
                 try await eventually("all have one ring") {
                     var rings: Set<[Key]> = []
                     for node in cluster.nodes { rings.insert(try await Self.keys(node)) }

@@ -3,7 +3,7 @@ internal import Glibc
 internal import Testing
 
 extension EndToEnd {
-    /// docs/how-to/limit-connections.md and docs/how-to/renew-certificates.md.
+    /// Connection limits and certificate renewal of a node's listeners.
     @Suite struct Listeners {
         /// Opens COUNT silent connections to PORT from each of three addresses, then 400 a second, for each PORT:COUNT.
         private static let flood = """
@@ -23,7 +23,7 @@ extension EndToEnd {
             try FileManager.default.contentsOfDirectory(atPath: "/proc/\(node.process?.pid ?? 0)/fd").count
         }
 
-        @Test func `probes, builds and new peers get through a flood of silent connections`() async throws {
+        @Test func `probes, builds and new peers get through a flood of idle connections`() async throws {
             try await withWorkspace { workspace in
                 let network = try await NamespaceNetwork.make(["a"], in: workspace)
                 let certificates = try await TestCertificates.make("tls", in: workspace)

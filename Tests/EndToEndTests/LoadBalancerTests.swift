@@ -3,7 +3,7 @@ internal import Glibc
 internal import Testing
 
 extension EndToEnd {
-    /// docs/how-to/load-balancer.md, with Debian's HAProxy and the example's configuration.
+    /// A cluster behind Debian's HAProxy, with the example's configuration.
     @Suite struct LoadBalancer {
         private static let names = ["a", "b", "c"]
 
@@ -61,7 +61,7 @@ extension EndToEnd {
                 return result.errors
             }
 
-            /// The node's machine falls silent, without a reset.
+            /// Simulates a power loss: the node's machine stops responding without a reset.
             func cutPower(of node: TestNode) async throws {
                 try await workspace.check(network.command(on: node.name, ["ip", "link", "set", "eth0", "down"]))
                 try await node.crash()
@@ -75,13 +75,13 @@ extension EndToEnd {
                     replacing: isFullSize ? [:] : ["tcp-ut 15s": "tcp-ut 2s", "srvtcpka-idle 5s": "srvtcpka-idle 1s"])
                 try await deployment.buildThrough("killed") { try await $0.crash() }
                 let errors = try await deployment.buildThrough("power") { try await deployment.cutPower(of: $0) }
-                // HAProxy has to close the connection, for buildx has no timeout of its own. Version 2.6.12 does not if
-                // tcp-ut is on a default-server line.
+                // HAProxy has to close the connection, because buildx has no timeout of its own. Version 2.6.12 does
+                // not if tcp-ut is on a default-server line.
                 #expect(!errors.contains("no answer for"), "\(errors)")
             }
         }
 
-        @Test func `a build outlives a restart of the load balancer`() async throws {
+        @Test func `a build survives a restart of the load balancer`() async throws {
             try await withWorkspace { workspace in
                 let deployment = try await Deployment(in: workspace)
                 // The client comes back to the same coordinator.

@@ -1,10 +1,10 @@
 internal import Foundation
 internal import Testing
 
-/// What `status` says of other nodes' machines.
+/// The machine load that `status` reports for other nodes.
 extension EndToEnd {
     @Suite struct Load {
-        @Test func `each node's status says how busy the other's machine is, its memory, its disk, and how long ago`()
+        @Test func `status reports the other node's CPU, memory, disk and the age of these values`()
             async throws
         {
             try await withWorkspace { workspace in
@@ -21,7 +21,7 @@ extension EndToEnd {
                             && member.diskFree > 0 && member.loadAgeSeconds >= 0
                     }
                     let table = try await node.command(["status"])
-                    // Eighty columns have no room for the memory.
+                    // The memory column does not fit in 80 columns.
                     #expect(table.output.contains("CPU") && table.output.contains("DISK FREE"))
                 }
             }

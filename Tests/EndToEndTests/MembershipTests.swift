@@ -2,10 +2,10 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// Who is a member, as the nodes' `status` says it.
+/// Cluster membership, as `status` reports it.
 extension EndToEnd {
     @Suite struct Members {
-        @Test func `a killed node is seen dead, rejoins without the seed, and leaves when told to stop`() async throws {
+        @Test func `a killed node is marked dead, rejoins without the seed, and leaves when it is stopped`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["seed", "b", "c"], in: workspace)
                 let (seed, b, c) = (try cluster["seed"], try cluster["b"], try cluster["c"])
@@ -14,7 +14,7 @@ extension EndToEnd {
                 try await c.crash()
                 for node in [seed, b] { try await node.waitForMember("c", "dead") }
 
-                // With the seed gone too, the node has only its own snapshot to find the others with.
+                // With the seed down too, the node can find the others only through its saved member list.
                 try await seed.crash()
                 let again = try TestNode(
                     "c", in: workspace, bind: port, keyFile: workspace.path + "/key", root: c.root)
@@ -27,7 +27,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a node that is stopped for three seconds is not lost`() async throws {
+        @Test func `a node that is paused for three seconds stays a member`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
                 let (a, b) = (try cluster["a"], try cluster["b"])
@@ -42,7 +42,7 @@ extension EndToEnd {
                 states.insert(try await a.status().state(of: "b") ?? "gone")
                 #expect(states.isSubset(of: ["alive", "suspect"]))
                 #expect(!a.log.contains("member died"))
-                // And it still takes part: it knows the others itself.
+                // The node also still sees the others.
                 #expect(try await b.status().alive == ["a", "b", "c"])
             }
         }
@@ -59,7 +59,7 @@ extension EndToEnd {
                 try await eventually("the stranger notices", state: { stranger.log }) {
                     stranger.log.contains("refuses this node")
                 }
-                // It goes on trying; whoever sends a first message with a wrong key is told apart by its host.
+                // The node keeps retrying. Senders of a handshake with a wrong key are distinguished by their host.
                 try await eventually("a says that somebody has another key", state: { a.log }) {
                     !Self.strangerLines(a.log).isEmpty
                 }
@@ -75,11 +75,11 @@ extension EndToEnd {
             log.split(separator: "\n").filter { $0.contains("key") && $0.contains("127.0.0.1") }
         }
 
-        @Test func `a node whose seed is down says so, serves, and joins when the seed comes`() async throws {
+        @Test func `a node whose seed is down logs that, serves clients, and joins when the seed starts`() async throws {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace)
                 let key = try await TestCluster.writeKey(in: workspace)
-                // A port that was just free: the seed's, once it has told it.
+                // Start the seed once to learn a free port.
                 let seed = try TestNode("seed", in: workspace, keyFile: key)
                 try await seed.start()
                 let address = try await seed.peerAddress()

@@ -3,9 +3,9 @@ internal import RegistryFixtures
 internal import Testing
 
 extension EndToEnd {
-    /// What operators see of builds: docs/how-to/monitor.md.
+    /// Logs, metrics and traces of builds.
     @Suite struct Monitoring {
-        @Test func `a build shows in the log and metrics of its home, and in the trace of the node that runs it`()
+        @Test func `a build appears in its coordinator's log and metrics, and in the executor's trace`()
             async throws
         {
             let collector = try await LoopbackHTTPServer.start { _ in .init(200) }
@@ -59,7 +59,7 @@ extension EndToEnd {
             try await collector.stop()
         }
 
-        @Test func `beyond loopback only probes are answered without a client certificate of the authority`()
+        @Test func `beyond loopback, only health probes are served without a valid client certificate`()
             async throws
         {
             try await withWorkspace { workspace in

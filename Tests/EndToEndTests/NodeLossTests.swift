@@ -2,7 +2,7 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// P5 of the design: nodes may die.
+/// Builds while nodes fail.
 extension EndToEnd {
     @Suite struct NodeLoss {
         private static let dockerfile = """
@@ -17,7 +17,7 @@ extension EndToEnd {
             """
 
         @Test(arguments: [SIGKILL, SIGSTOP])
-        func `the step of an executor that dies or hangs runs again elsewhere, and nothing else does`(
+        func `only the step of an executor that dies or hangs is rerun on another node`(
             signal: Int32
         ) async throws {
             try await withWorkspace { workspace in
@@ -42,21 +42,21 @@ extension EndToEnd {
                     executor.send(SIGCONT)
                     try await coordinator.waitForMember(executor.name, "alive", within: 60)
                 } else {
-                    // A crash leaves what the next start removes.
+                    // Restart the node so that it cleans up after the crash.
                     try await executor.start()
                 }
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }
 
-        @Test func `a build whose home dies goes on at the next address, and joins the step that runs elsewhere`()
+        @Test func `a build fails over when its coordinator dies, and joins the step that runs on another node`()
             async throws
         {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
                 let (coordinator, next) = (try cluster["a"], try cluster["b"])
                 let tree = workspace.path + "/tree"
-                // The last `--addr` counts.
+                // The last `--addr` wins.
                 let build = try coordinator.startBuild(
                     try workspace.context(Self.dockerfile), base: cluster.base,
                     ["--addr", "\(coordinator.address),\(next.address)", "-o", "type=local,dest=\(tree)"])
@@ -68,13 +68,13 @@ extension EndToEnd {
                 #expect(try workspace.text(of: tree + "/both") == "left\nright\n")
                 let again = try await next.explain().vertices ?? []
                 #expect(again.contains { $0.name == name && $0.outcome != "executed" }, "\(again)")
-                // A crash leaves what the next start removes.
+                // Restart the node so that it cleans up after the crash.
                 try await coordinator.start()
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }
 
-        @Test func `a build whose client is interrupted ends its steps on all nodes`() async throws {
+        @Test func `interrupting the client cancels the build's steps on all nodes`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
                 let context = try workspace.context(
@@ -92,7 +92,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `with a holder only what nobody else holds is lost`() async throws {
+        @Test func `when a node dies, only the results that no other node holds are rebuilt`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
                 let (a, b, c) = (try cluster["a"], try cluster["b"], try cluster["c"])
@@ -122,7 +122,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a step that fails by itself is not tried elsewhere`() async throws {
+        @Test func `a step that fails on its own is not retried on another node`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
                 let text = Self.dockerfile.replacingOccurrences(of: "sleep 4;", with: "sleep 1; test -e /absent &&")
@@ -136,7 +136,7 @@ extension EndToEnd {
             }
         }
 
-        /// A step of the build that runs on another node than its home, and that node.
+        /// Returns a step of the build that runs on another node than its coordinator, and that node.
         private static func stepElsewhere(
             of build: Command, at coordinator: TestNode, in cluster: TestCluster
         ) async throws -> (String, TestNode) {
@@ -149,7 +149,7 @@ extension EndToEnd {
                         (vertex.name ?? "").contains("RUN sleep") && ["b", "c"].contains(vertex.node)
                     }), let node = vertex.node, let name = vertex.name
                 else { return nil }
-                // Placed is not started: the step has to run there.
+                // Scheduled does not mean started, so wait until the step runs there.
                 let executor = try cluster[node]
                 return try Self.hasStep(of: executor) ? (name, executor) : nil
             }

@@ -1,7 +1,7 @@
 internal import Foundation
 internal import Testing
 
-/// P2 and P7 of the design: one execution in the cluster, the same bytes as on one node.
+/// Each step runs once in the cluster, and the result equals that of a single node.
 extension EndToEnd {
     @Suite struct Once {
         private static let branches = """
@@ -19,7 +19,7 @@ extension EndToEnd {
         /// Three RUN, two COPY, WORKDIR.
         private static let steps = 6
 
-        @Test func `two clients at two nodes at once run each step once`() async throws {
+        @Test func `concurrent builds on two nodes run each step once`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true)
                 let context = try workspace.context(Self.branches)
@@ -34,7 +34,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `branches run on several nodes and give the bytes of a single node`() async throws {
+        @Test func `parallel stages run on several nodes and give the same result as a single node`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true, slots: 1)
                 let context = try workspace.context(Self.branches)
@@ -56,7 +56,7 @@ extension EndToEnd {
                 try await alone.mustBuild(context, base: cluster.base, ["-o", "type=local,dest=\(aloneTree)"])
                 try await alone.stop()
 
-                // Times of files differ between two runs of a step; what a program sees otherwise may not.
+                // File times differ between two runs of a step. Everything else must be equal.
                 let listing =
                     "find . -type f -exec sha256sum {} + | sort; find . -printf '%p %y %m %U %G %n %l\\n' | sort"
                 let distributed = try await workspace.check(["sh", "-c", "cd \(tree) && \(listing)"])
@@ -70,7 +70,7 @@ extension EndToEnd {
             }
         }
 
-        /// What an image's configuration says apart from the digests of layers, which carry times of files.
+        /// An image's config without the layer digests, which depend on file times.
         private struct Configuration: Decodable, Equatable {
             struct Run: Decodable, Equatable {
                 var Env: [String]?

@@ -5,7 +5,7 @@ internal import Testing
 /// The node as systemd and the drivers of buildx start it.
 extension EndToEnd {
     @Suite struct Packaging {
-        /// Does systemd's part for two nodes in a row: keeps the socket, passes it on, and prints the notices.
+        /// Simulates systemd for two consecutive nodes: keeps the socket, passes it on, and prints the notifications.
         private static let manager = """
             import os, socket, subprocess, sys
             program, work = sys.argv[1:]
@@ -22,7 +22,7 @@ extension EndToEnd {
                 print(*notices.recv(999).decode().split(), node.wait())
             """
 
-        /// Does the part of a driver's `exec`: each connection to a socket becomes standard input and output of a command.
+        /// Simulates a driver's `exec`: each connection to a socket becomes standard input and output of a command.
         private static let exec = """
             import socket, subprocess, sys
             door = socket.socket(socket.AF_UNIX); door.bind(sys.argv[1]); door.listen(); print("open", flush=True)
@@ -30,7 +30,7 @@ extension EndToEnd {
                 with door.accept()[0] as client: subprocess.Popen(sys.argv[2:], stdin=client, stdout=client)
             """
 
-        @Test func `the socket of the service manager serves one node after the other`() async throws {
+        @Test func `socket activation serves two consecutive nodes`() async throws {
             try await withWorkspace { workspace in
                 let said = try await workspace.check([
                     "python3", "-c", Self.manager, try TestNode.binary(), workspace.path,
@@ -42,7 +42,7 @@ extension EndToEnd {
 
         @Test func `the commands of buildx's drivers start a builder, probe it and build through it`() async throws {
             try await withWorkspace { workspace in
-                // The files of a container, as far as the drivers know them.
+                // The container's files that the drivers rely on.
                 let (etc, run) = (workspace.path + "/etc", workspace.path + "/run")
                 try workspace.write("[worker.oci]\ncniPoolSize = 4\n[registry]\n", to: "etc/buildkit/buildkitd.toml")
                 try workspace.write("", to: "run/empty")

@@ -1,7 +1,7 @@
 internal import Foundation
 internal import Testing
 
-/// What does not have to cross the cluster, does not; what will be wanted, crosses early.
+/// Partial layer pulls and prefetching.
 extension EndToEnd {
     @Suite struct PartialPulls {
         private static let side = """
@@ -10,10 +10,10 @@ extension EndToEnd {
                 && head -c 1000000 /dev/urandom > /out/file && sha256sum /out/file > /out/sum
             """
         private static let largeBytes = 20_000_000
-        /// The base image and what is small.
+        /// An upper bound for the base image and small files.
         private static let smallBytesMax = 5_000_000
 
-        @Test func `a copy of one directory out of a stage pulls that directory`() async throws {
+        @Test func `copying one directory from a stage pulls only that directory`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["holder", "home"], in: workspace, namespaces: true)
                 let (holder, coordinator) = (try cluster["holder"], try cluster["home"])
@@ -32,12 +32,12 @@ extension EndToEnd {
                 #expect(explanation.pulledBytes < Self.smallBytesMax, "\(explanation)")
                 #expect(explanation.leftOut == Self.largeBytes, "\(explanation)")
                 #expect(try await coordinator.status().counters.layerBytesLeftOut == Self.largeBytes)
-                // What the build pulled, the holder served, as both say, and the build says who.
+                // Both nodes report the same bytes, and the build's report names the holder.
                 #expect(explanation.served == ["holder": explanation.pulledBytes], "\(explanation)")
                 #expect(try explanation.vertex(copy).served(by: "holder") > 1_000_000, "\(explanation)")
                 #expect(try await holder.status().counters.layerBytesServed == explanation.pulledBytes)
 
-                // The part is not the stage: with the holder gone the stage's step runs again.
+                // A partial pull does not replace the stage. Without the holder, the stage's step runs again.
                 try await holder.crash()
                 try await coordinator.waitForMember("holder", "dead")
                 let whole = try workspace.context("\(Self.side)\nRUN ls -l /large/file\n")
@@ -48,7 +48,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `patterns and wildcards pull what they select`() async throws {
+        @Test func `patterns and wildcards pull only the files that they select`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["holder", "home"], in: workspace, namespaces: true)
                 let (holder, coordinator) = (try cluster["holder"], try cluster["home"])
@@ -64,7 +64,8 @@ extension EndToEnd {
                     "COPY --from=side --exclude=**/*.bin /tree/ /excluded/", "COPY --from=side /tree/*.txt /wildcard/",
                     "COPY --from=side --parents /tree/deep/*.txt /parents/",
                 ]
-                // Each in a stage of its own: one that pulled all of the tree would leave it to the others.
+                // Use one stage for each copy. Otherwise one that pulled the whole layer would hide the others'
+                // behaviour.
                 let stages = copies.enumerated().map { "FROM base AS s\($0)\n\($1)\n" }.joined()
                 let all = ["excluded", "wildcard", "parents"].enumerated().map { "COPY --from=s\($0) /\($1) /\($1)" }
                 let context = try workspace.context("\(side)\n\(stages)FROM scratch\n\(all.joined(separator: "\n"))\n")
@@ -85,7 +86,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `of a context another node gets what its step copies`() async throws {
+        @Test func `another node gets only the context files that its step copies`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["home", "executor"], in: workspace, namespaces: true)
                 let (coordinator, executor) = (try cluster["home"], try cluster["executor"])
@@ -116,14 +117,14 @@ extension EndToEnd {
                 let vertex = try explanation.vertex(small)
                 #expect(vertex.bytesPulled.flatMap(Int.init) ?? 0 < Self.smallBytesMax, "\(vertex)")
                 #expect(vertex.bytesLeftOut.flatMap(Int.init) == Self.largeBytes, "\(vertex)")
-                // The directory came once, with the step that copies it.
+                // The directory was transferred once, with the step that copies it.
                 let pulled = try await executor.status().counters.layerBytesPulled
                 #expect((Self.largeBytes..<Self.largeBytes + Self.smallBytesMax).contains(pulled), "\(pulled)")
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }
 
-        @Test func `what a later step reads comes while the one before it runs`() async throws {
+        @Test func `a later step's input is prefetched while the previous step runs`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["holder", "home", "executor"], in: workspace, namespaces: true)
@@ -131,7 +132,7 @@ extension EndToEnd {
                 try await holder.mustBuild(try workspace.context(Self.side), base: cluster.base)
                 try await coordinator.drain([holder, coordinator])
 
-                // It ends when the test has seen the bytes come.
+                // The step ends once the test has seen the bytes arrive.
                 let copy = "COPY --from=side /large /copy"
                 let gate = "RUN --mount=type=cache,target=/gate while [ ! -e /gate/go ]; do sleep 0.1; done"
                 let context = try workspace.context("\(Self.side)\nFROM base\n\(gate)\n\(copy)\n")
@@ -141,7 +142,7 @@ extension EndToEnd {
                     guard build.isRunning else { throw HarnessFailure("the build is over: \(build.errors)") }
                     return try await executor.status().counters.layerBytesPrefetched >= Self.largeBytes
                 }
-                // Its volume may be there later than the bytes.
+                // The step's cache mount may appear later than the bytes.
                 try await eventually("the step ends", within: 60, state: { build.errors }) {
                     try Self.open(executor)
                     return !build.isRunning
@@ -150,7 +151,7 @@ extension EndToEnd {
                 #expect(result.status == 0, "\(result.errors)")
                 #expect(FileManager.default.fileExists(atPath: tree + "/copy/file"))
                 let vertex = try await coordinator.explain().vertex(copy)
-                // All of it came early, from the holder, and counts with the step that read it.
+                // Everything was prefetched from the holder, and is attributed to the step that read it.
                 let bytes = vertex.bytesPulled.flatMap(Int.init) ?? 0
                 #expect(vertex.node == "executor" && bytes >= Self.largeBytes, "\(vertex)")
                 #expect(vertex.bytesPrefetched == vertex.bytesPulled, "\(vertex)")
@@ -159,9 +160,9 @@ extension EndToEnd {
             }
         }
 
-        // MARK: Parts
+        // MARK: Helpers
 
-        /// Puts the file that the waiting step looks for into every cache volume of the node.
+        /// Puts the file that the waiting step polls for into every cache mount of the node.
         private static func open(_ node: TestNode) throws {
             let volumes = node.root + "/cache-mounts"
             for case let path as String in FileManager.default.enumerator(atPath: volumes) ?? .init() {

@@ -1,13 +1,13 @@
 internal import Foundation
 internal import Testing
 
-/// The network between nodes fails and comes back.
+/// Network partitions.
 extension EndToEnd {
     @Suite struct Partition {
-        /// Long enough for each half to bury the other: a verdict takes four periods of a second.
+        /// Long enough for each half to declare the other dead, which takes four periods of one second.
         private static let cutSeconds = 20
 
-        @Test func `both halves of a cut cluster build, and after the heal each has what the other built`() async throws
+        @Test func `both halves of a partition build, and after healing each reuses the other's results`() async throws
         {
             try await withWorkspace { workspace in
                 let names = ["a", "b", "c", "d", "e"]
@@ -16,7 +16,7 @@ extension EndToEnd {
                 let (left, right) = (["a", "b"], ["c", "d", "e"])
                 try await network.cut(left, from: right)
                 let end = ContinuousClock.now + .seconds(Self.cutSeconds)
-                // Each half runs it, to a result of its own.
+                // Each half runs this step and gets its own result.
                 let same = try workspace.context(
                     "FROM base\nRUN head -c 30 /dev/urandom | od >/same\nRUN cp /same /copy\n")
                 for name in ["a", "c"] { try await cluster[name].mustBuild(same, base: cluster.base) }

@@ -87,7 +87,7 @@ extension EndToEnd {
                 #expect(try await ping("open").status == 0)
                 #expect(try await first.explain().vertex("open").node == "a")
 
-                // The node learns of the firewall from the step that fails, and that step fails over.
+                // The node detects the firewall when a step fails, and that step fails over.
                 let wall = "table inet wall { chain passing { type filter hook forward priority 0; policy drop; }; }"
                 try await workspace.check(network.command(on: "a", ["nft", wall]))
                 let moved = try await ping("blocked")
@@ -120,7 +120,7 @@ extension EndToEnd {
         }
 
         @Test(arguments: ["meta length > 1300 drop"] + (isFullSize ? ["meta l4proto tcp drop"] : []))
-        func `a node whose transfers stall is named and avoided until it recovers`(rule: String) async throws {
+        func `a node whose transfers stall is reported and avoided until it recovers`(rule: String) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true, slots: 1)
                 let network = try #require(cluster.network)

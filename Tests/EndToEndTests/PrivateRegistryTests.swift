@@ -3,7 +3,8 @@ internal import RegistryFixtures
 internal import Testing
 
 extension EndToEnd {
-    /// A registry that accepts only the `registrytoken` of the client, and steps that run away from the coordinator.
+    /// A registry that accepts only the client's `registrytoken`, and steps that run on another node than the
+    /// coordinator.
     @Suite struct PrivateRegistry {
         private static let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"]
 

@@ -54,7 +54,7 @@ extension EndToEnd {
                     last = fresh
                 }
 
-                // The refreshing build does not contain the derived stage, whose records are at all nodes.
+                // The refreshing build does not contain the derived stage, whose records are on all nodes.
                 let fresh = try await Self.build(
                     context, at: cluster.nodes[0], of: cluster, ["--no-cache", "--target", "only-update"])
                 let whole = try await Self.build(context, at: cluster.nodes[1], of: cluster)
@@ -66,7 +66,7 @@ extension EndToEnd {
         }
 
         @Test(arguments: ["crash", "partition"])
-        func `a node that was away returns the refreshed result within 10 s of rejoining`(fault: String) async throws {
+        func `a node that was offline returns the refreshed result within 10 s of rejoining`(fault: String) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true)
                 let (context, network) = (try workspace.context(Self.dockerfile), try #require(cluster.network))
@@ -81,7 +81,7 @@ extension EndToEnd {
                 let fresh = try await Self.build(context, at: refresher, of: cluster, ["--no-cache"])
                 #expect(fresh != old)
 
-                // What the others know has to survive their restarts.
+                // The invalidation must survive restarts of the other nodes.
                 for node in [other, refresher] {
                     try await node.crash()
                     try await node.start()
@@ -112,9 +112,10 @@ extension EndToEnd {
             }
         }
 
-        /// The first copy stays cached while the result that it read is gone: at a node that died, or in a `mode=min` cache.
+        /// The first copy stays cached while the result that it read is lost: on a node that died, or from a `mode=min`
+        /// cache.
         @Test(arguments: ["lost node", "remote cache"])
-        func `an image has the files of one run of a step`(cause: String) async throws {
+        func `an image never mixes the files of two runs of a step`(cause: String) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
                 let (keeper, maker) = (try cluster["a"], try cluster["b"])

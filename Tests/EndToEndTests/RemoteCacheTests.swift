@@ -102,7 +102,7 @@ extension EndToEnd {
             )
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
-                // All steps run at other nodes than the coordinator, which reads the cache.
+                // All steps run on other nodes than the coordinator, which reads the cache.
                 try await cluster.nodes[0].drain([cluster.nodes[0]])
                 let single = try TestNode("single", in: workspace, keyFile: nil)
                 try await single.start()

@@ -2,10 +2,10 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// Nodes of an ordinary user, alone and beside a node with root.
+/// Rootless nodes, alone and together with a node that runs as root.
 extension EndToEnd {
     @Suite struct Rootless {
-        /// All that a layer can say, then changes to all of it.
+        /// Uses every feature of a layer, and then changes each of them.
         private static let dockerfile = """
             FROM base AS first
             COPY tools /
@@ -25,7 +25,7 @@ extension EndToEnd {
                 && { id; cat /run/secrets/s /etc/hosts; getfattr -dm- /mnt/*; } >/tmp/seen
             """
 
-        @Test func `rootless nodes make the same image as others, and each goes on from the other's layers`()
+        @Test func `rootless and root nodes build the same image, and each builds on the other's layers`()
             async throws
         {
             try await withWorkspace { workspace in
@@ -75,7 +75,8 @@ extension EndToEnd {
             }
         }
 
-        /// Steps that would go on without their files run at the other node, which also sends the result.
+        /// Checks that steps which need more than a rootless node can do run on the other node, which also sends the
+        /// result.
         private static func checkRefusals(
             of plain: TestNode, beside root: TestNode, _ base: BaseImage, _ workspace: Workspace
         ) async throws {
@@ -100,7 +101,7 @@ extension EndToEnd {
         }
 
         @Test(arguments: [":", "mount --bind /dev/null /usr/bin/slirp4netns"])
-        func `steps reach machines and names by slirp4netns or pasta, not nodes, and end with their node`(
+        func `rootless steps reach hosts and DNS through slirp4netns or pasta, not nodes, and die with the node`(
             setUp: String
         )
             async throws
@@ -175,7 +176,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a user learns what the machine lacks, and what to do`() async throws {
+        @Test func `a rootless node reports what the machine lacks, with a remedy`() async throws {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace)
                 let context = try workspace.context("FROM base\nRUN true")
@@ -184,7 +185,7 @@ extension EndToEnd {
                     ("other:100000:65536", ":", "sudo usermod --add-subuids 165536-231071"),
                     (usual, "mount --bind /dev/null /usr/bin/newuidmap", "sudo apt install uidmap"),
                     (usual, "chmod 600 /dev/net/tun", "sudo chmod 666 /dev/net/tun"),
-                    // The build before has left its layers.
+                    // The previous build has left its layers.
                     ("builder:300000:65536", ":", "restore the ranges in /etc/subuid"),
                 ]
                 for (ranges, setUp, remedy) in cases {

@@ -9,7 +9,7 @@ extension EndToEnd {
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace, launcher: launcher)
                 var neighbours: [Command] = []
                 for node in cluster.nodes {
-                    // Larger than any process of the bad steps, so the kernel would choose it.
+                    // Larger than any process of the bad steps, so the OOM killer would choose it.
                     let script = "dd if=/dev/zero bs=20M count=1 | (head -c 1 >/\(node.name); sleep 1; \(Self.hang))"
                     neighbours.append(try await Self.start("RUN " + script, at: node, cluster, workspace))
                 }
@@ -27,7 +27,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a step that writes without end fails once at the disk limit, and the caches stay`() async throws {
+        @Test func `a step that writes endlessly fails once at the disk limit, and the caches are kept`() async throws {
             try await withWorkspace { workspace in
                 for name in ["a", "b"] { _ = try workspace.addMemoryFileSystem(name, bytes: 100 << 20) }
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
@@ -80,7 +80,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `hung builds are named to waiting steps, which time out or pass with high priority`() async throws {
+        @Test func `steps behind hung builds show who holds the slots, and time out or pass with high priority`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["a", "b"], in: workspace, slots: 1, more: ["--spare-slots", "0"])
@@ -139,7 +139,7 @@ extension EndToEnd {
             }
         }
 
-        // MARK: Parts
+        // MARK: Helpers
 
         /// Prints a line that the command itself does not contain, and that differs between runs.
         private static let begin = "echo run-$((6*7))-$(cat /proc/sys/kernel/random/uuid)"

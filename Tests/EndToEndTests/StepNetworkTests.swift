@@ -2,10 +2,10 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// What steps reach over their network, and what they do not.
+/// The network access and isolation of steps.
 extension EndToEnd {
     @Suite struct NetworkPool {
-        /// A step that says of each address and port whether it is open; the reason for a refusal does not matter.
+        /// Returns a Dockerfile whose step reports whether each address and port is open.
         private static func dockerfile(_ targets: [String], flags: String = "") -> String {
             let lines = targets.map { target in
                 let colon = target.lastIndex(of: ":") ?? target.endIndex
@@ -18,14 +18,14 @@ extension EndToEnd {
 
         /// The targets that the step found open, in order.
         private static func open(_ result: Command.Result) -> [String] {
-            // The step's own text is in the log as well, with quotes.
+            // The step's own command is in the log too, with quotes.
             result.errors.split(separator: "\n").compactMap { line in
                 line.range(of: " open=").map { String(line[$0.upperBound...]) }
             }.filter { !$0.contains("\"") }
         }
 
         private static func serve(_ port: Int, in namespace: String, _ workspace: Workspace) throws {
-            // busybox has no server that stays in the foreground and answers on IPv6 as well but this one.
+            // This is busybox's only server that stays in the foreground and also listens on IPv6.
             _ = try workspace.start(
                 [
                     "nsenter", "--net=/run/netns/\(namespace)", "busybox", "httpd", "-f", "-p", "[::]:\(port)", "-h",
@@ -33,13 +33,13 @@ extension EndToEnd {
                 ])
         }
 
-        @Test func `a step reaches machines and names, but neither nodes nor what only its node reaches`() async throws
+        @Test func `a step reaches other machines and DNS, but neither nodes nor its node's local services`() async throws
         {
             try await withWorkspace { workspace in
                 let network = try await NamespaceNetwork.make(["a", "b", "web"], in: workspace)
                 let key = try await TestCluster.writeKey(in: workspace)
                 let (own, other) = try (network.address(of: "a"), network.address(of: "b"))
-                // Each has one address more, at which it listens and which it does not advertise.
+                // Each node also listens on an address that it does not advertise.
                 let further = ["a": "198.51.100.1", "b": "198.51.100.2"]
                 for (name, address) in further {
                     try await workspace.check(
@@ -98,7 +98,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a step cannot join a cluster without a key, and a killed node's traces go with the next one`()
+        @Test func `a step cannot join a keyless cluster, and the next node cleans up a killed node's network`()
             async throws
         {
             try await withWorkspace { workspace in
@@ -114,7 +114,7 @@ extension EndToEnd {
                     let result = try await node.mustBuild(
                         workspace.context(Self.dockerfile(targets)), base: base, ["--no-cache"])
                     #expect(Self.open(result) == open, "\(mode): \(result.errors)")
-                    // The first one is killed, and leaves its table.
+                    // The first node is killed, and leaves its nftables table behind.
                     if mode == "auto" { try await node.crash() } else { try await node.stop() }
                 }
                 #expect(try await Self.leftovers(in: space, workspace) == "")
@@ -185,7 +185,7 @@ extension EndToEnd {
             }
         }
 
-        /// Tables and interfaces of nodes.
+        /// Returns the nftables tables and interfaces of nodes.
         private static func leftovers(in namespace: String, _ workspace: Workspace) async throws -> String {
             let enter = ["nsenter", "--net=/run/netns/\(namespace)"]
             let tables = try await workspace.check(enter + ["nft", "list", "tables"])

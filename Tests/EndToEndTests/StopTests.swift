@@ -2,10 +2,10 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// Nodes that are told to stop: whoever waits for an answer gets one.
+/// Node shutdown: every waiting client gets a response.
 extension EndToEnd {
     @Suite struct Stops {
-        @Test func `leave succeeds and ends the node, each time`() async throws {
+        @Test func `leave always succeeds and stops the node`() async throws {
             try await withWorkspace { workspace in
                 let names = ["b", "c", "d", "e"]
                 let cluster = try await TestCluster.start(["a"] + names, in: workspace)
@@ -21,7 +21,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a node that is told to stop finishes its build, sends clients on, and leaves its results`()
+        @Test func `a stopping node finishes its build, redirects new clients and replicates its results`()
             async throws
         {
             try await withWorkspace { workspace in
@@ -31,7 +31,7 @@ extension EndToEnd {
                     "FROM base\nRUN echo begun >&2; sleep 1; head -c 9 /dev/urandom >/o\n")
                 let build = try a.startBuild(context, base: cluster.base)
                 try await eventually("the step runs", state: { build.errors }) { build.errors.contains(" begun\n") }
-                // The node cannot end before its client goes on.
+                // The node cannot exit before its client resumes.
                 build.send(SIGSTOP)
                 a.send(SIGTERM)
                 try await eventually("the node drains", state: { a.log }) {
@@ -58,7 +58,7 @@ extension EndToEnd {
                 let context = try workspace.context("FROM base\nRUN echo begun >&2; echo 1 >/o\n")
                 try await b.mustBuild(context, base: cluster.base)
                 try await b.crash()
-                // Without a seed: the directory knows the members.
+                // No seed is needed, because the root directory has the member list.
                 let heir = try TestNode("heir", in: workspace, keyFile: workspace.path + "/key", root: b.root)
                 try await heir.start()
                 try await eventually("a knows the results under the new name", state: { a.log + heir.log }) {
@@ -71,7 +71,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a build under way hears that its node stops, at once after a second signal`() async throws {
+        @Test func `a running build learns that its node is stopping, at once after a second signal`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a"], in: workspace, more: ["--drain-timeout", "1h"])
                 let node = try cluster["a"]

@@ -1,14 +1,14 @@
 internal import Foundation
 internal import Testing
 
-/// What holds a layer on a node, and what becomes of one that is damaged.
+/// Layer retention and the repair of corrupt layers.
 extension EndToEnd {
     @Suite struct Stores {
         private static let large = "RUN head -c 20000000 /dev/urandom > /large"
         private static let largeBytes = 20_000_000
         private static let sum = "RUN sha256sum /large > /sum"
 
-        @Test func `damage is found beside the running node, and only what is bad comes from a peer`() async throws {
+        @Test func `corruption is found while the node runs, and only the corrupt part is fetched from a peer`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace, namespaces: true)
                 let (a, b) = (try cluster["a"], try cluster["b"])
@@ -79,7 +79,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a holder that collects while it serves keeps what it serves`() async throws {
+        @Test func `a prune on a holder keeps the layers that it is serving`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(["a", "b"], rate: "8MB", in: workspace)
                 let (a, b) = (try cluster["a"], try cluster["b"])
@@ -92,7 +92,7 @@ extension EndToEnd {
                 try await Self.prune(a)
                 #expect(FileManager.default.fileExists(atPath: file))
                 try await Self.expectOnly(Self.sum, build, b)
-                // And nothing else held it: its lease over, it goes.
+                // Nothing else pinned the layer, so it is evicted once its lease expires.
                 try await eventually("the layer is collected", within: 45, state: { a.log }) {
                     try await Self.prune(a)
                     return !FileManager.default.fileExists(atPath: file)
@@ -101,7 +101,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `layers that a long pull has not come to yet are kept for it`() async throws {
+        @Test func `layers that a long pull still needs stay leased`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(["a", "b"], rate: "400KB", in: workspace)
                 let (a, b) = (try cluster["a"], try cluster["b"])
@@ -110,7 +110,7 @@ extension EndToEnd {
                 try await a.mustBuild(try workspace.context(steps), base: cluster.base)
                 try await b.drain([a])
                 let build = try b.startBuild(try workspace.context(steps + Self.sum + "\n"), base: cluster.base)
-                // A lease lasts 30 s: this takes longer, whatever the limit lets through at first.
+                // A lease lasts 30 s. This takes longer, even with the rate limit's initial burst.
                 try await Self.waitForBytes(16_000_000, at: b, build)
                 try await Self.prune(a)
                 try await Self.expectOnly(Self.sum, build, b)
@@ -118,7 +118,7 @@ extension EndToEnd {
             }
         }
 
-        // MARK: Parts
+        // MARK: Helpers
 
         private static func start(
             _ names: [String], rate: String, in workspace: Workspace
@@ -133,7 +133,7 @@ extension EndToEnd {
             try await workspace.run([try TestNode.binary(), "store", "verify", "--root", node.root] + more)
         }
 
-        /// Collects all that the node can do without.
+        /// Prunes everything that the node does not need.
         private static func prune(_ node: TestNode) async throws {
             let result = try await node.command(["prune", "--all", "--node", node.name])
             guard result.status == 0 else { throw HarnessFailure("prune: \(result.errors)") }
@@ -156,7 +156,7 @@ extension EndToEnd {
             }
         }
 
-        /// The build ends well, and only that step ran.
+        /// Checks that the build succeeds and that only this step ran.
         private static func expectOnly(_ step: String, _ build: Command, _ node: TestNode) async throws {
             let result = try await build.end()
             #expect(result.status == 0, "\(result.errors)")

@@ -1,10 +1,12 @@
 internal import Foundation
 internal import Testing
 
-/// A tree with all that a layer can hold, between real nodes and through archives.
+/// A file tree with every feature of a layer, transferred between real nodes and through archives.
 extension EndToEnd {
     @Suite struct Torture {
-        /// The whole size takes minutes in a debug build: PEERBUILD_E2E_FULL asks for it.
+        /// The full size takes minutes in a debug build.
+        ///
+        /// PEERBUILD_E2E_FULL enables it.
         private static let entries = isFullSize ? 100_000 : 2_000
         private static let sparseBytes = isFullSize ? 5_000_000_000 : 20_000_000
 
@@ -14,7 +16,7 @@ extension EndToEnd {
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace, namespaces: true)
                 let (a, b) = (try cluster["a"], try cluster["b"])
                 let contexts = ["--build-context", "torture=oci-layout://\(image):latest"]
-                // Another layer on top, made by a step on what was imported.
+                // Add another layer with a step on top of the imported image.
                 let step = "RUN [\"/bin/busybox\", \"sh\", \"-c\", \"echo step > /step; rm /d/hard3\"]"
                 let context = try workspace.context("FROM torture\n\(step)\n")
                 try await Self.build(a, context, cluster.base, contexts)
@@ -25,7 +27,8 @@ extension EndToEnd {
                 let pulled = try await b.status().counters.layerBytesPulled
                 #expect(pulled > 0 && pulled < Self.sparseBytes / 2, "\(pulled)")
 
-                // The digest of a layer's manifest is its name: equal names are equal trees, and the disk says so too.
+                // A layer's ID is the digest of its manifest, so equal IDs mean equal trees. The files on disk confirm
+                // it.
                 let layers = try Self.layers(of: a)
                 #expect(layers.count == 4)
                 #expect(try Self.layers(of: b) == layers)
@@ -39,7 +42,7 @@ extension EndToEnd {
                 try await Self.expectSame(there, here, workspace)
                 try await Self.expectAll(of: there, workspace)
 
-                // Out and in again, at a node that has none of it.
+                // Export the image and import it on a node that has none of it.
                 try await workspace.check([
                     "skopeo", "copy", "-q", "oci-archive:" + archive, "oci:\(workspace.path)/again:latest",
                 ])
@@ -59,7 +62,7 @@ extension EndToEnd {
             }
         }
 
-        // MARK: Parts
+        // MARK: Helpers
 
         private static func build(
             _ node: TestNode, _ context: String, _ base: BaseImage, _ more: [String]
@@ -68,7 +71,7 @@ extension EndToEnd {
             guard result.status == 0 else { throw HarnessFailure("\(result.errors)\n\(node.log)") }
         }
 
-        /// The layers of the image on a node, known by a file that each of them has.
+        /// Returns the image's layers on a node, recognized by a file that each of them has.
         private static func layers(of node: TestNode) throws -> Set<String> {
             let layers = node.root + "/snapshots/layers"
             return Set(
@@ -134,7 +137,7 @@ extension EndToEnd {
             rm -r ../1/many
             """#
 
-        /// Everything about the merged tree as the kernel and other programs see it, in a file; mounts it by overlayfs.
+        /// Mounts the layers with overlayfs, and writes all metadata and contents of the merged tree to a file.
         private static func dump(_ node: TestNode, _ name: String, _ workspace: Workspace) async throws -> String {
             let file = workspace.path + "/dump-\(name)"
             let script = """
@@ -165,7 +168,7 @@ extension EndToEnd {
             #expect(result.status == 0, "\(result.output.prefix(2_000))")
         }
 
-        /// Nothing of the tree was lost before the first dump.
+        /// Checks that nothing of the tree was lost before the first dump.
         private static func expectAll(of dump: String, _ workspace: Workspace) async throws {
             let bytes = try Data(contentsOf: URL(fileURLWithPath: dump))
             let text = String(decoding: bytes, as: UTF8.self)

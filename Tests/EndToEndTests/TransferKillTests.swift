@@ -3,13 +3,15 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// Nodes that are killed while a layer moves; the rate limit keeps it moving for seconds.
+/// Nodes that are killed during a layer transfer.
+///
+/// The rate limit makes the transfer take seconds.
 extension EndToEnd {
     @Suite struct TransferKills {
-        /// Rounds of each test, a seed each.
+        /// The number of rounds of each test, each with its own seed.
         private static let rounds =
             1...(ProcessInfo.processInfo.environment["PEERBUILD_E2E_ROUNDS"].flatMap(UInt64.init) ?? 3)
-        /// Of random bytes: they do not compress.
+        /// The layer has random bytes, which do not compress.
         private static let layerBytes = 48_000_000
         private static let rateLimit = "16MB"
 
@@ -19,12 +21,12 @@ extension EndToEnd {
         private static let sumAgain = "RUN cat /large | sha256sum > /sum"
 
         @Test(arguments: rounds)
-        func `a puller that is killed goes on where it was, and the build elsewhere`(seed: UInt64) async throws {
+        func `a killed puller resumes its transfer, and the build fails over`(seed: UInt64) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(["holder", "home", "puller"], in: workspace)
                 let (coordinator, puller) = (try cluster["home"], try cluster["puller"])
                 try await Self.make(at: ["holder"], cluster, workspace)
-                // The home takes no steps while another node does.
+                // The coordinator runs no steps while another node is available.
                 try await coordinator.drain([cluster["holder"], coordinator])
 
                 let tree = workspace.path + "/tree"
@@ -49,7 +51,7 @@ extension EndToEnd {
                 #expect(counters.layerBytesResumed > 0)
                 #expect(counters.layerBytesPulled + counters.layerBytesResumed >= Self.layerBytes)
                 #expect(counters.layerBytesPulled < Self.layerBytes)
-                // The build's own figures say the same, and the link carried what was pulled.
+                // The build's report agrees, and the link carried the pulled bytes.
                 let explanation = try await puller.explain()
                 #expect(explanation.resumed == counters.layerBytesResumed)
                 #expect(explanation.pulledBytes == counters.layerBytesPulled)
@@ -60,7 +62,7 @@ extension EndToEnd {
         }
 
         @Test(arguments: rounds)
-        func `one of two holders that is killed costs nothing but its share`(seed: UInt64) async throws {
+        func `killing one of two holders costs only its share of the transfer`(seed: UInt64) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(["one", "two", "home"], in: workspace)
                 let coordinator = try cluster["home"]
@@ -72,7 +74,7 @@ extension EndToEnd {
                 let before = try await Self.served(by: ["one", "two"], cluster)
                 let build = try Self.startBuild(at: coordinator, cluster, workspace, tree)
                 try await Self.waitForBytes(at: coordinator, seed: seed, build)
-                // Both work for the same pull.
+                // Both holders serve the same pull.
                 let served = try await Self.served(by: ["one", "two"], cluster)
                 #expect(served[0] > before[0] && served[1] > before[1], "\(before), \(served)")
                 try await victim.crash()
@@ -90,7 +92,7 @@ extension EndToEnd {
         }
 
         @Test(arguments: rounds)
-        func `with the only holder killed the step runs again elsewhere`(seed: UInt64) async throws {
+        func `if the only holder is killed, the step is rerun on another node`(seed: UInt64) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(["holder", "home"], in: workspace)
                 let (holder, coordinator) = (try cluster["holder"], try cluster["home"])
@@ -114,21 +116,21 @@ extension EndToEnd {
             }
         }
 
-        // MARK: Parts
+        // MARK: Helpers
 
         private static func start(_ names: [String], in workspace: Workspace) async throws -> TestCluster {
             let file = try workspace.write("[transfer]\nrate-limit = \"\(rateLimit)\"\n", to: "config.toml")
             return try await TestCluster.start(names, in: workspace, namespaces: true, more: ["--config", file])
         }
 
-        /// Lets the first node make the large layer, and the others fetch it.
+        /// Builds the large layer on the first node, and lets the others fetch it.
         private static func make(at names: [String], _ cluster: TestCluster, _ workspace: Workspace) async throws {
             let context = try workspace.context("FROM base\n\(large)\n")
             for name in names {
                 let copy = workspace.path + "/copy-\(name)"
                 try await cluster[name].mustBuild(context, base: cluster.base, ["-o", "type=local,dest=\(copy)"])
             }
-            // Each has heard of all that a holder has, the large layer's key included: it is the last that came to be.
+            // Wait until each node knows all cache keys of the holders. The large layer's key is the newest.
             for node in cluster.nodes {
                 try await eventually("\(node.name) has heard of the layer", state: { node.log }) {
                     let status = try await node.status()
@@ -150,7 +152,7 @@ extension EndToEnd {
             return try node.startBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
         }
 
-        /// Waits until a share of the layer between a twentieth and three quarters has come.
+        /// Waits until between a twentieth and three quarters of the layer have arrived.
         private static func waitForBytes(at node: TestNode, seed: UInt64, _ build: Command) async throws {
             var random = SplitMix64(seed: seed)
             let start = try await node.status().counters.layerBytesPulled

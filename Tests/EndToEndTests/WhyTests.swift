@@ -2,7 +2,7 @@ internal import Foundation
 internal import Testing
 
 extension EndToEnd {
-    /// What a person reads of a build in a cluster: nodes of steps, the summary, and `peerbuild why`.
+    /// The user-facing reports of a cluster build: the nodes of steps, the summary, and `peerbuild why`.
     @Suite struct Why {
         private static let dockerfile = """
             FROM base
@@ -14,7 +14,7 @@ extension EndToEnd {
 
             """
 
-        /// A change on top of those before it, and what `why` says of the last step then.
+        /// A change on top of the previous ones, and what `why` then reports for the last step.
         private struct Change {
             var edit = ("", "")
             var files: [String: String] = [:]
@@ -40,7 +40,7 @@ extension EndToEnd {
             Change(flags: ["--no-cache"], says: ["--no-cache"]),
         ]
 
-        @Test func `any node names what changed, whichever node led the builds`() async throws {
+        @Test func `any node reports the cause of a cache miss, whichever node coordinated the builds`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
                 var (dockerfile, files) = (Self.dockerfile, ["src/a.c": "1"])
@@ -61,7 +61,7 @@ extension EndToEnd {
                 }
                 let coordinator = cluster.nodes[0]
                 let context = try workspace.context(dockerfile, files)
-                // Leases of peers keep a result for a moment.
+                // Peers' leases keep a result for a moment.
                 try await eventually("a pruned result is called so", within: 120) { () async throws -> Bool in
                     _ = try await coordinator.command(["prune", "--all"])
                     let quiet = try await coordinator.mustBuild(context, base: cluster.base, ["-q"])

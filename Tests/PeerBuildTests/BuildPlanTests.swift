@@ -95,7 +95,7 @@ internal import Testing
         ["--build-context", "x", "/tmp"], ["--cache-to", "type=local,dest=/dev/null", "/tmp"],
         ["--build-context", "x=oci-layout:///no/layout", "/tmp"], ["-o", "-", "-o", "type=oci,dest=-", "/tmp"],
     ])
-    func `flags that make no sense are refused by name`(arguments: [String]) {
+    func `invalid flags are rejected with the flag's name`(arguments: [String]) {
         #expect(throws: BuildPlanError.self) { try Self.plan(arguments) }
     }
 
@@ -106,7 +106,7 @@ internal import Testing
         "-o type=registry", "--no-cache --no-cache-filter a", "--attest type=x", "--secret src=x",
         "--cache-to mode=max",
     ])
-    func `a bad value is wrong use`(line: String) {
+    func `an invalid value is a usage error`(line: String) {
         let error = #expect(throws: BuildPlanError.self) {
             try Self.plan(line.split(separator: " ").map(String.init) + ["/tmp"])
         }
@@ -114,7 +114,7 @@ internal import Testing
     }
 
     @Test(arguments: ["--builder=b", "--debug", "--squash", "--rm", "--isolation=x", "--security-opt=x"])
-    func `a flag without meaning says so`(flag: String) throws {
+    func `an ignored flag produces a warning`(flag: String) throws {
         let warnings = try Self.plan([flag, "-o", "type=cacheonly", "/tmp"]).warnings
         #expect(warnings.count == 1 && warnings[0].hasPrefix(flag.prefix { $0 != "=" } + " has no effect"))
     }
@@ -172,7 +172,7 @@ internal import Testing
             ["--iidfile", "/no/such/id"], ["--metadata-file", "/tmp"], ["-o", "/dev/null"], ["-o", "/dev/null/x/y"],
             ["-o", "type=tar,dest=/dev/null/files.tar"],
         ])
-    func `outputs that cannot be written are refused before the build, with path and reason`(flags: [String]) throws {
+    func `unwritable outputs are rejected before the build, with the path and the reason`(flags: [String]) throws {
         let error = #expect(throws: BuildPlanError.self) { try Self.plan(flags + ["/tmp"]) }
         let text = try #require(error?.description)
         let path = try #require(flags[1].split(separator: "=").last)
@@ -187,7 +187,7 @@ internal import Testing
         #expect(try Self.plan(["/tmp"]).warnings.count == 1)
     }
 
-    @Test func `host network is asked for as an entitlement`() throws {
+    @Test func `--network host requests the network.host entitlement`() throws {
         let request = try Self.plan(["--network", "host", "--allow", "security.insecure", "/tmp"]).request
         #expect(request.entitlements == ["network.host", "security.insecure"])
         #expect(request.attributes["force-network-mode"] == "host")
@@ -209,7 +209,7 @@ internal import Testing
         #expect(request.directories.isEmpty)
     }
 
-    @Test func `a secret in a pipe is read once for all steps`() throws {
+    @Test func `a secret from a pipe is read once for all steps`() throws {
         let pipe = Pipe()
         try pipe.fileHandleForWriting.write(contentsOf: Data([1, 2, 3]))
         try pipe.fileHandleForWriting.close()
@@ -237,7 +237,7 @@ internal import Testing
             (nil, ["PEERBUILD_HOST": "p", "BUILDKIT_HOST": "b"], "p", true), (nil, ["BUILDKIT_HOST": "b"], "b", true),
             (nil, [:], nil, false),
         ] as [(String?, [String: String], String?, Bool)])
-    func `the node's address comes from flag, environment or default`(
+    func `the node's address comes from the flag, the environment or the default`(
         flag: String?, environment: [String: String], host: String?, isExplicit: Bool
     ) throws {
         func text(_ host: String) -> String { "tcp://\(host):1234" }

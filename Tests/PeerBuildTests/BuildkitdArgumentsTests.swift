@@ -14,7 +14,7 @@ internal import Testing
             .load(environment: [:], inherited: inherited, as: flags)
     }
 
-    @Test func `the flags of buildkitd become settings, and those without effect get a remark`() throws {
+    @Test func `buildkitd's flags become settings, and those without effect produce a warning`() throws {
         let read = try Self.configuration(
             """
             --allow-insecure-entitlement security.insecure --allow-insecure-entitlement=network.host,device -debug \
@@ -43,7 +43,7 @@ internal import Testing
         "--oci-worker-apparmor-profile p", "--oci-worker-selinux --debug", "--proxy-network", "--oci-worker=false",
         "--containerd-worker=true", "--debug=perhaps", "--oci-worker-gc-keepstorage 1,2,3,4", "--addr", "--addr fd://",
     ])
-    func `a flag that a node cannot follow is refused`(line: String) {
+    func `an unsupported buildkitd flag is rejected`(line: String) {
         #expect(throws: ConfigurationError.self) { try Self.configuration(line) }
     }
 

@@ -48,12 +48,12 @@ internal import Worker
         "[worker.oci]\nuserRemapUnsupported = 'u'",
         "[worker.oci]\nenabled = false\n[worker.containerd]\nselinux = true",
     ])
-    func `a protection that a node lacks is refused`(text: String) {
+    func `an unsupported security key is rejected`(text: String) {
         let error = #expect(throws: ConfigurationError.self) { try Self.read(text) }
         #expect(error?.problems.count == 1 && error?.description.contains("weaken security") == true)
     }
 
-    @Test func `an enforced proxy leaves steps without a network, whatever the flags allow`() throws {
+    @Test func `proxyNetwork disables the network of steps regardless of other settings`() throws {
         let flags = SettingValues(environment: [
             "PEERBUILD_NETWORK_MODE": "host", "PEERBUILD_ALLOW_INSECURE_ENTITLEMENT": "network.host,device",
         ])
@@ -64,7 +64,7 @@ internal import Worker
         #expect(read.warnings.count == 1)
     }
 
-    @Test func `values are read as buildkitd reads them, and keys in any case`() throws {
+    @Test func `values are parsed as in buildkitd, and keys are case-insensitive`() throws {
         let loaded = try Self.read(
             """
             Root = "state"
@@ -96,7 +96,7 @@ internal import Worker
         #expect(read.configuration.worker.slots == 3 && read.warnings.isEmpty)
     }
 
-    @Test func `an open TCP address is served with a warning, but not by a member of a cluster`() throws {
+    @Test func `an unauthenticated TCP address gives a warning, or an error with a cluster key`() throws {
         let text = "[grpc]\naddress = ['tcp://:1234']\n"
         let read = try Self.read(text)
         #expect(read.configuration.api.addresses.map(\.description) == ["tcp://0.0.0.0:1234"] && read.warnings.count == 1)
@@ -110,7 +110,7 @@ internal import Worker
         #expect(try Self.read("[frontend.'gateway.v0']\nenabled = false").configuration.frontends.refusal(ofImage: "a/b") != nil)
     }
 
-    @Test func `a file with CR LF line ends has the right lines in messages`() throws {
+    @Test func `line numbers in messages are correct for CRLF line endings`() throws {
         #expect(try Self.read("\r\n[worker.oci]\r\ncniPoolSize = 1\r\n").warnings.first?.hasPrefix("f:3: ") == true)
     }
 }

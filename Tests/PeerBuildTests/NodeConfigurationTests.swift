@@ -63,7 +63,7 @@ internal import Worker
         #expect(Self.problems { _ = try read(bad) }.count == 4)
     }
 
-    @Test func `copies and the time of a drain are read, and refused beyond their ranges`() throws {
+    @Test func `replication and timeout settings are parsed, and rejected outside their ranges`() throws {
         func read(_ text: String) throws -> NodeConfiguration {
             try LoadedConfiguration(toml: "[cluster]\n" + text).configuration
         }
@@ -78,7 +78,7 @@ internal import Worker
             Self.problems { _ = try read("min-copies = 0\nmin-copies-cost = -1\ndrain-timeout = \"25h\"") }.count == 3)
     }
 
-    @Test func `a whole file is read`() throws {
+    @Test func `a complete configuration file is parsed`() throws {
         let text = """
             root = "/data"
             insecure-entitlements = ["network.host"]
@@ -147,7 +147,7 @@ internal import Worker
         #expect([configuration.api.tlsCA, configuration.api.tlsCertificate, configuration.api.tlsKey] == ["/ca", "/cert", "/key"])
     }
 
-    @Test func `collections are configured as in buildkitd's file`() throws {
+    @Test func `garbage collection is configured as in buildkitd.toml`() throws {
         let text = """
             [worker.oci]
               gc = false
@@ -172,7 +172,7 @@ internal import Worker
         #expect(policies.map(\.reserved) == [nil, .bytes(1_024_000_000)] && policies[1].minimumFree == .percent(20))
     }
 
-    @Test func `a policy that cannot be followed is refused with its reason`() {
+    @Test func `an invalid GC policy is rejected with the reason`() {
         let text = """
             [[worker.oci.gcpolicy]]
             keepDuration = "soon"
@@ -185,7 +185,7 @@ internal import Worker
         }
     }
 
-    @Test func `unknown keys of PeerBuild's own tables are named with their lines, all at once`() {
+    @Test func `all unknown keys in PeerBuild's own tables are reported with their lines`() {
         let text = """
             root = "/data"
             colour = "red"
@@ -202,20 +202,20 @@ internal import Worker
             ])
     }
 
-    @Test func `a value of the wrong kind is named with its line`() {
+    @Test func `a value of the wrong type is reported with its line`() {
         let problems = Self.problems {
             _ = try ConfigurationFile.parse("[registry.\"r\"]\nhttp = \"yes\"\n", path: "f")
         }
         #expect(problems == ["f:2: registry.r.http: \"yes\" must be true or false"])
     }
 
-    @Test func `text that is no TOML is named with its line`() {
+    @Test func `invalid TOML is reported with its line`() {
         let problems = Self.problems { _ = try ConfigurationFile.parse("root = \"/x\"\n[cluster\n", path: "f") }
         #expect(problems.count == 1)
         #expect(problems.first?.hasPrefix("f: line 2") == true)
     }
 
-    @Test func `flag wins over environment, environment over file, file over default`() throws {
+    @Test func `flags override the environment, which overrides the file and the defaults`() throws {
         let file = FileManager.default.temporaryDirectory.path + "/peerbuild-config-\(UUID().uuidString).toml"
         defer { try? FileManager.default.removeItem(atPath: file) }
         let text = "root = \"/file\"\n[cluster]\nname = \"file\"\nslots = 1\n[log]\nlevel = \"warn\"\n"
@@ -232,7 +232,7 @@ internal import Worker
         #expect(configuration.log.format == .text)
     }
 
-    @Test func `all problems of the values are told at once`() throws {
+    @Test func `all invalid values are reported together`() throws {
         let command = try NodeCommand.parse([
             "--name", "a b", "--root", "relative", "--addr", "http://x", "--bind", "nowhere", "--join", "x:0",
             "--slots", "4097", "--label", "bare", "--platform", "", "--log-level", "loud", "--tlscert", "/c",
@@ -245,7 +245,7 @@ internal import Worker
         }
     }
 
-    @Test func `without a key only loopback is bound, without TLS only loopback is served`() throws {
+    @Test func `addresses beyond loopback need a cluster key for peers and TLS for clients`() throws {
         let open = try NodeCommand.parse(["--name", "n", "--bind", "0.0.0.0:7946", "--addr", "tcp://0.0.0.0:1234"])
         let problems = Self.problems { _ = try open.load(environment: [:]) }
         #expect(problems.count == 2)
@@ -311,7 +311,7 @@ internal import Worker
         #expect(devices == CDISettings(directories: ["/d"]))
     }
 
-    @Test func `status in JSON has the fields of the contract, and the node's counters`() throws {
+    @Test func `the JSON output of status has the documented fields and the node's counters`() throws {
         let member = StatusReport.Member(
             name: "n", address: "a:1", state: "alive", incarnation: 1, slots: 2, running: 1, queued: 0,
             labels: ["k": "v"], platforms: ["linux/amd64"], cacheKeys: 3, cacheBytes: 4, version: "1")
@@ -330,14 +330,14 @@ internal import Worker
     }
 
     @Test(arguments: [("512MB", 512_000_000), ("1GiB", 1_073_741_824), ("7", 7), ("1.5k", 1_536)] as [(String, Int64)])
-    func `sizes are read`(text: String, bytes: Int64) { #expect(SizeArgument(argument: text)?.bytes == bytes) }
+    func `size arguments are parsed`(text: String, bytes: Int64) { #expect(SizeArgument(argument: text)?.bytes == bytes) }
 
-    @Test(arguments: ["", "x", "-1", "1XB"]) func `texts that are no size are refused`(text: String) {
+    @Test(arguments: ["", "x", "-1", "1XB"]) func `invalid size arguments are rejected`(text: String) {
         #expect(SizeArgument(argument: text) == nil)
     }
 
     @Test(arguments: [("90s", 90), ("1h30m", 5_400), ("48h", 172_800)] as [(String, Int64)])
-    func `durations are read`(text: String, seconds: Int64) {
+    func `duration arguments are parsed`(text: String, seconds: Int64) {
         #expect(DurationArgument(argument: text)?.nanoseconds == seconds * 1_000_000_000)
     }
 }

@@ -4,9 +4,9 @@ internal import Testing
 
 @testable internal import PeerBuild
 
-/// The packet limit from all its origins, and what `status` shows of members' machines.
+/// The sources of the packet limit, and the machine load in `status`.
 struct NodeLimitsTests {
-    @Test func `the packet limit comes from flag, environment and file, and is the default's without`() throws {
+    @Test func `the packet limit comes from the flag, the environment, the file or the default`() throws {
         func limit(_ flags: [String], _ environment: [String: String]) throws -> Int {
             try LoadedConfiguration(flags: ["--name", "n"] + flags, environment: environment)
                 .configuration.cluster.packetLimit
@@ -18,13 +18,13 @@ struct NodeLimitsTests {
     }
 
     @Test(arguments: ["511", "8901", "many", "-1"])
-    func `a packet limit out of range is named with the range`(text: String) throws {
+    func `the error for an invalid packet limit states the range`(text: String) throws {
         let command = try NodeCommand.parse(["--name", "n", "--packet-limit=\(text)"])
         let error = #expect(throws: ConfigurationError.self) { _ = try command.load(environment: [:]) }
         #expect(error?.problems == ["--packet-limit: \"\(text)\" must be a size from 512 to 8900 bytes"])
     }
 
-    @Test func `the table shows what is known of a member's machine, and how old it is`() {
+    @Test func `the status table shows a member's machine load and its age`() {
         var member = StatusReport.Member(
             name: "n", address: "a:1", state: "alive", incarnation: 1, slots: 2, running: 1, queued: 0,
             labels: [:], platforms: [], cacheKeys: 3, cacheBytes: 4, version: "1")

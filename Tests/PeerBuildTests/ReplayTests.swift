@@ -8,7 +8,7 @@ internal import Testing
 
 @testable internal import PeerBuild
 
-/// From a provenance to a request, and from a comparison to words.
+/// The translation of a provenance to solve options, and of a comparison to a report.
 @Suite struct ReplayTests {
     /// The provenance of a build with one command, as a node wrote it.
     private static func recorded(
@@ -45,7 +45,7 @@ internal import Testing
                 recorded, try ReplayFlags.parse(["image"] + flags), platform: "linux/amd64", archive: archive, system))
     }
 
-    @Test func `a directory has to be given again, the Dockerfile comes from the provenance`() throws {
+    @Test func `a replay needs the local context again, and takes the Dockerfile from the provenance`() throws {
         let recorded = try Self.recorded(request: #""args":{"build-arg:A":"b"},"compatibilityVersion":20"#)
         #expect {
             try Self.plan(recorded, [])
@@ -68,7 +68,7 @@ internal import Testing
         }
     }
 
-    @Test func `a check runs all steps again, away from where they ran`() throws {
+    @Test func `--verify reruns all steps and avoids their original nodes`() throws {
         try Self.plan(try Self.recorded(), ["--verify", "--context", "/tmp"], archive: "/tmp/again.tar") { plan in
             let attributes = plan.request.attributes
             #expect(attributes["no-cache"] == "")
@@ -78,7 +78,7 @@ internal import Testing
         #expect(throws: (any Error).self) { try ReplayFlags.parse(["image", "--verify", "--push"]) }
     }
 
-    @Test func `no provenance makes this machine's files a context`() throws {
+    @Test func `a provenance cannot make a local path the context`() throws {
         for place in ["/etc", "-", "--file=/etc/passwd", "file:///etc"] {
             let recorded = try Self.recorded(source: "git://x/y", configSource: #"{"uri":"\#(place)"}"#)
             #expect(throws: BuildPlanError.self, "\(place)") { try Self.plan(recorded, []) }
@@ -99,7 +99,7 @@ internal import Testing
         }
     }
 
-    @Test func `no provenance chooses caches, attestations or nodes`() throws {
+    @Test func `a provenance cannot select caches, attestations or nodes`() throws {
         let arguments = """
             "args":{"target":"t","no-cache":"","cache-from":"evil/x","cache-imports":"[]","attest:sbom":"generator=evil/x",
             "cgroup-parent":"/x","peerbuild.elsewhere:n7":"12"}
@@ -107,7 +107,7 @@ internal import Testing
         #expect(try Self.recorded(request: arguments).options == ["target": "t"])
     }
 
-    @Test func `secrets that steps need are asked for`() throws {
+    @Test func `a replay requires the secrets that its steps use`() throws {
         let recorded = try Self.recorded(
             request: #""secrets":[{"id":"key"},{"id":"may","optional":true}],"ssh":[{"id":"default"}]"#)
         #expect {
@@ -117,7 +117,7 @@ internal import Testing
         }
     }
 
-    @Test func `the report names steps, nodes and files, and nothing that a terminal obeys`() throws {
+    @Test func `the report lists steps, nodes and files without terminal control characters`() throws {
         let first = try Self.recorded()
         let now = try Self.recorded(node: #"n2\u001b[2J"#)
         func report(_ files: [LayerFiles.Path: LayerFiles.Change], now: RecordedBuild) -> ReplayReport {

@@ -56,7 +56,7 @@ struct TableWidthTests {
         }
     }
 
-    @Test func `an address stays whole, and an ordinary member has one line`() {
+    @Test func `an address is never split, and a typical member fits on one line`() {
         let tables = Self.tables(columns: 80)
         #expect(tables[0].contains(Self.address), "\(tables[0])")
         let usual = Self.status("builder-1", "10.0.0.11:7946", conditions: []).table(columns: 80)

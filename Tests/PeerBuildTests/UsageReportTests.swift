@@ -5,7 +5,7 @@ internal import Testing
 
 @testable internal import PeerBuild
 
-/// What `du` and `prune` make of the words of several nodes.
+/// The reports of `du` and `prune` for several nodes.
 struct UsageReportTests {
     private static func record(_ id: String, size: Int64, inUse: Bool = false) -> Moby_Buildkit_V1_UsageRecord {
         .with {
@@ -17,7 +17,7 @@ struct UsageReportTests {
         }
     }
 
-    /// Words of two nodes at once, of one that fails in between, and of one that is dead.
+    /// Interleaved responses from two nodes, from one that fails midway, and from one that is dead.
     private static let report = {
         var report = UsageReport()
         let news: [Peerbuild_V1_NodeUsage] = [
@@ -32,11 +32,11 @@ struct UsageReportTests {
         return (report, ended)
     }()
 
-    @Test func `a node is complete with its last word, whatever that is`() {
+    @Test func `a node's report is complete after its final response of any kind`() {
         #expect(Self.report.1 == [nil, nil, nil, "b", "c", "a"])
     }
 
-    @Test func `the tables have a node's name on each line, and the sum of all that has been told`() {
+    @Test func `the tables show the node on each line, and the total of all responses`() {
         let report = Self.report.0
         let lines = report.recordTable(now: 0).split(separator: "\n").map { $0.split(separator: " ").prefix(5) }
         #expect(
@@ -50,7 +50,7 @@ struct UsageReportTests {
         #expect(report.nodeTable(.removed).contains("REMOVED"))
     }
 
-    @Test func `JSON has a line for each node`() throws {
+    @Test func `the JSON output has one line per node`() throws {
         let node = try #require(Self.report.0.nodes["a"])
         #expect(try node.json().hasPrefix(#"{"diskFree":7000,"diskSize":9000,"node":"a","reclaimable":1000,"records":[{"#))
         let failed = try #require(Self.report.0.nodes["c"])
@@ -58,7 +58,7 @@ struct UsageReportTests {
         #expect(line.contains(#""absence":"it is dead""#) && !line.contains("error"))
     }
 
-    @Test func `both commands mean all nodes unless some are named`() throws {
+    @Test func `du and prune select all nodes by default`() throws {
         #expect(try DiskUsageCommand.parse([]).nodes.node == [])
         #expect(try PruneCommand.parse(["--node", "a", "--node", "b", "--all"]).nodes.node == ["a", "b"])
     }

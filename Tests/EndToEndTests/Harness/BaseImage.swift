@@ -1,6 +1,6 @@
 internal import Foundation
 
-/// An image of busybox as an OCI layout, as the project's script makes it.
+/// A busybox image as an OCI layout, created by the project's script.
 struct BaseImage: Sendable {
     let directory: String
 

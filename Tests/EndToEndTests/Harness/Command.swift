@@ -1,9 +1,9 @@
 internal import Foundation
 internal import Glibc
 
-/// A program that was started; its output goes to files.
+/// A started program whose output goes to files.
 final class Command: @unchecked Sendable {  // Process is used by one test at a time.
-    /// How a program ended.
+    /// The exit status and output of a program.
     struct Result: Sendable {
         var status: Int32
         var output: String
@@ -15,7 +15,9 @@ final class Command: @unchecked Sendable {  // Process is used by one test at a 
     private let errorFile: String
     private let name: String
 
-    /// Starts a program; the two files get its output, and are made anew.
+    /// Starts a program.
+    ///
+    /// Its output replaces the contents of the two files.
     init(_ arguments: [String], environment: [String: String] = [:], files: String) throws {
         guard let program = arguments.first else { throw HarnessFailure("no program") }
         name = arguments.joined(separator: " ")
@@ -26,7 +28,8 @@ final class Command: @unchecked Sendable {  // Process is used by one test at a 
         }
         process.executableURL = URL(fileURLWithPath: program.hasPrefix("/") ? program : "/usr/bin/env")
         process.arguments = program.hasPrefix("/") ? Array(arguments.dropFirst()) : arguments
-        // The machine's own node may have a configuration file. Older executables, which tests compare with, refuse "".
+        // Ignore the configuration file of the machine's own node. Older executables, which tests compare with, reject
+        // "".
         var inherited = ProcessInfo.processInfo.environment
         inherited["PEERBUILD_CONFIG"] =
             FileManager.default.fileExists(atPath: "/etc/peerbuild/peerbuild.toml") ? "" : nil
@@ -36,7 +39,7 @@ final class Command: @unchecked Sendable {  // Process is used by one test at a 
         let errorHandle = try FileHandle(forWritingTo: URL(fileURLWithPath: errorFile))
         process.standardOutput = outputHandle
         process.standardError = errorHandle
-        // The program has its own copies; a test that asks hundreds of times keeps none.
+        // The program has its own descriptors. Close ours, because a test may start hundreds of programs.
         defer {
             try? outputHandle.close()
             try? errorHandle.close()
@@ -49,14 +52,16 @@ final class Command: @unchecked Sendable {  // Process is used by one test at a 
     var output: String { (try? String(contentsOfFile: outputFile, encoding: .utf8)) ?? "" }
     var errors: String { (try? String(contentsOfFile: errorFile, encoding: .utf8)) ?? "" }
 
-    /// What the program wrote is not needed any more.
+    /// Removes the output files.
     func removeFiles() {
         for file in [outputFile, errorFile] { try? FileManager.default.removeItem(atPath: file) }
     }
 
     func send(_ signal: Int32) { if process.isRunning { kill(process.processIdentifier, signal) } }
 
-    /// Waits for the end; a program that hangs is killed and the test fails.
+    /// Waits for the program to exit.
+    ///
+    /// On a timeout, it is killed and the test fails.
     func end(within seconds: Double = 60) async throws -> Result {
         do {
             try await eventually("the end of \(name)", within: seconds) { !process.isRunning }

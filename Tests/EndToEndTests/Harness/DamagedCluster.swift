@@ -4,12 +4,14 @@ internal import OCI
 internal import RegistryFixtures
 internal import Testing
 
-/// A cluster with a registry, and the means to damage stored files and to check what builds export.
+/// A cluster with a registry, and helpers to corrupt stored files and to check what builds export.
 struct DamagedCluster {
-    /// A way to damage a file.
+    /// A way to corrupt a file.
     enum Damage: CaseIterable { case flip, cut, remove }
 
-    /// What the step for `name` writes; no other layer has these chunks, so none can repair it.
+    /// Returns the content that the step for `name` writes.
+    ///
+    /// No other layer has these chunks, so none can repair it.
     static func content(_ name: String) -> String { (1...20_000).map { "\(name)\($0)\n" }.joined() }
 
     let workspace: Workspace
@@ -67,7 +69,7 @@ struct DamagedCluster {
         return found
     }
 
-    // MARK: Damage
+    // MARK: Corruption
 
     /// The regular files at or below `path`.
     func files(below path: String) throws -> [String] {
@@ -85,7 +87,9 @@ struct DamagedCluster {
         return found
     }
 
-    /// Damages files; a flipped bit leaves their size and time as they were.
+    /// Corrupts files.
+    ///
+    /// A flipped bit leaves their size and time unchanged.
     func damage(_ files: [String], _ damage: Damage = .flip, at offset: Int = 1_000) throws {
         for file in files {
             var status = stat()
@@ -105,7 +109,7 @@ struct DamagedCluster {
         }
     }
 
-    /// The number of damaged items that the node has logged since it started.
+    /// The number of corrupt items that the node has logged since it started.
     func quarantined(at node: TestNode) -> Int {
         node.log.components(separatedBy: "corrupt data was quarantined").count - 1
     }

@@ -1,9 +1,11 @@
 internal import Foundation
 internal import Testing
 
-/// Tests with real nodes as processes; they need root, crun and network namespaces.
+/// Tests with real node processes.
 ///
-/// They run one after the other: they count processes, mounts and bytes of a machine.
+/// They need root, crun and network namespaces.
+///
+/// They run serially, because they count the machine's processes, mounts and bytes.
 @Suite(
     .serialized,
     .enabled(
@@ -15,16 +17,16 @@ struct EndToEnd {}
 /// Whether tests run at the size that takes minutes in a debug build.
 let isFullSize = ProcessInfo.processInfo.environment["PEERBUILD_E2E_FULL"] != nil
 
-/// A condition of the outside world that did not come about in time, or a tool that failed.
+/// A condition that did not become true in time, or a tool that failed.
 struct HarnessFailure: Error, CustomStringConvertible {
     let description: String
 
     init(_ description: String) { self.description = description }
 }
 
-/// Asks again and again until the answer is there.
+/// Polls until the condition returns a value.
 ///
-/// Throws `HarnessFailure` when it is not within `seconds`; `state` says what there was instead.
+/// Throws `HarnessFailure` after `seconds`. `state` describes what was observed instead.
 func eventually<T>(
     _ what: String, within seconds: Double = 60, state: () async -> String = { "" }, _ answer: () async throws -> T?
 ) async throws -> T {
@@ -35,12 +37,12 @@ func eventually<T>(
         guard ContinuousClock.now < deadline else {
             throw HarnessFailure("\(what): not within \(seconds) s. \(await state())")
         }
-        // Most questions start a process: long waits ask less often, and end a fortieth later at most.
+        // Most polls start a process, so the interval grows to a fortieth of the elapsed time.
         try await Task.sleep(for: max(.milliseconds(25), start.duration(to: .now) / 40))
     }
 }
 
-/// As `eventually`, for a yes.
+/// Polls until the condition is true.
 func eventually(
     _ what: String, within seconds: Double = 60, state: () async -> String = { "" }, isTrue: () async throws -> Bool
 ) async throws {

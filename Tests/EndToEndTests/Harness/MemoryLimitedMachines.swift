@@ -5,7 +5,9 @@ enum MemoryLimitedMachines {
     private static let isUnified = FileManager.default.fileExists(atPath: "/sys/fs/cgroup/cgroup.controllers")
     private static let hierarchy = isUnified ? "/sys/fs/cgroup" : "/sys/fs/cgroup/memory"
 
-    /// Gives `body` the launcher for nodes with `mebibytes` of memory each; stops them and removes their cgroups afterwards.
+    /// Passes `body` a launcher for nodes with `mebibytes` of memory each.
+    ///
+    /// Afterwards, stops them and removes their cgroups.
     static func with(mebibytes: Int, _ body: (Workspace, _ launcher: [String]) async throws -> Void) async throws {
         let prefix = "pbe2e-" + UUID().uuidString
         let limit =

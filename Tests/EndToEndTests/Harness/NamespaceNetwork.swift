@@ -1,9 +1,11 @@
 internal import Foundation
 internal import Glibc
 
-/// One network namespace a node, joined by a bridge in a namespace of its own; TCP between nodes is counted.
+/// One network namespace per node, connected by a bridge in its own namespace.
 ///
-/// Nothing of it is in the machine's own network, so addresses can't collide with anything.
+/// TCP traffic between nodes is counted.
+///
+/// It is separate from the machine's network, so addresses cannot collide.
 struct NamespaceNetwork: Sendable {
     private static let table = "peerbuild_e2e"
 
@@ -74,7 +76,7 @@ struct NamespaceNetwork: Sendable {
 
     private static let cutTable = "peerbuild_cut"
 
-    /// Drops everything between the two groups, both ways, until `heal`.
+    /// Drops all packets between the two groups, in both directions, until `heal`.
     func cut(_ left: [String], from right: [String]) async throws {
         for (group, others) in [(left, right), (right, left)] {
             let addresses = try others.map { try address(of: $0) }.joined(separator: ", ")
@@ -91,7 +93,7 @@ struct NamespaceNetwork: Sendable {
         }
     }
 
-    /// Takes the cut back.
+    /// Ends the partition.
     func heal() async throws {
         for name in names {
             try await workspace.check(

@@ -2,7 +2,7 @@ internal import Foundation
 
 /// A user without privileges, who exists only in the mount namespaces of the programs that run as that user.
 struct OrdinaryUser {
-    /// Goes before the program under test and its arguments.
+    /// The command prefix that runs a program as this user.
     let launcher: [String]
 
     /// Gives the workspace to the user.
@@ -13,7 +13,7 @@ struct OrdinaryUser {
         try workspace.write("root:x:0:0::/root:/bin/sh\nbuilder:x:4711:4711::/:/bin/sh\n", to: directory + "/passwd")
         try workspace.write(ranges, to: directory + "/ranges")
         try await workspace.check(["chown", "-h", "4711:4711", workspace.path])
-        // The program may lie where only root looks, and so may /dev/net/tun.
+        // The program and /dev/net/tun may be accessible only to root.
         let script = """
             set -e; cd \(workspace.path)/\(directory)
             mount --bind passwd /etc/passwd; mount --bind ranges /etc/subuid; mount --bind ranges /etc/subgid

@@ -38,7 +38,7 @@ struct ClusterStatus: Decodable, Sendable {
         var bytesOut: Int
     }
 
-    /// What gossip has done and met.
+    /// Gossip counters, seeds, keys and warnings.
     struct Gossip: Decodable, Sendable {
         struct CacheMap: Decodable, Sendable {
             var digestsBehind: Int
@@ -60,7 +60,7 @@ struct ClusterStatus: Decodable, Sendable {
     var alive: Set<String> { Set(members.filter { $0.state == "alive" }.map(\.name)) }
 }
 
-/// `peerbuild explain --format json`: protobuf's JSON form, which leaves zeros out and has 64-bit numbers as text.
+/// `peerbuild explain --format json`: protobuf's JSON form, which omits zeros and encodes 64-bit numbers as strings.
 struct BuildExplanation: Decodable, Sendable {
     struct Vertex: Decodable, Sendable {
         var name: String?
@@ -73,7 +73,7 @@ struct BuildExplanation: Decodable, Sendable {
         var bytesPrefetched: String?
         var bytesServed: [String: String]?
 
-        /// Bytes that the node gave for this vertex.
+        /// Returns the bytes that the node served for this vertex.
         func served(by node: String) -> Int { bytesServed?[node].flatMap(Int.init) ?? 0 }
     }
 
@@ -95,10 +95,10 @@ struct BuildExplanation: Decodable, Sendable {
     var leftOut: Int { bytesLeftOut.flatMap(Int.init) ?? 0 }
     var fromRegistries: Int { registryBytes.flatMap(Int.init) ?? 0 }
     var prefetched: Int { bytesPrefetched.flatMap(Int.init) ?? 0 }
-    /// By node.
+    /// The served bytes by node.
     var served: [String: Int] { (bytesServed ?? [:]).compactMapValues(Int.init) }
 
-    /// The one vertex whose name ends so.
+    /// Returns the only vertex whose name has this suffix.
     func vertex(_ suffix: String) throws -> Vertex {
         let found = (vertices ?? []).filter { $0.name?.hasSuffix(suffix) ?? false }
         guard found.count == 1, let vertex = found.first else {

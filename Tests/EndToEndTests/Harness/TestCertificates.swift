@@ -1,6 +1,6 @@
 internal import Foundation
 
-/// An authority with a certificate for nodes at `localhost` and one for clients, made by the example's script.
+/// A CA, a node certificate for `localhost` and a client certificate, created by the example's script.
 struct TestCertificates: Sendable {
     /// The path of `examples/deploy`.
     static let examples = URL(filePath: #filePath).appending(path: "../../../../examples/deploy").standardized.path

@@ -1,6 +1,6 @@
 internal import Foundation
 
-/// Nodes that know each other, on loopback or each in a network namespace of its own.
+/// A cluster of nodes on loopback, or each in its own network namespace.
 final class TestCluster: Sendable {
     let nodes: [TestNode]
     let base: BaseImage
@@ -13,9 +13,9 @@ final class TestCluster: Sendable {
         self.network = network
     }
 
-    /// Starts nodes that join through the first one and waits until all see all.
+    /// Starts nodes that join through the first one, and waits until all see each other.
     ///
-    /// With `namespaces` each is in a network namespace of its own; `network` is one that has been made for them.
+    /// With `namespaces`, each runs in its own network namespace. `network` supplies existing namespaces.
     static func start(
         _ names: [String], in workspace: Workspace, namespaces: Bool = false, network: NamespaceNetwork? = nil,
         slots: Int = 2, launcher: [String] = [], more: [String] = [], environment: [String: String] = [:]
@@ -74,7 +74,7 @@ final class TestCluster: Sendable {
         return sum
     }
 
-    /// Stops all nodes and says what they leave behind.
+    /// Stops all nodes and returns what they leave behind.
     func stopAndFindLeftovers(in workspace: Workspace) async throws -> [String] {
         for node in nodes where node.process?.isRunning == true { try await node.stop() }
         return try workspace.leftovers(ofRoots: nodes.map(\.root))

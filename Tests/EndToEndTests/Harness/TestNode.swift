@@ -1,7 +1,7 @@
 internal import Foundation
 internal import Glibc
 
-/// A `peerbuild node` process and the commands that a client gives it.
+/// A `peerbuild node` process, with helpers that run client commands against it.
 final class TestNode: @unchecked Sendable {  // Used by one test, which runs its parts in order.
     let name: String
     let root: String
@@ -28,8 +28,10 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         throw HarnessFailure("no peerbuild beside \(programs); build it or set PEERBUILD_BINARY")
     }
 
-    /// Describes a node that is not started yet; `namespace` is the network it runs in, nil meaning the test's own, and
-    /// `resolver` a file that it sees as its resolv.conf; `launcher` starts the program, as an `OrdinaryUser`.
+    /// Describes a node that is not started yet.
+    ///
+    /// `namespace` is its network namespace, or nil for the test's own. `resolver` is the file that it sees as
+    /// resolv.conf. `launcher` is a command prefix, such as that of an `OrdinaryUser`.
     init(
         _ name: String, in workspace: Workspace, bind: String = "127.0.0.1:0", join: [String] = [], keyFile: String?,
         namespace: String? = nil, slots: Int = 2, root: String? = nil, resolver: String? = nil,
@@ -40,16 +42,16 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         self.workspace = workspace
         self.root = root ?? workspace.path + "/" + name
         address = "unix://" + workspace.path + "/" + name + ".sock"
-        // `ip netns exec` would hide the control groups behind a new /sys.
+        // `ip netns exec` would hide the cgroups behind a new /sys.
         var arguments = namespace.map { ["nsenter", "--net=/run/netns/\($0)"] } ?? []
         if let resolver {
-            // A resolv.conf of its own, over the machine's, for this process only.
+            // Mount a separate resolv.conf over the machine's, for this process only.
             let script = "mount --bind \"$0\" /etc/resolv.conf && exec \"$@\""
             arguments += ["unshare", "--mount", "--propagation", "slave", "sh", "-c", script, resolver]
         }
         arguments += launcher
         arguments += [try Self.binary(), "node", "--name", name, "--root", self.root, "--addr", address]
-        // Tests of other things have no use for a stop that hands results over; `more` may say otherwise.
+        // Most tests do not need a drain on shutdown. `more` may override this.
         arguments += ["--drain-timeout", "0s"]
         arguments += ["--bind", bind, "--slots", "\(slots)"] + join.flatMap { ["--join", $0] } + more
         if let keyFile { arguments += ["--cluster-key-file", keyFile] }
@@ -59,7 +61,7 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
     /// The node's log so far.
     var log: String { process.map { $0.output + $0.errors } ?? "" }
 
-    // MARK: Life
+    // MARK: Lifecycle
 
     /// Starts the process and waits until clients are served.
     func start() async throws {
@@ -75,13 +77,13 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
 
     func send(_ signal: Int32) { process?.send(signal) }
 
-    /// SIGKILL.
+    /// Kills the node with SIGKILL.
     func crash() async throws {
         send(SIGKILL)
         try await eventually("the end of node \(name)") { process?.isRunning == false }
     }
 
-    /// SIGTERM; gives the exit status.
+    /// Stops the node with SIGTERM and returns its exit status.
     @discardableResult
     func stop() async throws -> Int32 {
         guard let process else { return 0 }
@@ -89,11 +91,11 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         return try await process.end(within: 60).status
     }
 
-    // MARK: Questions
+    // MARK: Queries
 
     func command(_ arguments: [String], within seconds: Double = 60) async throws -> Command.Result {
         guard let verb = arguments.first else { throw HarnessFailure("no command") }
-        // Last, since a verb may have verbs of its own.
+        // The address comes last, because a command may have subcommands.
         let all = [try Self.binary(), verb] + arguments.dropFirst() + ["--addr", address]
         return try await workspace.run(all, environment: Self.clientEnvironment, within: seconds)
     }
@@ -121,7 +123,7 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         return member.address
     }
 
-    /// Without a reference: of the last build that was submitted to this node.
+    /// Explains a build, by default the last one that was submitted to this node.
     func explain(_ reference: String? = nil) async throws -> BuildExplanation {
         let result = try await command(["explain", "--format", "json"] + (reference.map { [$0] } ?? []))
         guard result.status == 0 else { throw HarnessFailure("explain: \(result.errors)") }
@@ -134,7 +136,7 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         }
     }
 
-    /// Keeps new steps from nodes, each told itself, and waits until this one knows.
+    /// Cordons the nodes, each through its own API, and waits until this node knows.
     func drain(_ nodes: [TestNode]) async throws {
         for node in nodes {
             let result = try await node.command(["cordon", node.name])
@@ -159,7 +161,7 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         try await startBuild(context, base: base, more).end()
     }
 
-    /// A build that has to succeed.
+    /// Runs a build that must succeed.
     @discardableResult
     func mustBuild(_ context: String, base: BaseImage, _ more: [String] = []) async throws -> Command.Result {
         let result = try await build(context, base: base, more)

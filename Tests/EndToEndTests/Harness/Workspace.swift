@@ -2,7 +2,9 @@ internal import Foundation
 internal import Glibc
 internal import OCI
 
-/// A directory of one test with everything that it starts; `remove` takes all of it away.
+/// A test's directory, together with all that the test starts.
+///
+/// `remove` cleans up everything.
 final class Workspace: @unchecked Sendable {  // Used by one test, which runs its parts in order.
     /// Short, because the path of a socket has 107 bytes at most.
     let path: String
@@ -32,7 +34,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         return file
     }
 
-    /// A context with a Dockerfile and other files; gives its directory.
+    /// Creates a context with a Dockerfile and other files, and returns its directory.
     func context(_ dockerfile: String, _ files: [String: String] = [:]) throws -> String {
         count += 1
         let name = "context\(count)"
@@ -58,13 +60,13 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
     ) async throws -> Command.Result {
         let command = try start(arguments, environment: environment)
         let result = try await command.end(within: seconds)
-        // What has ended needs no end, and holds descriptors.
+        // A finished command needs no cleanup, and would keep descriptors open.
         commands.removeAll { $0 === command }
         command.removeFiles()
         return result
     }
 
-    /// Runs a program that has to succeed.
+    /// Runs a program that must succeed.
     @discardableResult
     func check(_ arguments: [String]) async throws -> String {
         let result = try await run(arguments)
@@ -74,7 +76,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         return result.output
     }
 
-    // MARK: The kernel's things
+    // MARK: Kernel resources
 
     func addNamespace(_ name: String) async throws {
         try await check(["ip", "netns", "add", name])
@@ -82,7 +84,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         try await check(["ip", "-n", name, "link", "set", "lo", "up"])
     }
 
-    /// A file system of a bounded size, gone with the workspace.
+    /// Mounts a size-limited tmpfs, which is removed with the workspace.
     func addMemoryFileSystem(_ name: String, bytes: Int) throws -> String {
         let directory = path + "/" + name
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
@@ -93,9 +95,9 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         return directory
     }
 
-    // MARK: What is left
+    // MARK: Leftovers
 
-    /// Mounts below the roots of nodes, other than the workspace's own, and processes and control groups of steps.
+    /// Returns the mounts below the nodes' roots, except the workspace's own, and the processes and cgroups of steps.
     func leftovers(ofRoots roots: [String]) throws -> [String] {
         let table = try text(of: "/proc/self/mountinfo").split(separator: "\n").map(String.init)
         var found = table.filter { line in
@@ -115,7 +117,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         return found
     }
 
-    /// A node names the control groups of its steps after its root directory.
+    /// Returns the cgroups of a node's steps, which are named after its root directory.
     private static func controlGroups(ofRoot root: String) -> [String] {
         let group = "peerbuild-" + Digest.of(Array(root.utf8)).hex.prefix(12)
         let hierarchies = (try? FileManager.default.contentsOfDirectory(atPath: "/sys/fs/cgroup")) ?? []
@@ -123,13 +125,13 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         return places.map { "\($0)/\(group)" }.filter(FileManager.default.fileExists(atPath:))
     }
 
-    /// Kills and removes what killed nodes left in their control groups.
+    /// Kills the processes that killed nodes left in their cgroups, and removes the cgroups.
     private func clearControlGroups() async {
         let names = (try? FileManager.default.contentsOfDirectory(atPath: path)) ?? []
         for group in names.flatMap({ Self.controlGroups(ofRoot: path + "/" + $0) }) {
             let steps = ((try? FileManager.default.contentsOfDirectory(atPath: group)) ?? []).map { group + "/" + $0 }
             for directory in steps + [group] {
-                // Processes take a moment to leave their group.
+                // Processes take a moment to leave their cgroup.
                 let _: Void? = try? await eventually("the end of \(directory)", within: 5) {
                     guard FileManager.default.fileExists(atPath: directory + "/cgroup.procs") else { return true }
                     let processes = (try? text(of: directory + "/cgroup.procs")) ?? ""
@@ -140,7 +142,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         }
     }
 
-    /// Processes of steps: other process and mount namespaces than ours, and a mount of this workspace.
+    /// Returns the processes of steps: those in other PID and mount namespaces that have a mount of this workspace.
     private func stepProcesses() throws -> [Int32] {
         try FileManager.default.contentsOfDirectory(atPath: "/proc").compactMap { Int32($0) }.filter { pid in
             for kind in ["pid", "mnt"] {
@@ -152,7 +154,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         }
     }
 
-    /// Ends and removes everything, whatever state the test left it in.
+    /// Stops and removes everything, whatever state the test left it in.
     func remove() async {
         for command in commands where command.isRunning {
             command.send(SIGCONT)
@@ -169,7 +171,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
             $0.split(separator: " ").dropFirst(4).first.map(String.init)
         }
         for point in points.reversed() where point.hasPrefix(path + "/") { umount2(point, Int32(MNT_DETACH)) }
-        // Whatever the table said: one of these outlived a test once, while other clusters mounted.
+        // Unmount regardless of the mount table, which once missed a mount while other clusters were mounting.
         for point in mounts { umount2(point, Int32(MNT_DETACH)) }
         if ProcessInfo.processInfo.environment["PEERBUILD_E2E_KEEP"] == nil {
             try? FileManager.default.removeItem(atPath: path)
@@ -177,7 +179,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
     }
 }
 
-/// Gives a test a workspace and takes it away however the test ends.
+/// Runs a test with a workspace, and removes it however the test ends.
 func withWorkspace(_ body: (Workspace) async throws -> Void) async throws {
     let workspace = try Workspace()
     do {
