@@ -20,7 +20,7 @@ struct DashboardRoutes: Sendable {
     private static let keepaliveInterval = Duration.seconds(10)
 
     let cluster: any DashboardStream
-    let records: any RecordedBuilds
+    let records: any DashboardHistoryReader
 
     /// Returns nil for a path that does not belong to the dashboard.
     func respond(_ request: HTTPServerRequest) async -> HTTPServerResponse? {
