@@ -4,17 +4,17 @@ internal import Testing
 /// Builds after files in a node's root directory were corrupted.
 extension EndToEnd {
     @Suite struct Corruption {
-        private let content = DamagedCluster.content("f")
+        private let content = CorruptibleCluster.content("f")
 
         /// A second step that reads the file `name`, and a last stage that has only that step's output.
         private func reader(of name: String) -> String {
-            DamagedCluster.dockerfile(name) + "RUN cat /\(name) > /read\nFROM scratch\nCOPY --from=0 /read /\n"
+            CorruptibleCluster.dockerfile(name) + "RUN cat /\(name) > /read\nFROM scratch\nCOPY --from=0 /read /\n"
         }
 
         @Test func `every exporter reruns the step of a corrupt layer`() async throws {
-            try await DamagedCluster.with(["a"]) { test in
+            try await CorruptibleCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
-                let cases: [(String, DamagedCluster.Damage)] = [
+                let cases: [(String, CorruptibleCluster.Damage)] = [
                     ("local", .flip), ("local", .cut), ("local", .remove), ("tar", .flip), ("oci", .flip),
                     ("oci", .remove), ("docker", .cut), ("image", .flip),
                 ]
@@ -23,7 +23,7 @@ extension EndToEnd {
                     try test.damage(test.stored("f\(number)", at: a), damage)
                     #expect(
                         try await test.export("f\(number)", of: context, at: a, as: type)
-                            == DamagedCluster.content("f\(number)"), "\(type)")
+                            == CorruptibleCluster.content("f\(number)"), "\(type)")
                     #expect(test.quarantined(at: a) == number + 1, "\(type) \(damage): \(a.log)")
                 }
                 #expect(try await test.cluster.executions() == 2 * cases.count)
@@ -32,7 +32,7 @@ extension EndToEnd {
         }
 
         @Test func `a remote cache export contains the result of the rerun step`() async throws {
-            try await DamagedCluster.with(["a"]) { test in
+            try await CorruptibleCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let context = try await test.make("f", at: a)
                 try test.damage(test.stored("f", at: a))
@@ -46,17 +46,17 @@ extension EndToEnd {
         }
 
         @Test func `a replica repairs a corrupt layer, and a peer reports corruption to the holder`() async throws {
-            try await DamagedCluster.with(["a", "b"]) { test in
+            try await CorruptibleCluster.with(["a", "b"]) { test in
                 let (a, b) = (try test.cluster["a"], try test.cluster["b"])
                 let replicated = try await test.make("r", at: a)
                 let run = try await test.export("run-r", of: replicated, at: b)
                 try test.damage(test.stored("r", at: a))
-                #expect(try await test.export("r", of: replicated, at: a) == DamagedCluster.content("r"))
+                #expect(try await test.export("r", of: replicated, at: a) == CorruptibleCluster.content("r"))
                 #expect(try await test.export("run-r", of: replicated, at: a) == run)
                 try await eventually("b shows the condition of a") {
                     try await b.status().members.map { $0.conditions.contains("corruption-found") } == [true, false]
                 }
-                let cases: [(String, DamagedCluster.Damage)] = [
+                let cases: [(String, CorruptibleCluster.Damage)] = [
                     ("local", .flip), ("local", .cut), ("local", .remove), ("image", .flip),
                 ]
                 for (number, (type, damage)) in cases.enumerated() {
@@ -64,7 +64,7 @@ extension EndToEnd {
                     try test.damage(test.stored("f\(number)", at: a), damage)
                     #expect(
                         try await test.export("f\(number)", of: context, at: b, as: type)
-                            == DamagedCluster.content("f\(number)"))
+                            == CorruptibleCluster.content("f\(number)"))
                     #expect(test.quarantined(at: a) == number + 2, "\(type) \(damage): \(a.log)")
                 }
                 #expect(test.quarantined(at: b) == 0)
@@ -72,11 +72,11 @@ extension EndToEnd {
         }
 
         @Test func `results built on a corrupt layer are revoked on all nodes, also after a restart`() async throws {
-            try await DamagedCluster.with(["a", "b"]) { test in
+            try await CorruptibleCluster.with(["a", "b"]) { test in
                 let (a, b) = (try test.cluster["a"], try test.cluster["b"])
                 let first = try await test.make("f", at: a)
                 let verified = try test.workspace.context(
-                    DamagedCluster.dockerfile("f") + "RUN cat /proc/sys/kernel/random/uuid > /id\n"
+                    CorruptibleCluster.dockerfile("f") + "RUN cat /proc/sys/kernel/random/uuid > /id\n"
                         + "FROM scratch\nCOPY --from=0 /id /\n")
                 let id = try await test.export("id", of: verified, at: a)
                 // Verifies the layer, and gives b a replica.
@@ -95,30 +95,30 @@ extension EndToEnd {
         }
 
         @Test func `a build that reads a corrupt layer succeeds with the correct bytes`() async throws {
-            try await DamagedCluster.with(["a"]) { test in
+            try await CorruptibleCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let steps = [
                     "RUN cat /NAME > /out",
                     "RUN seq 1 20000 | sed s/^/NAME/ | cmp - /NAME && cp /NAME /out\nFROM scratch\nCOPY --from=0 /out /",
                     "FROM scratch\nCOPY --from=0 /NAME /out", "FROM scratch\nCOPY --from=0 /NAME /out",
                 ]
-                for (number, damage) in [DamagedCluster.Damage.flip, .flip, .flip, .cut].enumerated() {
+                for (number, damage) in [CorruptibleCluster.Damage.flip, .flip, .flip, .cut].enumerated() {
                     let name = "f\(number)"
                     _ = try await test.make(name, at: a)
                     try test.damage(test.stored(name, at: a), damage)
                     let later = try test.workspace.context(
-                        DamagedCluster.dockerfile(name)
+                        CorruptibleCluster.dockerfile(name)
                             + steps[number].replacing("NAME", with: name)
                             .replacing("/out", with: "/out\(number)") + "\n")
                     #expect(
-                        try await test.export("out\(number)", of: later, at: a) == DamagedCluster.content("f\(number)"),
+                        try await test.export("out\(number)", of: later, at: a) == CorruptibleCluster.content("f\(number)"),
                         "\(steps[number])")
                 }
             }
         }
 
         @Test func `the scrub revokes a result whose corrupt input is never exported`() async throws {
-            try await DamagedCluster.with(["a"], more: ["--scrub-interval", "1s"]) { test in
+            try await CorruptibleCluster.with(["a"], more: ["--scrub-interval", "1s"]) { test in
                 let a = try test.cluster["a"]
                 _ = try await test.make("f", at: a)
                 try test.damage(test.stored("f", at: a))
@@ -130,11 +130,11 @@ extension EndToEnd {
         }
 
         @Test func `a corrupt blob or blob index entry is recreated`() async throws {
-            try await DamagedCluster.with(["a"]) { test in
+            try await CorruptibleCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let context = try await test.make("f", at: a)
                 #expect(try await test.export("f", of: context, at: a, as: "oci") == content)
-                for (type, damage) in [("oci", DamagedCluster.Damage.flip), ("oci", .cut), ("image", .flip)] {
+                for (type, damage) in [("oci", CorruptibleCluster.Damage.flip), ("oci", .cut), ("image", .flip)] {
                     try test.damage(test.files(below: a.root + "/content/blobs"), damage, at: 0)
                     #expect(try await test.export("f", of: context, at: a, as: type) == content, "\(type) \(damage)")
                 }
@@ -145,7 +145,7 @@ extension EndToEnd {
         }
 
         @Test func `the client resends corrupt files of a cached context`() async throws {
-            try await DamagedCluster.with(["a"]) { test in
+            try await CorruptibleCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let dockerfile = "FROM base\nCOPY . /c/\nRUN cat /c/kept > /out\nFROM scratch\nCOPY --from=0 /out /\n"
                 let context = try test.workspace.context(dockerfile, ["kept": content])
@@ -169,7 +169,7 @@ extension EndToEnd {
         }
 
         @Test func `a node with a corrupt record store starts and builds`() async throws {
-            try await DamagedCluster.with(["a"]) { test in
+            try await CorruptibleCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let path = a.root + "/records.sqlite"
                 for (number, place) in ["layer name", "syntax", "time", "page header", "cut"].enumerated() {
@@ -192,7 +192,7 @@ extension EndToEnd {
                     try await a.start()
                     #expect(try await a.command(["du"]).status == 0, "\(place)")
                     #expect(try await a.command(["prune", "--keep-duration", "1h"]).status == 0, "\(place)")
-                    #expect(try await test.export(name, of: context, at: a) == DamagedCluster.content(name), "\(place)")
+                    #expect(try await test.export(name, of: context, at: a) == CorruptibleCluster.content(name), "\(place)")
                     #expect(try await test.cluster.executions() == 1, "\(place)")
                 }
                 #expect(test.quarantined(at: a) == 1 && FileManager.default.fileExists(atPath: path + ".corrupt"))
@@ -200,7 +200,7 @@ extension EndToEnd {
         }
 
         @Test func `a node with truncated state files starts and builds, unless its keys are lost`() async throws {
-            try await DamagedCluster.with(["a", "b"]) { test in
+            try await CorruptibleCluster.with(["a", "b"]) { test in
                 let (a, b) = (try test.cluster["a"], try test.cluster["b"])
                 let context = try await test.make("f", at: b)
                 let manifest = try test.stored("f", at: b).map { $0.replacing("/fs/f", with: "/manifest") }

@@ -166,8 +166,8 @@ package final class Node: Sendable {
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)
         await startGarbageCollector()
-        await closePorts()
-        jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.closePorts() } }
+        await blockPorts()
+        jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.blockPorts() } }
     }
 
     // MARK: Lifecycle

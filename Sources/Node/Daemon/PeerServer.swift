@@ -35,7 +35,7 @@ struct PeerServer: Sendable {
     let stalls: StallMonitor
     let snapshots: SnapshotStore
     let blobs: ContentStore
-    let taker: ReplicaReceiver
+    let replicaReceiver: ReplicaReceiver
     let executing: ExecutionParts
     let execution: ExecutionService
     let exports: PeerExportService
@@ -60,7 +60,7 @@ struct PeerServer: Sendable {
         stalls = peers.stalls
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
         drains = DrainService(cluster: peers.cluster, own: drain)
-        taker = ReplicaReceiver(
+        replicaReceiver = ReplicaReceiver(
             stores: stores, records: executing.records, fetcher: executing.fetcher, cluster: peers.cluster,
             digests: peers.digests)
         self.executing = executing
@@ -98,7 +98,7 @@ struct PeerServer: Sendable {
         services.register(unary: .lease) { request, _ in try lease(request) }
         services.register(.reunion) { try await executing.reconciliation.serve($0, from: $1) }
         services.register(.invalidations) { stream, _ in try await executing.records.invalidations.serve(stream) }
-        services.register(.copies) { try await taker.serve($0, from: $1) }
+        services.register(.copies) { try await replicaReceiver.serve($0, from: $1) }
         services.register(.mounts) { try await executing.mounts.serve($0, from: $1) { cluster.isDraining } }
         services.register(.directories) { try await copies.serve($0, from: $1) }
 
@@ -194,13 +194,13 @@ struct PeerServer: Sendable {
     }
 
     /// Receives the digest that a peer wants to pull.
-    private func pulled(_ stream: any PeerStream) async throws -> Digest {
+    private func requestedDigest(_ stream: any PeerStream) async throws -> Digest {
         let request = try await stream.receive(Peerbuild_Peer_V1_PullRequest.self, timeout: Self.pullRequestTimeout)
         return try PeerMessage.digest(request.digest)
     }
 
     private func layer(_ stream: any PeerStream) async throws {
-        let id = try await pulled(stream)
+        let id = try await requestedDigest(stream)
         guard snapshots.contains(id) else {
             stream.reset()
             return
@@ -222,7 +222,7 @@ struct PeerServer: Sendable {
     }
 
     private func blob(_ stream: any PeerStream) async throws {
-        let digest = try await pulled(stream)
+        let digest = try await requestedDigest(stream)
         guard blobs.contains(digest) else {
             stream.reset()
             return

@@ -106,7 +106,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         }
         found += try stepProcesses().map { "process \($0)" }
         for root in roots {
-            found += Self.controlGroups(ofRoot: root)
+            found += Self.cgroups(ofRoot: root)
             for directory in [
                 "run", "work", "exports", "snapshots/work", "snapshots/staging", "snapshots/trash", "content/ingest",
             ] {
@@ -118,7 +118,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
     }
 
     /// Returns the cgroups of a node's steps, which are named after its root directory.
-    private static func controlGroups(ofRoot root: String) -> [String] {
+    private static func cgroups(ofRoot root: String) -> [String] {
         let group = "peerbuild-" + Digest.of(Array(root.utf8)).hex.prefix(12)
         let hierarchies = (try? FileManager.default.contentsOfDirectory(atPath: "/sys/fs/cgroup")) ?? []
         let places = ["/sys/fs/cgroup"] + hierarchies.map { "/sys/fs/cgroup/\($0)" }
@@ -126,9 +126,9 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
     }
 
     /// Kills the processes that killed nodes left in their cgroups, and removes the cgroups.
-    private func clearControlGroups() async {
+    private func clearCgroups() async {
         let names = (try? FileManager.default.contentsOfDirectory(atPath: path)) ?? []
-        for group in names.flatMap({ Self.controlGroups(ofRoot: path + "/" + $0) }) {
+        for group in names.flatMap({ Self.cgroups(ofRoot: path + "/" + $0) }) {
             let steps = ((try? FileManager.default.contentsOfDirectory(atPath: group)) ?? []).map { group + "/" + $0 }
             for directory in steps + [group] {
                 // Processes take a moment to leave their cgroup.
@@ -164,7 +164,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
             _ = try? await command.end(within: 8)
         }
         for pid in (try? stepProcesses()) ?? [] { kill(pid, SIGKILL) }
-        await clearControlGroups()
+        await clearCgroups()
         for name in namespaces.reversed() { _ = try? await run(["ip", "netns", "del", name]) }
         let table = (try? text(of: "/proc/self/mountinfo")) ?? ""
         let points = table.split(separator: "\n").compactMap {

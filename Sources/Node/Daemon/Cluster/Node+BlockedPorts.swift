@@ -26,7 +26,7 @@ extension Node {
     }
 
     /// Passes the current listeners of all nodes to the executor.
-    func closePorts() async {
+    func blockPorts() async {
         var listeners = Set(
             peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: HostNetwork.mark) })
         // This node may listen on another port than it advertises.

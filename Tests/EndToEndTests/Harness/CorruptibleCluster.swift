@@ -5,7 +5,7 @@ internal import RegistryFixtures
 internal import Testing
 
 /// A cluster with a registry, and helpers to corrupt stored files and to check what builds export.
-struct DamagedCluster {
+struct CorruptibleCluster {
     /// A way to corrupt a file.
     enum Damage: CaseIterable { case flip, cut, remove }
 
@@ -18,14 +18,14 @@ struct DamagedCluster {
     let cluster: TestCluster
     let registry: String
 
-    static func with(_ names: [String], more: [String] = [], _ body: (DamagedCluster) async throws -> Void) async throws
+    static func with(_ names: [String], more: [String] = [], _ body: (CorruptibleCluster) async throws -> Void) async throws
     {
         try await withWorkspace { workspace in
             let registry = try await DockerRegistry.start()
             defer { registry.stop() }
             let file = try workspace.write("[registry.\"\(registry.host)\"]\nhttp = true\n", to: "config.toml")
             let cluster = try await TestCluster.start(names, in: workspace, more: ["--config", file] + more)
-            try await body(DamagedCluster(workspace: workspace, cluster: cluster, registry: registry.host))
+            try await body(CorruptibleCluster(workspace: workspace, cluster: cluster, registry: registry.host))
             #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
         }
     }
