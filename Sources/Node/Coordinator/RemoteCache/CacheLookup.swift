@@ -1,3 +1,4 @@
+internal import LLB
 internal import CacheMap
 internal import OCI
 internal import RemoteCache
