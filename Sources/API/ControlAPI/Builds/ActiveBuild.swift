@@ -4,21 +4,23 @@ internal import Interfaces
 internal import Synchronization
 internal import Telemetry
 
-/// One build between its `Solve` and the end of its status: what the calls of its client share.
+/// The state that the calls of one build share, from its `Solve` request to the end of its status stream.
 final class ActiveBuild: Sendable {
     let reference: String
     /// The id of the client's session; empty when there is none.
     let session: String
-    /// The named definitions that came with `Control.Solve`.
+    /// The frontend inputs of `Control.Solve`.
     let inputs: [String: Pb_Definition]
     /// Whether an exporter waits for the result.
     let hasExporters: Bool
-    /// That of its `Solve`, which the other calls of its client take up.
+    /// The log and trace scope of its `Solve`, which the client's other calls reuse.
     let scope = BuildScope.current
 
     private struct State {
         var references: [String: BuildReference] = [:]
-        /// By the id that the client chose; the backend releases what is left when the build ends.
+        /// By the id that the client chose.
+        ///
+        /// The backend releases the remaining ones when the build ends.
         var containers: [String: any BuildContainer] = [:]
         var hasEnded = false
         var isHandedOver = false
@@ -38,25 +40,25 @@ final class ActiveBuild: Sendable {
         self.hasExporters = hasExporters
     }
 
-    /// The backend's side of the build, once it has begun.
+    /// Waits until the backend has started the build, and returns its handle.
     var handle: any BuildHandle {
         get async throws { try await begun.value }
     }
 
-    /// The backend's side of the build; nil when it has not begun or never will.
+    /// The backend's handle; nil if the build has not started.
     var handleIfBegun: (any BuildHandle)? { try? begun.outcome?.get() }
 
-    /// Whether `Control.Solve` has its answer.
+    /// Whether `Control.Solve` has its response.
     var hasEnded: Bool { state.withLock { $0.hasEnded } }
 
-    /// What makes the build's record; nil before it has begun, and for builds without one.
+    /// The recorder of the build's history record; nil before the start and for builds without a record.
     var recording: HistoryRecording? { state.withLock { $0.recording } }
 
     func record(_ recording: HistoryRecording) { state.withLock { $0.recording = recording } }
 
     func begin(_ handle: any BuildHandle) { begun.fulfil(handle) }
 
-    /// Lets go of everyone who waits for the build to begin or to return.
+    /// Fails all waits for the start or the result of the build.
     func end(_ error: any Error) {
         state.withLock { $0.hasEnded = true }
         begun.fail(error)
@@ -64,15 +66,15 @@ final class ActiveBuild: Sendable {
         ended.fulfil(())
     }
 
-    /// Waits until `Control.Solve` has its answer, and the build its record.
+    /// Waits until `Control.Solve` has its response and the history record is stored.
     func waitUntilEnded() async throws { try await ended.value }
 
-    /// Has the build end as cancelled, on the word of somebody else than its client.
+    /// Cancels the build on behalf of `peerbuild cancel`.
     func cancel() { cancellation.fulfil(()) }
 
     var isCancelled: Bool { cancellation.outcome != nil }
 
-    /// Ends the build here, as its client takes it to another node.
+    /// Ends the build on this node, because its client migrates it to another one.
     func handOver() async throws {
         let handle = try await handle
         state.withLock { $0.isHandedOver = true }
@@ -81,7 +83,9 @@ final class ActiveBuild: Sendable {
 
     var isHandedOver: Bool { state.withLock { $0.isHandedOver } }
 
-    /// Runs the build's `work` until `cancel` is called; a build that has succeeded by then stays so.
+    /// Runs `work` until `cancel` is called.
+    ///
+    /// A build that has succeeded by then is not affected.
     func unlessCancelled<Value: Sendable>(_ work: @escaping @Sendable () async throws -> Value) async throws -> Value {
         do {
             return try await withThrowingTaskGroup(of: Value.self) { group in
@@ -102,13 +106,13 @@ final class ActiveBuild: Sendable {
         }
     }
 
-    /// Gives a reference to the client, which names it by its id from then on.
+    /// Lets the client use a reference by its id.
     func expose(_ reference: BuildReference) {
         guard !reference.isScratch else { return }
         state.withLock { $0.references[reference.id] = reference }
     }
 
-    /// The reference that was lent under an id; scratch for the empty id.
+    /// Returns the exposed reference with an id; scratch for the empty id.
     func exposedReference(_ id: String) throws(RPCError) -> BuildReference {
         guard !id.isEmpty else { return .scratch }
         guard let reference = state.withLock({ $0.references[id] }) else {
@@ -117,13 +121,13 @@ final class ActiveBuild: Sendable {
         return reference
     }
 
-    /// What a mount shows: a reference that was lent, or a tree of a failed step.
+    /// Resolves a mount's result id to an exposed reference, or else to a snapshot of a failed step.
     func tree(of id: String) -> ContainerRequest.Tree {
         guard !id.isEmpty else { return .none }
         return state.withLock { $0.references[id] }.map { .reference($0) } ?? .ofFailure(id)
     }
 
-    /// Makes a container known by its id, which must be new.
+    /// Registers a container under an id that is not in use.
     func add(_ container: any BuildContainer, named id: String) throws(RPCError) {
         let isNew = state.withLock { state in
             guard state.containers[id] == nil else { return false }
@@ -140,7 +144,9 @@ final class ActiveBuild: Sendable {
         return container
     }
 
-    /// Releases what its client has left; the backend does so for a whole build.
+    /// Releases the containers that a frontend has left.
+    ///
+    /// For a whole build the backend does that.
     func releaseContainers() async {
         let containers = state.withLock { state in
             defer { state.containers = [:] }
@@ -149,14 +155,16 @@ final class ActiveBuild: Sendable {
         for container in containers { try? await container.release() }
     }
 
-    /// Forgets a container, for its release.
+    /// Unregisters a container and returns it.
     func removeContainer(_ id: String) throws(RPCError) -> any BuildContainer {
         let container = try container(id)
         state.withLock { $0.containers[id] = nil }
         return container
     }
 
-    /// The client's `Return`, which `Control.Solve` waits for; only the first counts.
+    /// Stores the client's `Return`, which `Control.Solve` waits for.
+    ///
+    /// A second call is an error.
     func returnResult(_ result: Result<BuildResult, any Error>) throws(RPCError) {
         let isFirst =
             switch result {
@@ -168,14 +176,14 @@ final class ActiveBuild: Sendable {
         }
     }
 
-    /// The same, if it has come; an end of the build without it counts as none.
+    /// The client's `Return`; nil if it has not arrived, even if the build has ended.
     var returnedOutcome: Result<BuildResult, any Error>? {
         guard let outcome = returned.outcome else { return nil }
         if case .failure(let error) = outcome, !(error is ReturnedError) { return nil }
         return outcome
     }
 
-    /// What the client gave back.
+    /// Waits for the result of the client's `Return`.
     var returnedResult: BuildResult {
         get async throws { try await returned.value }
     }

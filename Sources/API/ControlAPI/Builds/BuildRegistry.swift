@@ -3,50 +3,50 @@ internal import Interfaces
 internal import Protos
 internal import Synchronization
 
-/// The builds of this node by the reference that their client chose.
+/// The builds of this node, by reference.
 ///
-/// A client opens `Solve`, `Status`, `Session` and the gateway calls at once, and they arrive in any order: whoever comes
-/// before `Solve` waits for it here.
+/// A client opens `Solve`, `Status`, `Session` and gateway calls concurrently, and they arrive in any order. A call
+/// that arrives before `Solve` waits for it here.
 final class BuildRegistry: Sendable {
-    /// How long a gateway call waits for its build.
+    /// The time that a gateway call waits for its build.
     static let gatewayTimeout = Duration.seconds(3)
-    /// How long `Status` waits for its build.
+    /// The time that `Status` waits for its build.
     static let statusTimeout = Duration.seconds(6)
-    /// How long `Status` waits before it takes its build for an old one, which has a record.
+    /// The time that `Status` waits before it looks for its build in the history.
     static let solveDelay = Duration.milliseconds(500)
-    /// How long a finished build can still be asked for its status.
+    /// The time for which a finished build's status stays available without the history.
     static let finishedBuildTTL = Duration.seconds(10)
-    /// Cancelled builds that are remembered: their clients may be on the way here from a home that has died.
+    /// The most cancelled references to remember; their clients may still fail over to this node.
     private static let cancelledMax = 256
 
     private let cancelled = Mutex<[String]>([])
     private let builds = AwaitableRegistry<ActiveBuild>()
-    /// Ended builds in the order in which they ended, each with the time until which it is kept.
+    /// The finished builds, oldest first, each with its expiry time.
     private let retirements: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>
     private let retired: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>.Continuation
 
     init() { (retirements, retired) = AsyncStream.makeStream() }
 
-    /// Makes a build known, before anything of it happens.
+    /// Registers a build before it starts.
     ///
-    /// A reference that is in use is refused; one whose build has ended may be used again.
+    /// The reference of a running build is rejected; that of a finished one may be reused.
     func register(_ build: ActiveBuild) throws(RPCError) {
         guard builds.insert(build, named: build.reference, replacing: { $0.hasEnded }) else {
             throw RPCError(code: .alreadyExists, message: "build \(build.reference) is already running")
         }
     }
 
-    /// Remembers that somebody has cancelled a build of any home.
+    /// Remembers that a build was cancelled, on whichever coordinator.
     func recordCancelled(_ reference: String) {
         cancelled.withLock { $0 = $0.filter { $0 != reference }.suffix(Self.cancelledMax - 1) + [reference] }
     }
 
     func wasCancelled(_ reference: String) -> Bool { cancelled.withLock { $0.contains(reference) } }
 
-    /// Forgets a build that has ended, but not at once: a late `Status` still gets everything.
+    /// Removes a finished build after `delay`, so that a late `Status` still gets all events.
     func remove(_ build: ActiveBuild, after delay: Duration) { retired.yield((build, .now + delay)) }
 
-    /// Forgets ended builds when their time is over, until the task is cancelled.
+    /// Removes finished builds as they expire, until the task is cancelled.
     func run() async {
         for await (build, end) in retirements {
             try? await Task.sleep(until: end)
@@ -54,9 +54,9 @@ final class BuildRegistry: Sendable {
         }
     }
 
-    /// The build of that reference, waiting for it for a while.
+    /// Returns the build with a reference, waiting up to `timeout` for it.
     ///
-    /// - Throws: `NotFound` in BuildKit's words when no `Solve` came.
+    /// - Throws: `NotFound`, with BuildKit's message, if no `Solve` arrives.
     func build(_ reference: String, within timeout: Duration) async throws -> ActiveBuild {
         guard let build = try await builds.value(named: reference, within: timeout) else {
             throw RPCError(code: .notFound, message: "no such job \(reference)")
@@ -65,7 +65,7 @@ final class BuildRegistry: Sendable {
     }
 }
 
-/// The builds that this node leads, for clients of any node.
+/// Serves this node's builds to `attach` and `cancel` on any node.
 extension BuildRegistry: RunningBuilds {
     func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
         let build = try await build(reference, within: .zero)

@@ -1,23 +1,26 @@
-/// Decides what a client that has attached to a build sees next, from what the history says of that build.
+/// Decides what an attached client sees next, from the build's history entry.
 ///
-/// A build that loses its home has no entry for a while, or one that a stopping node has ended, until its client has made the
-/// request again at another node. Each home's entry has its own time of creation, and the history gives the latest one: of two
-/// homes that both lead the build, that is the one with the client.
+/// When a coordinator is lost, the build has no entry, or an interrupted one, until its client fails over. Each
+/// coordinator's entry has its own creation time, and the history returns the latest. If two coordinators run the
+/// build, that is the one with the client.
 package struct AttachState: Sendable {
-    /// How long a build that has lost its home may take to show at another one: more than a client waits for a silent node.
+    /// The time for a build to reappear at another coordinator; longer than the client's timeout for an unresponsive
+    /// node.
     package static let failoverTimeout = Duration.seconds(45)
-    /// How long a build that nobody knows is looked for; its client may be about to begin it.
+    /// The time to wait for an unknown build, which its client may be about to start.
     package static let unknownBuildTimeout = Duration.seconds(3)
 
-    /// The history's latest word on the build; times of creation name its homes.
+    /// The build's latest history entry.
+    ///
+    /// The creation time identifies the coordinator.
     package enum BuildStatus: Hashable, Sendable {
         case nothing
         case running(created: Int64)
         case ended(created: Int64)
-        /// Ended by a node that stopped, that long ago.
+        /// Ended `ago` by a node that stopped or migrated it.
         case interrupted(created: Int64, ago: Duration)
 
-        /// Whether steps of the build may run though no live node leads it.
+        /// Whether steps of the build may be running without a live coordinator.
         var isOrphaned: Bool {
             switch self {
             case .nothing, .interrupted: true
@@ -27,30 +30,30 @@ package struct AttachState: Sendable {
     }
 
     package enum Step: Hashable, Sendable {
-        /// Show the log of that home as it comes, then call `followed`.
+        /// Stream that coordinator's log, then call `followed`.
         case follow(created: Int64)
-        /// Look again soon.
+        /// Poll again.
         case wait
-        /// The same, after a word to the user that the build has lost its home.
+        /// Tell the user that the coordinator is lost, then poll again.
         case announceLoss
-        /// Give the record's result, after its log if that has not been shown.
+        /// Send the record's result, preceded by its log if `showsLog`.
         case end(showsLog: Bool)
         case unknown
-        /// It ran, and has not come back.
+        /// The build ran and has not reappeared.
         case lost
     }
 
-    /// The time of creation at the latest home that was seen.
+    /// The creation time of the latest coordinator's entry.
     private var latest: Int64?
-    /// The same for the home whose log was shown to its end.
+    /// The creation time of the entry whose log was streamed completely.
     private var shown: Int64?
     private var wasRunning: Bool
     private var waitingSince: Duration?
 
-    /// `wasRunning`: the client has seen the build run, by another node.
+    /// `wasRunning` is true if the client has seen the build run through another node.
     package init(wasRunning: Bool) { self.wasRunning = wasRunning }
 
-    /// The next step; `now` is the time since any fixed moment.
+    /// Returns the next step; `now` is monotonic time with any origin.
     package mutating func next(_ status: BuildStatus, now: Duration) -> Step {
         switch status {
         case .running(let created) where isCurrent(created) && created != shown:
@@ -67,10 +70,10 @@ package struct AttachState: Sendable {
         }
     }
 
-    /// The log of the home that was followed has been shown to its end.
+    /// Records that the followed log was streamed completely.
     package mutating func followed() { shown = latest }
 
-    /// An earlier home has no say once a later one was seen, even when the later one is gone.
+    /// An earlier coordinator is ignored once a later one was seen, even if the later one is gone.
     private func isCurrent(_ created: Int64) -> Bool { created >= latest ?? .min }
 
     private mutating func wait(_ now: Duration) -> Step {

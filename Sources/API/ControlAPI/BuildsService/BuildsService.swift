@@ -7,21 +7,23 @@ internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// `peerbuild.v1.Builds`: what `peerbuild attach`, `cancel` and `top` ask, about the builds of all nodes.
+/// `peerbuild.v1.Builds`: serves `peerbuild attach`, `cancel`, `why` and `top` for the builds of all nodes.
 struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
-    /// Between two looks at a build that has no home, or is being cancelled.
+    /// The polling interval for a build that has no coordinator or is being cancelled.
     private static let pollInterval = Duration.milliseconds(250)
-    /// How long a cancelled build may take to end.
+    /// The time that a cancelled build may take to end.
     private static let completionTimeout = Duration.seconds(30)
-    /// Running builds that an error names.
+    /// The most running builds that an error lists.
     private static let namedMax = 10
-    /// Logs that break off before the user hears of it; a home that dies or a build that has just ended causes one.
+    /// The user is notified after this many failed log streams.
+    ///
+    /// A coordinator's crash or the end of the build causes one.
     private static let silentLogFailuresMax = 5
     private static let logUnavailableNotice = "cannot stream the log from the build's coordinator; waiting for the build to end"
 
     let history: any BuildHistory
     let local: BuildRegistry
-    /// Nil where there are only the builds of this server.
+    /// Nil if only this server's builds are available.
     let cluster: (any ClusterBuilds)?
     let live: (any DashboardStream)?
     let gate: AdmissionGate
@@ -51,7 +53,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         try await cancelledByClient(context, shutdown) {
             try await withThrowingTaskGroup(of: Void.self) { group in
                 defer { group.cancelAll() }
-                // A node that stops does not wait for those who only look.
+                // A stopping node does not wait for watchers.
                 group.addTask { _ = try await shutdown.grace }
                 group.addTask {
                     try await live.watch { lines in try await response.write(.with { $0.lines = Data(lines) }) }
@@ -98,7 +100,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             while true {
                 let (status, record) = try await observe(at: request.ref)
                 if status.isOrphaned, await cluster?.stopOrphans(of: request.ref) == true {
-                    // The nodes turn its client away if that comes back.
+                    // Makes the nodes reject the build if its client fails over later.
                     await running.cancel(request.ref)
                     return .init()
                 }
@@ -107,7 +109,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                     guard .now - start < AttachState.failoverTimeout + Self.completionTimeout else {
                         throw RPCError(code: .deadlineExceeded, message: "build \(request.ref) is still running; try again")
                     }
-                    // Each time: the build may have moved, and its earlier home may be back.
+                    // Repeated, because the build may have failed over and its earlier coordinator may be back.
                     await running.cancel(request.ref)
                 case .wait, .announceLoss: break
                 case .end:
@@ -122,7 +124,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         }
     }
 
-    /// What the live nodes know of a build; the record is empty when that is nothing.
+    /// Looks a build up on the live nodes; the record is empty if it is unknown.
     private func observe(at reference: String) async throws -> (AttachState.BuildStatus, Moby_Buildkit_V1_BuildHistoryRecord) {
         guard HistoryEntry.isReference(reference), !reference.isEmpty else {
             throw RPCError(
@@ -130,7 +132,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 message: "a build reference must have 1 to \(HistoryEntry.referenceBytesMax) printable characters")
         }
         let entry = await history.entries(of: [reference]).first
-        // A node that stops has lost the others, and would tell of too little.
+        // A stopping node has lost its peers, so its view is incomplete.
         guard !shutdown.hasBegun else { throw RPCError(code: .unavailable, message: "the node is stopping") }
         guard let entry, !entry.isDeleted, let record = HistoryRecord.message(entry) else { return (.nothing, .init()) }
         guard let completed = entry.completed else { return (.running(created: entry.created), record) }
@@ -140,7 +142,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         return (.interrupted(created: entry.created, ago: .nanoseconds(UnixTime.now() - max(0, completed))), record)
     }
 
-    /// Passes a home's log on; false when that broke off.
+    /// Relays a coordinator's log; false if the stream broke.
     private func follow(
         _ reference: String, created: Int64, _ response: RPCWriter<Peerbuild_V1_AttachEvent>
     ) async -> Bool {
@@ -171,7 +173,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         try await response.write(.with { $0.end = end })
     }
 
-    /// The build's error with its places in the sources; nil when no node has that, or it is too long.
+    /// The build's error with its source locations; nil if no node has it or it is too large.
     private func detailedError(of record: Moby_Buildkit_V1_BuildHistoryRecord) async -> Google_Rpc_Status? {
         guard let blob = Digest(record.externalError.digest),
             (1...Int64(ErrorStatus.trailerBytesMax)).contains(record.externalError.size),

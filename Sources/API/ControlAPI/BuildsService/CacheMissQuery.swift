@@ -5,38 +5,40 @@ package import Interfaces
 package import CacheMiss
 internal import SwiftProtobuf
 
-/// Asks the cluster's history why steps of a build that has ended were not cached; any node can answer.
+/// Explains the cache misses of a finished build from the cluster's history (`peerbuild why`).
+///
+/// It works on any node.
 package struct CacheMissQuery: Sendable {
-    /// Records that are searched for a step, or for like builds: the newest ones.
+    /// The number of newest records that are searched for similar builds.
     package static let recordsMax = 256
-    /// Builds whose steps are read in search of a step's name; like builds that are compared.
+    /// The number of builds that are searched for a step's name, and of similar builds that are compared.
     package static let searchedMax = 16
     package static let comparedMax = 4
-    /// Steps that one answer has.
+    /// The most steps per answer.
     package static let stepsMax = 50
-    /// Values of arguments with these words in their names are not shown, though records may have them.
+    /// The values of arguments with these words in their names are hidden, even if the record has them.
     private static let hiddenWords = ["key", "auth"]
 
-    /// The steps that were asked for, in the order of the build.
+    /// The matching steps, in build order.
     package struct Answer: Sendable {
         /// The reference of the build.
         package let build: String
         package let steps: [Step]
-        /// Steps beyond `stepsMax`.
+        /// The number of steps beyond `stepsMax`.
         package let leftOut: Int
     }
 
-    /// One step with its reasons.
+    /// One step with the reasons for its cache miss.
     package struct Step: Sendable {
         /// Has its digest, name, outcome and node.
         package let record: StepRecord
-        /// The reference of the build that it was compared with; nil when there was none, or no need.
+        /// The reference of the build that it was compared with; nil if there was no comparison.
         package let against: String?
         /// Empty for a step that was cached.
         package let reasons: [CacheMissReason]
     }
 
-    /// The question has no answer; the text says why, and what to do.
+    /// A query that cannot be answered, with advice.
     package struct Failure: Error, CustomStringConvertible {
         package let description: String
     }
@@ -50,12 +52,12 @@ package struct CacheMissQuery: Sendable {
 
     private let history: any BuildHistory
 
-    /// Nothing is read before `answer`.
     package init(history: any BuildHistory) { self.history = history }
 
-    /// `step` is the digest of a vertex or a part of its name; empty for all steps that ran.
+    /// Explains the steps that match `step`: a vertex digest, part of a name, or empty for all steps that ran.
     ///
-    /// Without `build` the newest build with such a step is taken; without `against` the earlier builds most like it.
+    /// `build` defaults to the newest build with such a step, and `against` to the most similar earlier builds.
+    ///
     /// - Throws: `Failure`.
     package func answer(step: String, build: String? = nil, against: String? = nil) async throws -> Answer {
         let outlines = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted && $0.completed != nil }
@@ -69,7 +71,7 @@ package struct CacheMissQuery: Sendable {
                 record.fingerprint.rank(of: other.fingerprint).map { (rank: $0, record: other) }
             }.sorted { ($0.rank, $0.record.entry.created) > ($1.rank, $1.record.entry.created) }
             for other in ranked.prefix(Self.comparedMax) {
-                // Its nodes may have gone since they named it.
+                // Its holders may be gone by now.
                 if let read = try? await read(other.record) { earlier.append(read) }
             }
         }
@@ -104,7 +106,7 @@ package struct CacheMissQuery: Sendable {
                 + "from build \(newest.reference), or choose another build with --build:" + names.joined())
     }
 
-    /// The newest first.
+    /// Reads the records, newest first.
     private func records(of outlines: [HistoryEntry]) async -> [Record] {
         await history.entries(of: outlines.suffix(Self.recordsMax).map(\.reference)).compactMap(Self.record)
             .sorted { $0.entry.created > $1.entry.created }
@@ -158,13 +160,14 @@ package struct CacheMissQuery: Sendable {
 }
 
 extension BuildInputs {
-    /// The steps of a digest, or with a text in their names; for no text those that ran.
+    /// The indexes of the steps with this digest or with this text in their names; for an empty text, the steps that
+    /// ran.
     fileprivate func places(of text: String) -> [Int] {
         guard !text.isEmpty else {
             return steps.indices.filter { [.ran, .shared, .failed].contains(steps[$0].outcome) }
         }
         if let place = steps.firstIndex(where: { $0.digest == text }) { return [place] }
-        // Progress pads the numbers of steps.
+        // Progress output pads step numbers with spaces.
         func plain(_ text: String) -> String { text.lowercased().split(separator: " ").joined(separator: " ") }
         let sought = plain(text)
         let found = steps.indices.filter { plain(steps[$0].name).contains(sought) }

@@ -6,7 +6,7 @@ internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 
-/// `peerbuild.v1.Cluster`: what the commands `status`, `explain`, `drain` and `leave` ask.
+/// `peerbuild.v1.Cluster`: serves `peerbuild status`, `explain`, `drain`, `leave` and related commands.
 struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     let cluster: any ClusterView
 
@@ -211,7 +211,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         }
     }
 
-    /// By name; nodes that share one share a line.
+    /// The served bytes by node name; nodes with equal names are summed.
     private static func served(_ moved: TransferredBytes, of report: BuildReport) -> [String: UInt64] {
         Dictionary(moved.served.map { (report.servers[$0] ?? "\($0)", UInt64(clamping: $1)) }) { $0 &+ $1 }
     }

@@ -3,7 +3,7 @@ internal import Interfaces
 internal import Synchronization
 internal import Tasks
 
-/// Named things that come and go, and that may be asked for before they have come.
+/// A registry of named values in which a lookup can wait for the value to be added.
 final class AwaitableRegistry<Value: AnyObject & Sendable>: Sendable {
     private struct State {
         var present: [String: Value] = [:]
@@ -12,7 +12,7 @@ final class AwaitableRegistry<Value: AnyObject & Sendable>: Sendable {
 
     private let state = Mutex(State())
 
-    /// Adds a value and wakes those who wait for it; false when the name is taken by one that must not be replaced.
+    /// Adds a value and resumes its waiters; false if the name belongs to a value that must not be replaced.
     func insert(_ value: Value, named name: String, replacing mayReplace: (Value) -> Bool = { _ in false }) -> Bool {
         let (inserted, promise) = state.withLock { state -> (Bool, Promise<Value>?) in
             if let known = state.present[name], !mayReplace(known) { return (false, nil) }
@@ -23,14 +23,14 @@ final class AwaitableRegistry<Value: AnyObject & Sendable>: Sendable {
         return inserted
     }
 
-    /// Removes the value, unless its name has been taken by another.
+    /// Removes the value, unless another one has replaced it.
     func remove(_ value: Value, named name: String) {
         state.withLock { state in
             if state.present[name] === value { state.present[name] = nil }
         }
     }
 
-    /// The value of that name; nil when it did not come in time.
+    /// Returns the value with a name; nil if it is not added within `timeout`.
     func value(named name: String, within timeout: Duration) async throws -> Value? {
         let (present, promise) = state.withLock { state -> (Value?, Promise<Value>) in
             if let value = state.present[name] { return (value, Promise()) }

@@ -1,7 +1,8 @@
 internal import Synchronization
 
-/// Runs `operation`, which calls its argument with each sign of life; nil when none came for as long as `limit`, and the
-/// operation was cancelled.
+/// Runs `operation`, which reports activity by calling its argument.
+///
+/// After `timeout` without activity, cancels it and returns nil.
 func withIdleTimeout<Value: Sendable>(
     _ timeout: Duration, _ operation: @escaping @Sendable (_ recordActivity: @escaping @Sendable () -> Void) async throws -> Value
 ) async throws -> Value? {
@@ -20,7 +21,7 @@ func withIdleTimeout<Value: Sendable>(
     }
 }
 
-/// When something was heard last.
+/// The time of the last activity.
 private final class ActivityClock: Sendable {
     private let state = Mutex(ContinuousClock.now)
 

@@ -6,7 +6,7 @@ internal import LLB
 internal import Protos
 internal import SwiftProtobuf
 
-/// A build from its request to its answer.
+/// `Control.Solve`.
 extension ControlService {
     func solve(
         request: ServerRequest<Moby_Buildkit_V1_SolveRequest>, context: ServerContext
@@ -18,7 +18,7 @@ extension ControlService {
         }
     }
 
-    /// Leaves the counts of the build's steps in `steps`, however it ends.
+    /// Runs the build, and stores its step counts in `steps` whether or not it succeeds.
     private func solve(
         _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ context: ServerContext,
         _ steps: inout StepCounts?
@@ -28,7 +28,7 @@ extension ControlService {
             hasExporters: !Self.exporters(request).isEmpty || request.enableSessionExporter)
         try builds.register(build)
         do {
-            // Only a build that is known ends its status at once.
+            // Checked after registration, so that the status stream ends immediately.
             try Self.refuseUnknown(request)
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
                 try await build.unlessCancelled { try await solve(request, of: client, as: build) }
@@ -37,7 +37,7 @@ extension ControlService {
             finish(build, with: CancellationError())
             return ServerResponse(message: .with { $0.exporterResponse = response })
         } catch {
-            // Not in the part that ends with the client: a cancelled build has a record too.
+            // Outside the task that the client can cancel, because a cancelled build gets a record too.
             let isInterrupted = (shutdown.hasBegun || build.isHandedOver) && !build.isCancelled
             steps = await build.recording?.finish(error, isInterrupted: isInterrupted)
             finish(build, with: error)
@@ -81,7 +81,7 @@ extension ControlService {
             }
             let result = try await body(of: request, build: build, handle: handle)
             recording?.observe(result)
-            // The client may look at the result before it says where that goes.
+            // The client may inspect the result before it chooses exporters.
             for reference in result.allReferences { build.expose(reference) }
             return try await handle.run(exporting: result)
         } catch {
@@ -90,8 +90,7 @@ extension ControlService {
         }
     }
 
-    /// What is to be exported: made from the request's definition or by its frontend, or by the client itself, which
-    /// then calls the gateway until it returns.
+    /// Produces the result to export: from the request's frontend or definition, or from the client's gateway calls.
     private func body(
         of request: Moby_Buildkit_V1_SolveRequest, build: ActiveBuild, handle: any BuildHandle
     ) async throws -> BuildResult {
@@ -99,7 +98,7 @@ extension ControlService {
             return try await FrontendRunner(backend: backend, shutdown: shutdown).run(
                 request.frontend, attributes: request.frontendAttrs, inputs: request.frontendInputs, for: build, handle)
         }
-        // A definition without ops is the empty file system; only a client without any leads the build itself.
+        // An empty definition is the empty file system; only a request without a definition uses the gateway.
         if request.hasDefinition {
             return BuildResult(references: .single(try await handle.load(request.definition, policies: [])))
         }
@@ -111,9 +110,9 @@ extension ControlService {
         builds.remove(build, after: BuildRegistry.finishedBuildTTL)
     }
 
-    /// Stops a build whose client is gone.
+    /// Stops a build whose client has disconnected.
     ///
-    /// A build that has not begun is stopped by its task's cancellation.
+    /// A build that has not started is stopped by its task's cancellation.
     private static func abandon(_ build: ActiveBuild) async {
         guard let handle = build.handleIfBegun else { return }
         await handle.abandon(reason: BuildError.cancelledMessage)
@@ -128,7 +127,7 @@ extension ControlService {
         return [ExporterRequest(type: type, attributes: request.exporterAttrsDeprecated)]
     }
 
-    /// What would silently change a build's meaning if it were ignored.
+    /// Rejects options that would change the build if they were ignored.
     private static func refuseUnknown(_ request: Moby_Buildkit_V1_SolveRequest) throws(RPCError) {
         guard !request.proxyNetwork else {
             throw RPCError(
@@ -138,9 +137,9 @@ extension ControlService {
     }
 }
 
-/// Caches that a client names in the options of its frontend.
+/// Parses the cache imports in frontend options.
 ///
-/// BuildKit's own frontends read them there, from before requests had a field for them; some clients still use nothing
+/// BuildKit's frontends read them there, from before requests had a field for them, and some clients still use nothing
 /// else.
 enum FrontendCacheOptions {
     /// An entry of `cache-imports`, as Go writes it.
@@ -149,14 +148,14 @@ enum FrontendCacheOptions {
         var Attrs: [String: String]?
     }
 
-    /// The caches of `cache-imports`, a list in JSON, and `cache-from`, names of images with commas between them.
+    /// Parses `cache-imports`, a JSON list, and `cache-from`, a comma-separated list of images.
     ///
-    /// - Throws: `BuildError` for a list that is none.
+    /// - Throws: `BuildError` for invalid JSON.
     static func imports(_ attributes: [String: String]) throws(BuildError) -> [CacheOption] {
         var imports: [CacheOption] = []
         if let list = attributes["cache-imports"], !list.isEmpty {
             guard let entries = try? JSONDecoder().decode([Entry].self, from: Data(list.utf8)) else {
-                // The list may have passwords.
+                // The text is not quoted, because it may contain passwords.
                 throw BuildError(
                     "failed to unmarshal cache-imports: its \(list.utf8.count) bytes are not a JSON list of caches")
             }

@@ -7,7 +7,7 @@ internal import Logging
 internal import Protos
 internal import SwiftProtobuf
 
-/// `moby.buildkit.v1.Control`: builds, their sessions and status, and what the node is and keeps.
+/// `moby.buildkit.v1.Control`: builds with their sessions and status, workers, disk usage and history.
 struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     let backend: any BuildBackend
     let cache: any LocalCache
@@ -53,7 +53,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
         request: ServerRequest<Moby_Buildkit_V1_PruneRequest>, context: ServerContext
     ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_UsageRecord> {
         let policy = UsageMessage.policy(request.message)
-        // Before the stream begins: a filter that cannot be read is the client's fault.
+        // Validated before the stream starts, so that the client gets `InvalidArgument`.
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         return StreamingServerResponse { writer in
             let report = try await ErrorStatus.translated { try await cache.diskUsage() }
@@ -69,11 +69,11 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
 
 }
 
-/// The two streams of a build: its status and its client's session.
+/// The status stream and the session stream.
 extension ControlService {
-    /// Everything that happens in a build, from its beginning, until it ends.
+    /// Streams all events of a build, from its start to its end.
     ///
-    /// The response begins at once: clients wait for its headers before they do anything else.
+    /// The headers are sent immediately, because clients wait for them before they do anything else.
     func status(
         request: ServerRequest<Moby_Buildkit_V1_StatusRequest>, context: ServerContext
     ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_StatusResponse> {
@@ -82,7 +82,7 @@ extension ControlService {
         return StreamingServerResponse(metadata: metadata) { writer in
             try await cancelledByClient(context, shutdown) {
                 guard let build = try await build(reference, orReplayTo: writer) else { return }
-                // A build that ended before it began had nothing to show.
+                // A build that never started has no events.
                 guard let handle = try? await build.handle else { return }
                 try await StatusStream.write(handle.events(), to: writer)
             }
@@ -90,18 +90,18 @@ extension ControlService {
         }
     }
 
-    /// The build that a client asks for; nil when it is over for long, and its kept log was written instead.
+    /// Returns the running build, or replays the log of a finished one from the history and returns nil.
     private func build(
         _ reference: String, orReplayTo writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
     ) async throws -> ActiveBuild? {
-        // Clients send `Solve` and `Status` at once: other nodes are asked only about builds that do not come soon.
+        // Clients send `Solve` and `Status` concurrently, so the history is queried only after a short wait.
         if let build = try? await builds.build(reference, within: BuildRegistry.solveDelay) { return build }
         try Task.checkCancellation()
         if try await replayStatus(of: reference, to: writer) { return nil }
         return try await builds.build(reference, within: BuildRegistry.statusTimeout)
     }
 
-    /// The tunnel through which the client offers its files, secrets and agents.
+    /// Serves the tunnel through which the client offers its files, secrets and SSH agents.
     func session(
         request: StreamingServerRequest<Moby_Buildkit_V1_BytesMessage>, context: ServerContext
     ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_BytesMessage> {

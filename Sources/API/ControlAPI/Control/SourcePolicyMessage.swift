@@ -2,11 +2,11 @@ internal import Protos
 internal import GRPCCore
 internal import SourcePolicies
 
-/// Source policies of requests.
+/// Decodes the source policies of requests.
 enum SourcePolicyMessage {
-    /// The policies with a rule in them.
+    /// Returns the policies that have rules.
     ///
-    /// - Throws: the known error for a rule without a selector.
+    /// - Throws: BuildKit's error for a rule without a selector.
     static func policies(
         _ messages: [Moby_Buildkit_V1_Sourcepolicy_Policy]
     ) throws(RPCError) -> [SourcePolicy] {

@@ -2,7 +2,7 @@ internal import Protos
 internal import Interfaces
 internal import SwiftProtobuf
 
-/// What a node keeps, in BuildKit's usage records.
+/// Converts between cache entries or GC policies and BuildKit's messages.
 enum UsageMessage {
     static func record(_ usage: CacheUsage) -> Moby_Buildkit_V1_UsageRecord {
         .with {

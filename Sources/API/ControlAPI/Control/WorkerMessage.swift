@@ -4,9 +4,9 @@ internal import OCI
 internal import Protos
 internal import SwiftProtobuf
 
-/// A node in BuildKit's worker records.
+/// Encodes a node as a BuildKit worker record.
 enum WorkerMessage {
-    /// Platforms are what builds are made for; clients take the first one as their default and need at least one.
+    /// Clients need at least one platform, and use the first as their default.
     static func record(_ worker: WorkerDescription) -> Moby_Buildkit_V1_Types_WorkerRecord {
         .with {
             $0.id = worker.id
@@ -47,9 +47,9 @@ enum WorkerMessage {
 
 /// The version that clients see.
 package enum APIRelease {
-    /// The release of BuildKit whose API nodes have, with the node's own version behind the `+`.
+    /// The BuildKit release whose API nodes implement, with the node's own version after the `+`.
     ///
-    /// Clients choose what they ask for by this number: docker/build-push-action adds provenance from 0.11 on.
+    /// Clients choose features by this number; for example, docker/build-push-action requests provenance from 0.11 on.
     package static func text(ofNode version: String) -> String {
         let own = version.map { $0.isASCII && ($0.isLetter || $0.isNumber || $0 == ".") ? $0 : "-" }
         return "v0.32.0+peerbuild." + String(own)

@@ -7,15 +7,15 @@ internal import OCI
 internal import Protos
 internal import SwiftProtobuf
 
-/// A failed build as BuildKit's clients read it: a status with JSON details, in trailers of bounded size.
+/// Encodes a build error for BuildKit's clients: a status with JSON details, in trailers of bounded size.
 ///
-/// Details are added while there is room, and a Dockerfile is sent without what its excerpt hides.
+/// Details are added as long as they fit. A large Dockerfile is reduced to the lines that clients show.
 enum ErrorStatus {
-    /// What the trailers may hold after encoding; Go's clients take 16 MiB, and `HTTP2Limits` 1 MiB.
+    /// The limit of the encoded trailers; Go clients accept 16 MiB, and `HTTP2Limits` 1 MiB.
     static let trailerBytesMax = 256 << 10
-    /// Longest message in bytes of UTF-8, each of which may take three in a header.
+    /// The longest message in UTF-8 bytes, each of which may take three bytes in a header.
     static let messageBytesMax = 32 << 10
-    /// Lines that clients print around the failed ones.
+    /// The number of lines that clients print around the failed ones.
     static let contextLines = 4
 
     static let vertexType = "github.com/moby/buildkit/errdefs.Vertex+json"
@@ -28,19 +28,19 @@ enum ErrorStatus {
     static let cancelType = Peerbuild_V1_CancelRequest.protoMessageName
     static let decisionType = "github.com/moby/buildkit/policysession.DecisionResponse+json"
 
-    /// The status that a client is told for an error of a build.
+    /// Returns the status for a build's error.
     static func status(of error: any Error) -> Google_Rpc_Status {
         switch error {
         case let error as ReturnedError: error.status
         case let error as BuildError: status(of: error)
         case is CancellationError: status(code: .cancelled, BuildError.cancelledMessage)
-        // `Unknown` is the code of failed builds: clients print the name of any other, and act on some.
+        // Failed builds have the code `Unknown`. Clients print the name of any other code, and act on some.
         case let error as RPCError: status(code: .unknown, error.message)
         default: status(code: .unknown, "\(error)")
         }
     }
 
-    /// The error that carries a status in the trailers of an RPC, cut to what they may hold.
+    /// Returns the error that carries a status in an RPC's trailers, truncated to fit.
     static func rpcError(_ status: Google_Rpc_Status) -> RPCError {
         var status = status
         status.message = cut(status.message)
@@ -49,7 +49,7 @@ enum ErrorStatus {
         status.details = []
         room -= bytes(of: status)
         for detail in offered {
-            // Tag and length come before each detail.
+            // Each detail is preceded by a tag and a length.
             let bytes = bytes(of: detail) + 6
             guard bytes <= room else { continue }
             room -= bytes
@@ -65,7 +65,7 @@ enum ErrorStatus {
 
     static func rpcError(for error: any Error) -> RPCError { rpcError(status(of: error)) }
 
-    /// Runs what may fail as a build does, and throws its failure as clients understand it.
+    /// Runs `body`, and throws its error in the form that clients expect of a failed build.
     static func translated<Value>(_ body: () async throws -> Value) async throws(RPCError) -> Value {
         do { return try await body() } catch { throw rpcError(for: error) }
     }
@@ -87,7 +87,7 @@ enum ErrorStatus {
         if !error.denyMessages.isEmpty {
             status.details.append(detail(decisionType, DecisionDetail(error.denyMessages)))
         }
-        // Clients wrap them one around the other: the first one here is the innermost, which they show first.
+        // Clients nest them: the first one here is the innermost, which they show first.
         for source in error.sources.reversed() { status.details.append(sourceDetail(source)) }
         if let step = error.step.flatMap(FailedStepDetail.json) {
             status.details.append(
@@ -106,13 +106,13 @@ enum ErrorStatus {
         }
     }
 
-    /// The details' type URLs have no host and their values are JSON: that is BuildKit's own convention.
+    /// By BuildKit's convention, the type URL has no host and the value is JSON.
     private static func detail(_ type: String, _ value: some Encodable) -> Google_Protobuf_Any {
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         return .with {
             $0.typeURL = type
-            // Only a value without a JSON form could fail, and those below have one.
+            // Cannot fail for the detail types in this file.
             $0.value = (try? encoder.encode(value)) ?? Data("{}".utf8)
         }
     }
@@ -135,7 +135,7 @@ enum ErrorStatus {
 
     private static func bytes(of message: some SwiftProtobuf.Message) -> Int {
         let bytes: [UInt8]? = try? message.serializedBytes()
-        // What can't be written has no room at all.
+        // A message that cannot be serialised never fits.
         return bytes?.count ?? trailerBytesMax
     }
 
@@ -147,14 +147,16 @@ enum ErrorStatus {
             + String(decoding: message.utf8.suffix(half), as: UTF8.self)
     }
 
-    /// Bytes of a serialised status whose base64 form fits beside the percent-encoded message.
+    /// The largest serialised status whose base64 form fits next to the percent-encoded message.
     private static func detailBytesMax(besideMessage message: String) -> Int {
         let encoded = message.utf8.reduce(0) { $0 + ((0x20...0x7E).contains($1) && $1 != 0x25 ? 1 : 3) }
         return (trailerBytesMax - encoded) / 4 * 3
     }
 }
 
-/// An error that a client gave back with `Return`; it comes out of its `Solve` as it is.
+/// An error that a client sent with `Return`.
+///
+/// Its `Solve` fails with it unchanged.
 struct ReturnedError: Error {
     var status: Google_Rpc_Status
 }
@@ -168,7 +170,7 @@ private struct ExitDetail: Encodable {
     var Code: UInt32
 }
 
-/// `policysession.DecisionResponse` of a refusal.
+/// `policysession.DecisionResponse` of a denial.
 private struct DecisionDetail: Encodable {
     var action = "DENY"
     var denyMessages: [Message]
@@ -183,9 +185,9 @@ private struct VertexDetail: Encodable {
     var digest: String
 }
 
-/// `pb.Definition`: how a client gets the file again.
+/// `pb.Definition`, with which a client can fetch the file again.
 ///
-/// One that is large is left out, and so is what clients only print of its vertices.
+/// A large definition is omitted, and so is vertex metadata.
 private struct DefinitionDetail: Encodable {
     private static let bytesMax = 2 << 10
 
@@ -225,10 +227,10 @@ private struct SourceDetail: Encodable {
     }
 }
 
-/// `errdefs.Solve`: the op that failed, by which debuggers find their place in the build, with ids of the trees that it was
-/// given and left behind, which they mount in containers.
+/// `errdefs.Solve`: the failed operation, with the ids of its input and output snapshots, which debuggers mount in
+/// containers.
 enum FailedStepDetail {
-    /// Largest op that is sent: one that makes a file has all of it.
+    /// The largest operation that is sent; one that creates a file includes its content.
     private static let operationBytesMax = 32 << 10
 
     /// The detail in protobuf's JSON form; nil when the op is too large.
@@ -240,7 +242,7 @@ enum FailedStepDetail {
         var detail: [String: Any] = [
             "op": operation, "inputIDs": step.inputIDs, "mountIDs": step.mountIDs, "description": step.description,
         ]
-        // Numbers of 64 bits are texts in this form.
+        // Protobuf's JSON form encodes 64-bit numbers as strings.
         if let input = step.unreadInput {
             detail["cache"] = ["index": String(input)]
         } else if let action = step.failedAction {
@@ -250,14 +252,16 @@ enum FailedStepDetail {
     }
 }
 
-/// Cuts a source file to the lines that an error message shows, with the line numbers kept.
+/// Reduces a source file to the lines that an error message shows, keeping the line numbers.
 enum SourceExcerpt {
-    /// Longest line that is sent, in bytes.
+    /// Longer lines are truncated to this many bytes.
     static let lineBytesMax = 256
     /// Files up to this size are sent whole.
     static let wholeBytesMax = 2 << 10
 
-    /// Blanks the lines before and drops those after `first...last` (counted from 1) with `context` lines around.
+    /// Keeps the lines `first...last` (1-based) with `context` lines around them.
+    ///
+    /// Earlier lines are blanked and later ones dropped.
     static func of(_ data: Data, first: Int, last: Int, context: Int) -> Data {
         guard data.count > wholeBytesMax else { return data }
         var excerpt = Data()

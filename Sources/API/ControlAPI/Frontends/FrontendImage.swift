@@ -7,18 +7,17 @@ internal import OCI
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// A frontend that is an image: its process speaks the gateway API over its input and output.
+/// Runs a frontend image, whose process speaks the gateway API over its standard input and output.
 ///
-/// It runs like a step of the build, confined as one, and can do no more than the client could.
+/// It is confined like a step of the build, and has no more rights than the client.
 struct FrontendImage: Sendable {
-    /// How long a frontend may take to end after it has given its result.
+    /// The time that a frontend may take to exit after it has returned its result.
     private static let shutdownTimeout = Duration.seconds(10)
     private static let kill: Int32 = 9
 
     let name: String
     let attributes: [String: String]
     let inputs: [String: Pb_Definition]
-    /// What it runs for.
     let build: ActiveBuild
     let handle: any BuildHandle
     let runner: FrontendRunner
@@ -42,7 +41,7 @@ struct FrontendImage: Sendable {
         do {
             let result = try await serve(
                 container.start(ProcessRequest(meta: try meta(config), descriptors: [0, 1, 2])))
-            // It ended well, or was killed after it had given its result.
+            // It exited successfully, or was killed after it had returned its result.
             try? await container.release()
             return result
         } catch {
@@ -51,7 +50,9 @@ struct FrontendImage: Sendable {
         }
     }
 
-    /// The image by digest, and its config; a context of its name takes its place.
+    /// Resolves the image to its digest and config.
+    ///
+    /// A named context for the image replaces it.
     private func resolve() async throws -> (Pb_SourceOp, [UInt8]) {
         let scheme = Pb_SourceOp.registryScheme
         var wanted = name
@@ -64,7 +65,7 @@ struct FrontendImage: Sendable {
         }
         let query = SourceQuery(Pb_SourceOp(image: try Reference(parsing: wanted)), platform: .host)
         let resolved = try await handle.resolveSource(query, policies: [])
-        // A policy may have put another image in its place.
+        // A source policy may have replaced the image.
         guard let replaced = resolved.source.imageName else {
             throw BuildError(
                 "a policy replaced the frontend \(query.source.identifier) with \(resolved.source.identifier), "
@@ -91,9 +92,9 @@ struct FrontendImage: Sendable {
         return meta
     }
 
-    // MARK: The conversation
+    // MARK: Gateway calls
 
-    /// Answers the frontend's calls until it has ended, and gives what it returned.
+    /// Serves the frontend's calls until it exits, and returns its result.
     private func serve(_ process: any ContainerProcess) async throws -> BuildResult {
         let own = ActiveBuild(
             reference: build.reference, session: build.session, inputs: inputs, hasExporters: build.hasExporters)
@@ -125,7 +126,7 @@ struct FrontendImage: Sendable {
                 process.signal(Self.kill)
             }
             let end = await process.end()
-            // Calls that it left behind, and the wait for its result.
+            // Ends its remaining calls and the wait for its result.
             own.end(CancellationError())
             group.cancelAll()
             return end
@@ -146,7 +147,7 @@ struct FrontendImage: Sendable {
             throw BuildError("the frontend image \(name) exited without a result: \(reason)\(words)")
         }
         let result = try outcome.get()
-        // 137: it was told to end, after its patience.
+        // 137: it was killed after `shutdownTimeout`.
         guard [.exited(0), .exited(128 + Self.kill)].contains(end) else {
             throw BuildError("the frontend image \(name) failed after it returned its result: \(reason)\(words)")
         }
@@ -168,7 +169,7 @@ private final class StandardErrorTail: Sendable {
     }
 }
 
-/// What the config of a frontend's image says of how it is run.
+/// The parts of a frontend image's config that determine how it runs.
 struct FrontendImageConfig: Decodable {
     private struct Settings: Decodable {
         var Entrypoint: [String]?
@@ -177,7 +178,7 @@ struct FrontendImageConfig: Decodable {
         var Labels: [String: String]?
     }
 
-    /// What runs in an image that names nothing.
+    /// The entrypoint of an image that has none.
     private static let standardProgram = ["/run"]
     private static let capabilitiesLabel = "moby.buildkit.frontend.caps"
     private static let offlineLabel = "moby.buildkit.frontend.network.none"
@@ -191,17 +192,17 @@ struct FrontendImageConfig: Decodable {
     var environment: [String] { config?.Env ?? [] }
     var directory: String { config?.WorkingDir.flatMap { $0.isEmpty ? nil : $0 } ?? "/" }
 
-    /// Whether the frontend says that it needs no network, and so gets none.
+    /// Whether the frontend declares that it needs no network, and so gets none.
     var isOffline: Bool { ["1", "t", "true"].contains(config?.Labels?[Self.offlineLabel]?.lowercased() ?? "") }
 
-    /// What a build asks of the frontend and the image does not say that it has; the first one by name.
+    /// The first capability, by name, that the build requires and the image does not declare.
     func missingCapability(_ wanted: String?, hasInputs: Bool) -> String? {
         let offered = Self.names(config?.Labels?[Self.capabilitiesLabel])
         return Self.names(wanted).union(hasInputs ? [Self.inputsCapability] : []).subtracting(offered).sorted().first
     }
 
     private static func names(_ list: String?) -> Set<String> {
-        // `+forward` and the like say how a client uses a capability.
+        // Suffixes such as `+forward` describe how a client uses a capability.
         let names = (list ?? "").split(separator: ",").map {
             $0.prefix { $0 != "+" }.trimmingCharacters(in: .whitespaces)
         }
@@ -209,7 +210,7 @@ struct FrontendImageConfig: Decodable {
     }
 }
 
-/// `client.WorkerInfo`, in which frontends read what nodes build for.
+/// `client.WorkerInfo`, from which frontends read the supported platforms.
 struct FrontendWorker: Encodable {
     private struct Version: Encodable {
         var package: String
@@ -222,7 +223,7 @@ struct FrontendWorker: Encodable {
     private var platforms: [Platform]
     private var buildkitVersion: Version
 
-    /// The list with the one node that the build came to, as JSON.
+    /// Returns the JSON list with the coordinator as its only worker.
     static func list(_ worker: WorkerDescription) throws -> String {
         let entry = FrontendWorker(
             id: worker.id, labels: worker.labels, platforms: worker.platforms,

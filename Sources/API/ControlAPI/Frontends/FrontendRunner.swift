@@ -2,7 +2,7 @@ internal import GRPCCore
 internal import Interfaces
 internal import LLB
 
-/// Runs the frontend that a client asks for: a built-in one, or an image.
+/// Runs the frontend that a client requests: the built-in one, or an image.
 struct FrontendRunner: Sendable {
     let backend: any BuildBackend
     let shutdown: ServerShutdown
@@ -18,7 +18,7 @@ struct FrontendRunner: Sendable {
             guard case .frontendImage(let image, let line) = error.missing else { throw error }
             var attributes = attributes
             attributes["source"] = image
-            // Tells a Dockerfile frontend that it has been chosen, so that it does not look for another one.
+            // Tells a Dockerfile frontend that it was chosen, so that it does not look for another one.
             if let line { attributes["cmdline"] = line }
             return try await Self.located(error.sources) { [attributes] in
                 try await handle.recordingFrontend("gateway.v0", attributes: attributes, inputs: inputs) {
@@ -30,12 +30,12 @@ struct FrontendRunner: Sendable {
         }
     }
 
-    /// A failure without a place in a file has that of the line which names the image.
+    /// Runs `body`, and gives an error without a source location that of the line which names the image.
     static func located<Value>(
         _ sources: [BuildError.SourceLocation], _ body: () async throws -> Value
     ) async throws -> Value {
         do { return try await body() } catch {
-            // A frontend's own status has its places, and who cancels needs none.
+            // A frontend's own status has its locations, and a cancellation needs none.
             if error is ReturnedError || error is CancellationError { throw error }
             var failure = error as? BuildError ?? BuildError((error as? RPCError)?.message ?? "\(error)")
             if failure.sources.isEmpty { failure.sources = sources }
@@ -44,14 +44,14 @@ struct FrontendRunner: Sendable {
     }
 }
 
-/// Which frontend a client means.
+/// Normalises frontend names.
 enum FrontendName {
     private static let builtIn = "dockerfile.v0"
 
-    /// `gateway.v0` runs a frontend from an image, but BuildKit's own Dockerfile frontend is built in.
+    /// Maps `gateway.v0` with the source `dockerfile.v0` to the built-in frontend.
     static func resolved(_ name: String, attributes: [String: String]) -> String {
         guard name == "gateway.v0", attributes["source"] == builtIn else { return name }
-        // A context of its name is another image to run in its place.
+        // A named context for it selects an image instead.
         let context = "context:" + builtIn
         let isReplaced = attributes.keys.contains { $0 == context || $0.hasPrefix(context + "::") }
         return isReplaced ? name : builtIn

@@ -1,9 +1,9 @@
 internal import Protos
 internal import SwiftProtobuf
 
-/// What `Ping` says that builds may use; clients leave out, or refuse to send, what is not listed.
+/// The capabilities that `Ping` reports; clients omit or refuse features that are not listed.
 ///
-/// Left out on purpose: caches in Azure's blob storage.
+/// The Azure Blob Storage cache is deliberately absent.
 enum APICapabilities {
     static let llb = messages([
         "source.image", "source.image.resolvemode", "source.image.checksum", "source.ocilayout",

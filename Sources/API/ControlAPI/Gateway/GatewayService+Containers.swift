@@ -6,7 +6,7 @@ internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// Containers that a client runs by hand, over results and failures of its build (`buildx build --invoke`, debuggers).
+/// Gateway containers on results and failed steps of a build (`buildx build --invoke`, debuggers).
 extension GatewayService {
     func newContainer(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_NewContainerRequest>, context: ServerContext
@@ -37,7 +37,7 @@ extension GatewayService {
         }
     }
 
-    /// Carries all processes of a client, each message with the id of its process.
+    /// Multiplexes all processes of a client; each message has a process id.
     func execProcess(
         request: StreamingServerRequest<Moby_Buildkit_V1_Frontend_ExecMessage>, context: ServerContext
     ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_Frontend_ExecMessage> {
@@ -87,20 +87,20 @@ extension GatewayService {
     }
 }
 
-/// One `ExecProcess` call: all processes that a client has started over it.
+/// One `ExecProcess` call with the processes that a client has started over it.
 ///
-/// A process that reads nothing holds the call up once its buffer is full; releasing its container, which is another
-/// call, helps then. With the call end its processes.
+/// A process that does not read blocks the call once its buffer is full; releasing its container, which is a separate
+/// call, unblocks it. The processes end with the call.
 struct ProcessStream: Sendable {
     typealias Message = Moby_Buildkit_V1_Frontend_ExecMessage
 
-    /// The code of a process that did not end by itself, or never ran.
+    /// The exit code of a process that was killed or never started.
     private static let unknownCode: UInt32 = 255
     private static let kill: Int32 = 9
 
-    /// Holds the messages of running processes back while another one starts.
+    /// Holds back the messages of running processes while another one starts.
     ///
-    /// BuildKit answers a start before the process runs, and its clients count on that answer coming first.
+    /// BuildKit acknowledges a start before the process runs, and its clients rely on that message coming first.
     private final class StartGate: Sendable {
         private let starting = Mutex<Promise<Void>?>(nil)
 
@@ -118,7 +118,7 @@ struct ProcessStream: Sendable {
         self.writer = writer
     }
 
-    /// Serves until the client says no more and its processes have ended.
+    /// Serves until the client has closed its stream and its processes have ended.
     func run(_ messages: some AsyncSequence<Message, any Error> & Sendable) async throws {
         var processes: [String: any ContainerProcess] = [:]
         defer { for process in processes.values { process.signal(Self.kill) } }
@@ -135,7 +135,7 @@ struct ProcessStream: Sendable {
                 }
                 gate.close()
                 defer { gate.open() }
-                // Clients take nothing else for the first answer, whatever came of the start.
+                // Clients require `started` as the first message, even if the start failed.
                 do {
                     let process = try await self.start(start)
                     processes[id] = process
@@ -172,12 +172,12 @@ struct ProcessStream: Sendable {
                 throw RPCError(code: .invalidArgument, message: "Unknown signal \(signal.name)")
             }
             process.signal(number)
-        // Only we say these.
+        // Only the server sends these.
         case .init_p, .started, .exit, .done, nil: break
         }
     }
 
-    /// Sends what a process writes, then how it ended.
+    /// Sends a process's output, then its exit status.
     private func show(
         _ process: any ContainerProcess, _ id: String, _ start: Moby_Buildkit_V1_Frontend_InitMessage
     ) async throws {
@@ -214,7 +214,7 @@ struct ProcessStream: Sendable {
             })
     }
 
-    /// The end of a process; clients need an error wherever the code is not 0.
+    /// Encodes the end of a process; clients need an error whenever the code is not 0.
     static func message(of end: ProcessEnd) -> Moby_Buildkit_V1_Frontend_ExitMessage {
         switch end {
         case .exited(0): .init()
@@ -236,9 +236,9 @@ struct ProcessStream: Sendable {
     }
 }
 
-/// Signals as clients name them; their numbers are Linux's, whatever system the client runs on.
+/// Maps signal names to Linux's numbers, whatever system the client runs on.
 enum SignalName {
-    /// In the order of their numbers, from 1 on (signal(7)).
+    /// In numeric order from 1 (signal(7)).
     private static let names = [
         "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE", "ALRM",
         "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ", "VTALRM", "PROF",

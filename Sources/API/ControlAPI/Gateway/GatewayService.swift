@@ -8,13 +8,13 @@ internal import Protos
 internal import SwiftProtobuf
 internal import Telemetry
 
-/// `moby.buildkit.v1.frontend.LLBBridge`: what a client does inside a build that it leads itself.
+/// `moby.buildkit.v1.frontend.LLBBridge`: the gateway API, through which a client or frontend drives its build.
 struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
 
     let backend: any BuildBackend
     let builds: BuildRegistry
     let shutdown: ServerShutdown
-    /// The build that all calls belong to, where no header names one: a frontend's process talks for its own.
+    /// If set, all calls belong to this build; a frontend image sends no build id header.
     var fixedBuild: ActiveBuild?
 
     func ping(
@@ -29,7 +29,9 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
             })
     }
 
-    /// Loads a definition or runs a frontend; the graph that comes of it stays lazy unless the client says otherwise.
+    /// Loads a definition or runs a frontend.
+    ///
+    /// The graph is evaluated only if the client requests that.
     func solve(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_SolveRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_SolveResponse> {
@@ -61,7 +63,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         }
     }
 
-    /// Takes the client's result or error, which `Control.Solve` goes on with; answers at once.
+    /// Passes the client's result or error to `Control.Solve`, and responds immediately.
     func `return`(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_ReturnRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReturnResponse> {
@@ -102,7 +104,9 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         }
     }
 
-    /// Runs one call of the gateway on its build, as a task that ends with the call, with failures as clients read them.
+    /// Runs one gateway call on its build.
+    ///
+    /// The task ends with the call, and errors are encoded for clients.
     func serve<Request: Sendable, Response: Sendable>(
         _ request: ServerRequest<Request>, _ context: ServerContext,
         _ body: @escaping @Sendable (ActiveBuild, any BuildHandle) async throws -> Response
@@ -116,7 +120,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         return ServerResponse(message: message)
     }
 
-    /// The build that a call names in its headers.
+    /// Returns the build that a call's headers name.
     func build(of metadata: Metadata, _ context: ServerContext) async throws -> ActiveBuild {
         if let fixedBuild { return fixedBuild }
         let names = metadata[stringValues: "buildkit-controlapi-buildid"]
@@ -131,7 +135,9 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
     }
 }
 
-/// Reading of what a reference holds; each call executes what the reference needs.
+/// File reads.
+///
+/// Each call executes the steps that its reference needs.
 extension GatewayService {
     func readFile(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_ReadFileRequest>, context: ServerContext
@@ -180,7 +186,7 @@ extension GatewayService {
     }
 }
 
-/// What a source is now: digests and image configs.
+/// Source resolution: digests and image configs.
 extension GatewayService {
     func resolveSourceMeta(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_ResolveSourceMetaRequest>, context: ServerContext
@@ -216,7 +222,7 @@ extension GatewayService {
         }
     }
 
-    /// Type 1 is an OCI layout that the session offers, anything else a registry.
+    /// Resolver type 1 is an OCI layout in the session; any other is a registry.
     private static func source(of message: Moby_Buildkit_V1_Frontend_ResolveImageConfigRequest) -> Pb_SourceOp {
         .with {
             guard message.resolverType == 1 else {
@@ -230,7 +236,7 @@ extension GatewayService {
     }
 }
 
-/// A file's metadata in fsutil's form: base name, Go's mode bits.
+/// Encodes file metadata in fsutil's form, with the base name and Go's mode bits.
 enum StatMessage {
     static func stat(_ stat: FileStat) -> Fsutil_Types_Stat {
         .with {
@@ -248,7 +254,7 @@ enum StatMessage {
     }
 }
 
-/// A frontend's warning as it comes over the wire.
+/// Decodes a frontend's warning.
 enum WarningMessage {
     static func warning(_ message: Moby_Buildkit_V1_Frontend_WarnRequest) throws(RPCError) -> BuildWarning {
         guard let vertex = Digest(message.digest) else {

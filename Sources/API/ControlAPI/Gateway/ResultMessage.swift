@@ -6,12 +6,12 @@ internal import OCI
 internal import Protos
 internal import SwiftProtobuf
 
-/// Results as they go to the client and come back from it.
+/// Encodes and decodes gateway results.
 enum ResultMessage {
-    /// The answer to a gateway `Solve`, in the form that the client asked for.
+    /// Encodes the response to a gateway `Solve` in the form that the client requested.
     ///
-    /// Definitions that make it longer than clients take are left out. A client needs them only to build on the result, and
-    /// BuildKit's client package (v0.32) then says that they are missing.
+    /// Definitions are omitted if the response would exceed the message limit. A client needs them only to build on the
+    /// result, and BuildKit's client package (v0.32) then reports them as missing.
     static func response(
         _ result: BuildResult, to request: Moby_Buildkit_V1_Frontend_SolveRequest
     ) throws(RPCError) -> Moby_Buildkit_V1_Frontend_SolveResponse {
@@ -31,7 +31,7 @@ enum ResultMessage {
         }
     }
 
-    /// What a client gave back, with its references found again.
+    /// Decodes a client's result and resolves its reference ids.
     static func result(
         _ message: Moby_Buildkit_V1_Frontend_Result, of build: ActiveBuild
     ) throws(RPCError) -> BuildResult {
@@ -56,7 +56,7 @@ enum ResultMessage {
                 .with { $0.attestation = list.compactMap(AttestationMessage.message) }
             }
             switch result.references {
-            // An empty reference must be there: clients don't take its absence for "nothing".
+            // Clients need an empty reference here; they do not accept a missing one.
             case .none: message.result = usesArrays ? .ref(.init()) : .refDeprecated("")
             case .single(let reference):
                 message.result = usesArrays ? .ref(self.message(reference)) : .refDeprecated(reference.id)
@@ -85,7 +85,7 @@ enum ResultMessage {
         }
     }
 
-    /// An empty id is nothing at all for a client's probe, and the empty file system where something is exported.
+    /// An empty id means no result for a client's probe, and the empty file system if there are exporters.
     private static func references(_ id: String, of build: ActiveBuild) throws(RPCError) -> BuildResult.References {
         if id.isEmpty, !build.hasExporters { return .none }
         return .single(try build.exposedReference(id))
@@ -100,9 +100,9 @@ enum ResultMessage {
     }
 }
 
-/// Attestations as frontends return them.
+/// Encodes and decodes the attestations of gateway results.
 enum AttestationMessage {
-    /// Attestations of one platform; more than anybody's frontend makes.
+    /// The most attestations per platform; more than any known frontend produces.
     private static let attestationsMax = 256
 
     static func attestations(
@@ -160,7 +160,7 @@ enum AttestationMessage {
         }
     }
 
-    /// Nil for contents that are no tree: only the node itself makes them, once the client has returned its result.
+    /// Nil for inline contents, which only the node creates, after the client has returned its result.
     static func message(_ attestation: Attestation) -> Moby_Buildkit_V1_Frontend_Attestation? {
         guard case .tree(let reference) = attestation.contents else { return nil }
         return .with {

@@ -5,14 +5,14 @@ internal import OCI
 internal import Interfaces
 internal import SwiftProtobuf
 
-/// What a source is now, as clients and their policies ask for it and are told.
+/// Decodes source metadata requests from clients and policies, and encodes the responses.
 enum SourceMetaMessage {
-    /// Types of statements that a client may name.
+    /// The most predicate types per request.
     private static let typesMax = 64
-    /// More than any signature has behind the bytes that it is made over.
+    /// More than the suffix that any signature format appends to the signed bytes.
     private static let suffixBytesMax = 4096
 
-    /// - Throws: `BuildError` for what nobody could tell; clients look for the words.
+    /// - Throws: `BuildError` for an invalid request; clients match its text.
     static func query(
         _ message: Moby_Buildkit_V1_Frontend_ResolveSourceMetaRequest
     ) throws(BuildError) -> SourceQuery {

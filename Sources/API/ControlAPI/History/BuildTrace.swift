@@ -3,11 +3,11 @@ internal import GoFormats
 internal import OCI
 internal import Interfaces
 
-/// The times of a build's steps as OpenTelemetry spans, in the form in which BuildKit's clients read them: JSON objects, one
-/// after the other.
+/// Encodes the times of a build's steps as OpenTelemetry spans, in the format that BuildKit's clients read:
+/// concatenated JSON objects.
 struct BuildTrace {
     static let mediaType = "application/vnd.buildkit.otlp.json.v0"
-    /// Intervals that are kept: a build of that many steps fits no screen.
+    /// The most spans; a larger trace could not be displayed anyway.
     static let spansMax = 10_000
     private static let noParent = String(repeating: "0", count: 16)
 
@@ -26,7 +26,7 @@ struct BuildTrace {
         if vertices.updateValue(vertex, forKey: interval) == nil { order.append(interval) }
     }
 
-    /// One span for the build, and one a step and interval in which it ran; `error` is that of the build.
+    /// Returns one span for the build and one for each run of a step; `error` is the build's.
     func encoded(reference: String, created: Int64, completed: Int64, error: String?) throws -> [UInt8] {
         let identity = Digest.of("\(reference) \(created)".utf8).hex
         let trace = String(identity.prefix(32))
@@ -57,7 +57,7 @@ private struct TraceRecordSpan: Encodable {
     var Name: String
     var SpanContext: Context
     var Parent: Context
-    /// Internal.
+    /// `SpanKindInternal`.
     var SpanKind = 1
     var StartTime: String
     var EndTime: String

@@ -7,11 +7,11 @@ internal import OCI
 internal import Interfaces
 internal import SwiftProtobuf
 
-/// `containerd.services.content.v1.Content`: what the records of builds refer to, to be read only.
+/// `containerd.services.content.v1.Content`: read-only access to the blobs of history records.
 ///
-/// Nothing else of the node's blobs is shown: images of registries belong to those who may pull them.
+/// The node's other blobs are not served, because registry images require authorisation.
 struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProtocol {
-    /// Blobs in one message of a list.
+    /// The number of blobs per message of a list.
     private static let listBatchSize = 100
 
     let history: any BuildHistory
@@ -81,7 +81,7 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
         throw RPCError(code: .notFound, message: "nothing is being written as \(request.ref): not found")
     }
 
-    // MARK: Changes
+    // MARK: Writes
 
     func update(
         request: Containerd_Services_Content_V1_UpdateRequest, context: ServerContext
@@ -104,7 +104,7 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
         RPCError(code: .unknown, message: "read-only content store; blobs are deleted with their build records")
     }
 
-    // MARK: Values
+    // MARK: Conversions
 
     private static func digest(_ text: String) throws(RPCError) -> Digest {
         guard let digest = Digest(text) else {

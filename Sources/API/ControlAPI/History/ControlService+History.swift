@@ -5,9 +5,9 @@ internal import Interfaces
 
 /// The history of the cluster's builds.
 extension ControlService {
-    /// Between two looks at what other nodes have, while a client listens.
+    /// The interval at which other nodes are polled while a client listens.
     private static let historyPollInterval = Duration.seconds(5)
-    /// Records that are read at once: what buildx lists.
+    /// The number of records per read, which is as many as buildx lists.
     private static let recordBatchSize = 50
 
     func listenBuildHistory(
@@ -22,7 +22,7 @@ extension ControlService {
         let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
         return StreamingServerResponse(metadata: metadata) { writer in
             try await cancelledByClient(context, shutdown) {
-                // Before the first look, so that nothing gets lost between them.
+                // Subscribed before the first read, so that no change is missed.
                 let changes = history.changes()
                 var listener = HistoryListener(isActiveOnly: request.activeOnly)
                 let limit = request.limit > 0 ? Int(request.limit) : Int.max
@@ -40,15 +40,15 @@ extension ControlService {
         }
     }
 
-    /// Outlines of all builds, or the entry of one.
+    /// Returns the outlines of all builds, or the entry of one.
     private func builds(_ reference: String?, noOlderThan age: Duration) async -> [HistoryEntry] {
         guard let reference else { return await history.outlines(noOlderThan: age) }
         return HistoryEntry.isReference(reference) ? await history.entries(of: [reference]) : []
     }
 
-    /// Writes the records of these builds, as far as the filter wants them; what only outlines tell of is read first.
+    /// Sends the records that match the filter, after reading the full entries of outlines.
     ///
-    /// - Returns: the builds whose records no node gave.
+    /// - Returns: the references whose records no node served.
     private func send(
         _ builds: [HistoryEntry], _ filter: HistoryFilter, atMost limit: Int,
         to writer: RPCWriter<Moby_Buildkit_V1_BuildHistoryEvent>
@@ -65,7 +65,7 @@ extension ControlService {
                     missed.append(build.reference)
                     continue
                 }
-                // One that has gone meanwhile is told of next time.
+                // A record that was deleted in the meantime is reported next time.
                 guard entry.isDeleted == build.isDeleted, let event = HistoryRecord.event(entry, filter) else {
                     continue
                 }
@@ -76,7 +76,7 @@ extension ControlService {
         return missed
     }
 
-    /// Gives `body` a word for the news that have come, and one a period without any, until the server stops.
+    /// Gives `body` a stream that ticks on each change and each period, until the server stops.
     private func withTicks(
         every period: Duration, and changes: AsyncStream<Void>, _ body: (AsyncStream<Void>) async throws -> Void
     ) async throws {
@@ -105,7 +105,7 @@ extension ControlService {
         guard !request.ref.isEmpty else {
             throw RPCError(code: .invalidArgument, message: "UpdateBuildHistory needs a Ref")
         }
-        // A record is complete when its build is: there is nothing to wait for.
+        // A record is complete when its build ends, so there is nothing to wait for.
         if request.finalize, !request.delete { return ServerResponse(message: .init()) }
         let unknown = RPCError(code: .notFound, message: "no live node has a record of build \(request.ref)")
         guard HistoryEntry.isReference(request.ref) else { throw unknown }
@@ -117,7 +117,7 @@ extension ControlService {
         return ServerResponse(message: .init())
     }
 
-    /// Writes the status of a build that is over; false when no node has a record of it.
+    /// Replays the status of a finished build; false if no node has its record.
     func replayStatus(
         of reference: String, to writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
     ) async throws -> Bool {

@@ -5,13 +5,13 @@ internal import Interfaces
 internal import CacheMiss
 internal import Synchronization
 
-/// Reads the history for the live page.
+/// Reads the history for the dashboard.
 struct DashboardHistory: DashboardHistoryReader {
-    /// In a record's `exporterResponse`: the digest of the blob with the build's lines.
+    /// The key in a record's `exporterResponse` for the digest of the timeline blob.
     static let timelineKey = "peerbuild.story"
-    /// Builds that the page lists.
+    /// The number of builds that the dashboard lists.
     private static let newestMax = 50
-    /// Pages that look at the same time share the list of builds.
+    /// Concurrent dashboards share a list of this age.
     private static let listMaxAge = Duration.seconds(1)
 
     let history: any BuildHistory
@@ -24,7 +24,7 @@ struct DashboardHistory: DashboardHistoryReader {
 
     func timeline(of reference: String) async -> [UInt8]? {
         guard let (entry, record) = await record(of: reference), entry.completed != nil else { return nil }
-        // A home of an earlier version has left no steps.
+        // Without a timeline blob, only the summary is returned.
         let digest = record.exporterResponse[Self.timelineKey].flatMap { Digest($0) }
         guard let blob = entry.blobs.first(where: { $0.digest == digest }), blob.size <= ItemTable.bytesMax else {
             return Self.line(entry)

@@ -2,7 +2,7 @@ internal import Protos
 internal import Interfaces
 internal import SwiftProtobuf
 
-/// What one client has heard of the cluster's builds, and so what is news to it.
+/// Tracks which history events one client has received, to find those that are new to it.
 struct HistoryListener {
     private struct SentState: Hashable {
         var created: Int64
@@ -10,17 +10,17 @@ struct HistoryListener {
         var generation: Int32
     }
 
-    /// Times that a client's listener asks for a record that no node gives.
+    /// The most attempts to read a record that no node serves.
     static let missesMax = 12
 
     let isActiveOnly: Bool
     private var sent: [String: SentState] = [:]
-    /// Times that a record was not to be had.
+    /// The failed reads, by reference.
     private var misses: [String: Int] = [:]
 
     init(isActiveOnly: Bool) { self.isActiveOnly = isActiveOnly }
 
-    /// The builds that there are when the client begins to listen, running ones first, or all with the newest first.
+    /// Returns the initial builds: running ones first, or all of them newest first.
     mutating func first(_ outlines: [HistoryEntry], newestFirst: Bool) -> [HistoryEntry] {
         let known = outlines.filter { !$0.isDeleted }
         for outline in known { observe(outline) }
@@ -29,7 +29,7 @@ struct HistoryListener {
         return wanted.filter { $0.completed == nil } + wanted.filter { $0.completed != nil }
     }
 
-    /// What has begun, ended, changed or gone since the last call.
+    /// Returns the builds that have started, ended, changed or been deleted since the last call.
     mutating func next(_ outlines: [HistoryEntry]) -> [HistoryEntry] {
         outlines.filter { outline in
             if outline.isDeleted {
@@ -40,21 +40,19 @@ struct HistoryListener {
         }
     }
 
-    /// Notes builds that the client could not be told of, so that they are news again.
-    ///
-    /// Some have no record that any node could give: they are asked for a few times.
+    /// Marks builds that could not be sent, so that `next` returns them again, up to `missesMax` times.
     mutating func missed(_ references: [String]) {
         for reference in references {
             misses[reference, default: 0] += 1
             guard misses[reference, default: 0] < Self.missesMax else { continue }
-            // They stay known: the client may have heard of them before, and hears when they go.
+            // They stay tracked, because the client may know them and must learn of their deletion.
             sent[reference]?.generation = -1
         }
     }
 
     private func isWanted(_ outline: HistoryEntry) -> Bool { outline.completed == nil || !isActiveOnly }
 
-    /// Returns whether it is news.
+    /// Returns whether the build is new or has changed.
     @discardableResult
     private mutating func observe(_ outline: HistoryEntry) -> Bool {
         let state = SentState(
@@ -63,9 +61,9 @@ struct HistoryListener {
     }
 }
 
-/// BuildKit's record of a build in the history's entry.
+/// Converts between history entries and BuildKit's records.
 enum HistoryRecord {
-    /// What a client hears of a build; nil for what it does not want to hear of.
+    /// Returns the event for a build; nil if the filter excludes it.
     static func event(_ entry: HistoryEntry, _ filter: HistoryFilter) -> Moby_Buildkit_V1_BuildHistoryEvent? {
         if entry.isDeleted {
             return .with {
@@ -80,7 +78,7 @@ enum HistoryRecord {
         }
     }
 
-    /// The record with what may have changed since its build; nil when another version wrote it in another form.
+    /// Decodes the record and applies later changes, such as pinning; nil if the document is invalid.
     static func message(_ entry: HistoryEntry) -> Moby_Buildkit_V1_BuildHistoryRecord? {
         guard var record = try? Moby_Buildkit_V1_BuildHistoryRecord(serializedBytes: entry.document) else { return nil }
         record.ref = entry.reference
@@ -89,9 +87,10 @@ enum HistoryRecord {
         return record
     }
 
-    /// The bytes of a record that fit into an entry.
+    /// Encodes a record so that it fits into an entry.
     ///
-    /// The frontend's answer, which the image has too, goes first when there are too many, then the longest options.
+    /// If it is too large, the exporter response is dropped first, because the image has it too, and then the longest
+    /// options.
     static func document(_ record: Moby_Buildkit_V1_BuildHistoryRecord) throws -> [UInt8] {
         var record = record
         var bytes: [UInt8] = try record.serializedBytes()

@@ -10,19 +10,21 @@ internal import Synchronization
 internal import Tasks
 internal import Telemetry
 
-/// Makes the record of one build: what was asked, what came of it, and what happened meanwhile.
+/// Creates the history record of one build: its request, its result and its log.
 ///
-/// A part that cannot be kept is missing in the record, and the node's log says why; the build itself does not fail of it.
+/// A part that cannot be stored is omitted and logged; the build does not fail because of it.
 final class HistoryRecording: Sendable {
-    /// Longest wait for a part that others have to give: the end of the build's events, documents of its image.
+    /// The timeout for each part, such as the build's events or its image's documents.
     ///
-    /// The client's answer waits for the record: clients read it right after.
+    /// The `Solve` response waits for the record, because clients read the record right afterwards.
     static let partTimeout = Duration.seconds(5)
-    /// From this many nanoseconds on, somebody may have attached to a build, and the wait for a copy is little beside it.
+    /// A build of at least this many nanoseconds waits for its record's replica: someone may have attached, and the
+    /// wait is short in comparison.
     private static let longBuild: Int64 = 1_000_000_000
-    /// Events that are written at once.
+    /// The number of events per write.
     private static let eventBatchSize = 1_024
-    /// In the record's `exporterResponse`: the build failed as its home stopped, so its client may go on at another one.
+    /// A key in the record's `exporterResponse`: the build ended because its coordinator stopped, so its client may
+    /// fail over.
     static let interruptedKey = "peerbuild.interrupted"
 
     private let build: any BuildHandle
@@ -30,11 +32,11 @@ final class HistoryRecording: Sendable {
     private let logger: Logger
     private let isDetached: Bool
     private let started: Moby_Buildkit_V1_BuildHistoryRecord
-    /// When the build began, in nanoseconds since 1970.
+    /// The start of the build, in nanoseconds since 1970.
     let created: Int64
     private let result = Mutex<BuildResult?>(nil)
 
-    /// Tells the history that the build runs; nil for probes of clients, and for references that no record can have.
+    /// Adds the running build to the history; nil for clients' probes and for invalid references.
     static func begin(
         _ request: BuildRequest, frontend: String, _ build: any BuildHandle, in history: any BuildHistory,
         logger: Logger
@@ -75,12 +77,12 @@ final class HistoryRecording: Sendable {
         }
     }
 
-    /// Notes what the frontend or the client made.
+    /// Stores the result of the frontend or client.
     func observe(_ result: BuildResult) { self.result.withLock { $0 = result } }
 
-    /// Stores the record of the build, which has ended; `error` is why it failed.
+    /// Stores the record of the finished build; `error` is its failure.
     ///
-    /// - Returns: the counts of its steps; nil if its events did not come.
+    /// - Returns: the step counts; nil if the events could not be read.
     func finish(_ error: (any Error)?, isInterrupted: Bool = false) async -> StepCounts? {
         let span = Span.begin("create history record")
         defer { span?.end() }
@@ -103,9 +105,9 @@ final class HistoryRecording: Sendable {
             var entry = HistoryEntry(reference: started.ref, created: created)
             entry.completed = completed
             entry.blobs = draft.blobs
-            // A record that is too long in spite of all limits is kept as it began.
+            // If the record is still too large, the initial one is stored.
             entry.document = (try? HistoryRecord.document(draft.record)) ?? (try? HistoryRecord.document(started)) ?? []
-            // A client that has its answer takes the build to no other home: only the record is left for `attach`.
+            // A client that has its response does not fail over, so `attach` depends on the record alone.
             if !isInterrupted, isDetached || completed - created >= Self.longBuild {
                 try await history.finishReplicated(entry)
             } else {
@@ -115,7 +117,7 @@ final class HistoryRecording: Sendable {
         return draft.steps
     }
 
-    /// A record with the blobs that it refers to, each once.
+    /// A record with its distinct blobs.
     private struct Draft: Sendable {
         var record: Moby_Buildkit_V1_BuildHistoryRecord
         var blobs: [HistoryBlob] = []
@@ -140,7 +142,7 @@ final class HistoryRecording: Sendable {
             "cannot record \(what) in the build history", metadata: ["error": "\(error)"])
     }
 
-    /// Adds a part to the record, or nothing of it.
+    /// Adds a part to the record completely or not at all.
     private func part(
         _ what: String, _ draft: inout Draft, _ add: @escaping @Sendable (inout Draft) async throws -> Void
     ) async {
@@ -197,7 +199,7 @@ final class HistoryRecording: Sendable {
     private func add(_ status: Google_Rpc_Status, to draft: inout Draft) throws {
         draft.record.externalError = draft.add(try write(try status.serializedBytes()), RecordedError.mediaType)
         draft.record.error = status
-        // They are in the blob.
+        // The details are in the blob.
         draft.record.error.details = []
     }
 
@@ -211,7 +213,7 @@ final class HistoryRecording: Sendable {
             ([blob.digest.description] + inputs.fingerprint).joined(separator: " ")
     }
 
-    /// Each exporter that made an image says which.
+    /// Stores the documents of each image that an exporter produced.
     private func addImages(to draft: inout Draft) async throws {
         for (index, response) in build.exportResponses.sorted(by: { $0.key < $1.key }) {
             guard let text = response["containerimage.descriptor"], let json = Data(base64Encoded: text) else {
@@ -243,10 +245,10 @@ final class HistoryRecording: Sendable {
     }
 }
 
-/// Why a build failed, as its record keeps it: with all details, and with the places in its sources as a stack, which clients
-/// print for debugging.
+/// A build's error as its record stores it: all details, and the source locations as a stack trace, which clients print
+/// for debugging.
 enum RecordedError {
-    /// The name as BuildKit spells it.
+    /// Misspelled as in BuildKit.
     static let mediaType = "application/vnd.googeapis.google.rpc.status+proto"
     private static let stackType = "github.com/moby/buildkit/stack.Stack+json"
 
@@ -279,7 +281,7 @@ enum RecordedError {
     }
 }
 
-/// How many steps a build had, and how they ended.
+/// Counts a build's steps by outcome.
 struct StepCounts {
     private struct Step {
         var isCached = false
@@ -288,7 +290,9 @@ struct StepCounts {
 
     private var steps: [Digest: Step] = [:]
     private(set) var warnings = 0
-    /// The last step that failed by itself; those before it may have been without consequence, such as the import of a cache.
+    /// The last step that failed and was not cancelled.
+    ///
+    /// Earlier failures, such as of a cache import, may have been harmless.
     private(set) var failed: VertexProgress?
 
     var total: Int { steps.count }

@@ -2,11 +2,11 @@ internal import Foundation
 internal import OCI
 internal import Interfaces
 
-/// A build's options as its record keeps them: without passwords and tokens.
+/// Removes passwords and tokens from a build's options.
 ///
-/// Records outlive their builds, and everybody who may build sees them.
+/// History records outlive their builds, and every client can read them.
 enum SecretRedaction {
-    /// What stands in place of a secret.
+    /// Replaces a secret.
     static let mask = RecordedInputs.mask
     private static let secretWords = ["secret", "token", "passw", "credential", "access_key", "accesskey"]
 
@@ -29,9 +29,9 @@ enum SecretRedaction {
         return secretWords.contains { name.contains($0) }
     }
 
-    /// Masks the user part of addresses: tokens are used as names as well as as passwords.
+    /// Masks the user information of URLs, because tokens appear as user names and as passwords.
     ///
-    /// `ssh://git@host` stays: a name without a password opens nothing there.
+    /// `ssh://git@host` is kept: without a password, the name is no secret.
     static func redactingCredentials(_ text: String) -> String {
         guard text.contains("://"), text.contains("@") else { return text }
         var result = ""
@@ -41,7 +41,7 @@ enum SecretRedaction {
             result += rest[..<start.upperBound]
             rest = rest[start.upperBound...]
             let authority = rest.prefix { !"/?# \t\n\"',".contains($0) }
-            // Behind the name of an image stands its digest, which is no host.
+            // In an image reference, `@` is followed by a digest and not by a host.
             guard let at = authority.lastIndex(of: "@"),
                 Digest(String(authority[authority.index(after: at)...])) == nil
             else { continue }
@@ -63,7 +63,7 @@ enum SecretRedaction {
         var attributes: [String: String]?
     }
 
-    /// Sources of caches as JSON have attributes of their own; what is no such JSON are plain references.
+    /// Redacts the attributes in a JSON list of caches; other text is treated as plain references.
     private static func cacheOptions(_ text: String) -> String {
         guard var sources = try? JSONDecoder().decode([CacheSource].self, from: Data(text.utf8)) else {
             return redactingCredentials(text)
@@ -76,7 +76,7 @@ enum SecretRedaction {
 }
 
 extension Substring {
-    /// The longest end of the text whose characters all fulfil a condition.
+    /// The longest suffix whose characters all satisfy a condition.
     fileprivate func suffix(while condition: (Character) -> Bool) -> Substring {
         var start = endIndex
         while start > startIndex, condition(self[index(before: start)]) { start = index(before: start) }

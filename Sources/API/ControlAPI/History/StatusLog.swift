@@ -4,11 +4,11 @@ internal import OCI
 internal import Interfaces
 internal import SwiftProtobuf
 
-/// A build's status as its record keeps it: BuildKit's status messages, each behind its length in four bytes, the lowest
-/// first.
+/// The stored log of a build: BuildKit's status messages, each prefixed with its length as a little-endian 32-bit
+/// integer.
 enum StatusLog {
     static let mediaType = "application/vnd.buildkit.status.v0"
-    /// Longest message that is read back; written ones have a little more than their log bytes.
+    /// The largest message that is read; written messages are only slightly larger than their log bytes.
     static let messageBytesMax = 16 << 20
 
     static func encoded(_ events: [BuildEvent]) throws -> [UInt8] {
@@ -21,7 +21,7 @@ enum StatusLog {
         return bytes
     }
 
-    /// Gives `write` the messages of a record's log, from whichever node has it.
+    /// Passes the messages of a record's log to `write`, from whichever node has it.
     static func replay(
         _ record: Moby_Buildkit_V1_BuildHistoryRecord, from history: any BuildHistory,
         _ write: (Moby_Buildkit_V1_StatusResponse) async throws -> Void
@@ -37,11 +37,11 @@ enum StatusLog {
         }
     }
 
-    /// Takes the stored bytes in pieces and gives the messages that are complete.
+    /// Decodes a log incrementally.
     struct Reader {
         private var rest: [UInt8] = []
 
-        /// - Throws: when the bytes are no such log.
+        /// Returns the messages that `piece` completes; throws if the log is corrupt.
         mutating func messages(
             in piece: [UInt8]
         ) throws -> [Moby_Buildkit_V1_StatusResponse] {

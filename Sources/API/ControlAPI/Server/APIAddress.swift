@@ -1,10 +1,12 @@
-/// Where a node serves its clients: `unix:///path` or `tcp://host:port`.
+/// An address on which a node serves clients: `unix:///path` or `tcp://host:port`.
 package enum APIAddress: Sendable, Hashable {
     case unix(path: String)
-    /// `host` is a name or an address, IPv6 without brackets; port 0 takes any free one.
+    /// `host` is a name or an address, IPv6 without brackets.
+    ///
+    /// Port 0 selects a free port.
     case tcp(host: String, port: UInt16)
 
-    /// Longest path that fits `sockaddr_un` with its final zero.
+    /// The longest path that fits `sockaddr_un` with its terminating zero.
     static let pathBytesMax = 107
 
     /// Parses an address as users write it.
@@ -45,7 +47,7 @@ package enum APIAddress: Sendable, Hashable {
         }
     }
 
-    /// Refuses plaintext that other machines could reach.
+    /// Rejects plaintext addresses that other machines can reach.
     ///
     /// - Throws: `APIServerError.exposed` for the first address that needs TLS or an explicit permission.
     package static func checkExposure(

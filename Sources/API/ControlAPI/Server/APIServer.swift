@@ -6,17 +6,17 @@ internal import Synchronization
 
 /// Serves a node's clients: BuildKit's Control, LLBBridge and session tunnel, gRPC health and `peerbuild.v1.Cluster`.
 package final class APIServer: Sendable {
-    /// Largest message in either direction, as BuildKit has it.
+    /// The largest message in either direction, as in BuildKit.
     package static let messageBytesMax = 16 << 20
-    /// Flow-control window of a connection and of each stream; at 64 KiB a context upload waits for round trips.
+    /// The flow-control window of a connection and of each stream; with 64 KiB, round trips limit a context upload.
     static let windowBytes = 4 << 20
 
-    /// For TCP connections without a call.
+    /// The timeout for TCP connections without a call.
     ///
-    /// A Unix socket has none: the docker-container driver of buildx cannot reconnect.
+    /// Unix sockets have none, because buildx's docker-container driver cannot reconnect.
     private static let idleTimeout = Duration.seconds(600)
 
-    /// The bounds of every connection on which the gateway API is served.
+    /// The limits of every connection that serves the gateway API.
     static let limits = {
         var limits = HTTP2Limits()
         limits.messageBytesMax = messageBytesMax
@@ -24,10 +24,10 @@ package final class APIServer: Sendable {
         return limits
     }()
 
-    /// The addresses served, with their real ports.
+    /// The listening addresses, with their actual ports.
     package let addresses: [APIAddress]
 
-    /// The builds of all nodes, for the live page.
+    /// The history of all nodes, for the dashboard.
     package let records: any DashboardHistoryReader
 
     private let sockets: [ListeningSocket]
@@ -36,10 +36,12 @@ package final class APIServer: Sendable {
     private let builds: BuildRegistry
     private let tls: CurrentTLS?
 
-    /// Binds and listens on every address; clients may connect from now on and are answered once `run` is called.
+    /// Binds and listens on every address.
     ///
-    /// TLS is for TCP only: who may connect to a Unix socket is said by its file mode. Without `running` clients can
-    /// attach to the builds of this server only. The health service answers `NOT_SERVING` while the node `isJoining`.
+    /// Clients can connect from now on, and are served once `run` is called.
+    ///
+    /// TLS applies only to TCP; the file mode controls access to a Unix socket. Without `running`, clients can attach
+    /// only to this server's builds. The health service reports `NOT_SERVING` while `isJoining` returns true.
     package init(
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
@@ -96,7 +98,7 @@ package final class APIServer: Sendable {
     /// The Unix time at which the certificate in use expires; nil without TLS.
     package var certificateExpiry: Int? { tls?.context.expiry }
 
-    /// Serves until `stop` was called and its time is over, or the task is cancelled.
+    /// Serves until the task is cancelled, or `stop` was called and the calls or the grace period have ended.
     package func run() async throws {
         defer { for socket in sockets { socket.removeName() } }
         try await withThrowingTaskGroup(of: Finished.self) { group in
@@ -118,7 +120,7 @@ package final class APIServer: Sendable {
                 try? await Task.sleep(for: grace)
                 return .grace
             }
-            // A server ends by itself when it was stopped and its last call is done; the grace ends the rest.
+            // A stopped server ends with its last call; the end of the grace period cancels the rest.
             var serving = servers.count
             while serving > 0, let finished = try await group.next() {
                 switch finished {
@@ -131,14 +133,14 @@ package final class APIServer: Sendable {
         }
     }
 
-    /// Which child of `run` ended.
+    /// The child task of `run` that ended.
     private enum Finished {
         case server
         case grace
         case registry
     }
 
-    /// Takes no new connections and ends `run` when the calls under way are done, after `grace` at the latest.
+    /// Stops accepting connections, and ends `run` when the calls in progress are done, or after `grace` at the latest.
     package func stop(grace: Duration) { shutdown.begin(grace: grace) }
 
     /// The socket belongs to the transport, which closes it.
@@ -160,7 +162,7 @@ package final class APIServer: Sendable {
     }
 }
 
-/// Why a node can't serve its clients.
+/// An error that prevents a node from serving clients.
 package enum APIServerError: Error, Hashable, Sendable, CustomStringConvertible {
     case badAddress(String, reason: String)
     case exposed(APIAddress)
@@ -190,7 +192,7 @@ final class HandshakeLog: Sendable {
     private static let logInterval = Duration.seconds(60)
 
     private let logger: Logger
-    /// By reason, of which OpenSSL and the kernel have a fixed set.
+    /// Bounded, because OpenSSL and the kernel have a fixed set of reasons.
     private let reasons = Mutex<[String: (logged: ContinuousClock.Instant, suppressed: Int)]>([:])
 
     init(logger: Logger) { self.logger = logger }

@@ -4,7 +4,7 @@ internal import Synchronization
 
 /// The TLS files of the client API.
 package struct APITLS: Sendable, Hashable {
-    /// Clients must show a certificate that this authority signed; nil admits any client.
+    /// The CA that must have signed a client's certificate; nil admits any client.
     package var authority: String?
     package var certificate: String
     package var key: String
@@ -15,7 +15,7 @@ package struct APITLS: Sendable, Hashable {
         self.key = key
     }
 
-    /// Reads the files; the error names the one that can't be used.
+    /// Reads the files; the error names the one that is unusable.
     func context() throws(APIServerError) -> TLSContext {
         do throws(TLSContext.FileError) {
             return try TLSContext.server(.init(authority: authority, certificate: certificate, key: key))
@@ -52,7 +52,8 @@ final class CurrentTLS: Sendable {
 }
 
 extension APITLS {
-    /// A certificate gets a warning this long before it expires, or in the last tenth of a shorter life: two weeks.
+    /// A warning is given two weeks before a certificate expires, or in the last tenth of its lifetime if that is
+    /// shorter.
     private static let renewalSeconds = 14 * 86_400
 
     /// Checks that the files can be loaded, that the key is the certificate's, and that the certificates are valid now.
@@ -68,7 +69,7 @@ extension APITLS {
 
     /// Checks the validity periods of a certificate with its chain, and of a CA; files without certificates are skipped.
     package static func diagnoseValidity(certificate: String?, authority: String?) -> [Finding] {
-        // A chain ends with its first certificate to expire, a bundle of CAs with its last.
+        // A chain expires with its earliest certificate, a CA bundle with its latest.
         let chain = certificate.flatMap { path in
             CertificateValidity.all(in: path).min { $0.end < $1.end }.map { finding($0, path) }
         }

@@ -2,13 +2,13 @@ internal import GRPCCore
 internal import GRPCTransport
 internal import Interfaces
 
-/// Turns new clients away from a draining node at their first call, with `Unavailable`.
+/// Rejects new clients of a draining node at their first call, with `Unavailable`.
 ///
-/// Clients take that code for a builder that is not there yet: buildx and `buildctl --wait` ask again each second, and
-/// `peerbuild build` goes to its next address.
+/// Clients treat that code as a builder that is not ready: buildx and `buildctl --wait` retry every second, and
+/// `peerbuild build` tries its next address.
 struct AdmissionInterceptor: ServerInterceptor {
     private static let service = "moby.buildkit.v1.Control"
-    /// The calls with which clients begin.
+    /// The methods that clients call first.
     private static let methods: Set<String> = ["Info", "ListWorkers", "Solve", "Status"]
 
     let gate: AdmissionGate
@@ -25,7 +25,7 @@ struct AdmissionInterceptor: ServerInterceptor {
         else { return try await next(request, context) }
         let isBuild = method == "Solve"
         if let refusal = gate.admit(caller.id, isBuild: isBuild, at: .now, isConnected: { caller.isOpen }) {
-            // A client that waits asks with `Info`. Behind a load balancer its next connection leads to another node.
+            // A waiting client polls `Info`. Behind a load balancer, its next connection reaches another node.
             if method == "Info" { caller.sendGoAway() }
             throw RPCError(code: .unavailable, message: refusal)
         }

@@ -3,14 +3,14 @@ internal import GRPCCore
 internal import Interfaces
 internal import SwiftProtobuf
 
-/// `grpc.health.v1.Health`: a node that answers is serving, unless it turns new clients away or has not joined yet.
+/// `grpc.health.v1.Health`: a node is serving unless it rejects new clients or has not joined its cluster yet.
 struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
-    /// Services that may be asked for by name; the empty name is the whole server.
+    /// The known service names; the empty name is the whole server.
     private static let names: Set<String> = [
         "", "moby.buildkit.v1.Control", "moby.buildkit.v1.frontend.LLBBridge", "peerbuild.v1.Cluster",
     ]
 
-    /// Between two looks at the door for a client that watches.
+    /// The interval at which `Watch` checks the status.
     private static let watchInterval = Duration.milliseconds(250)
 
     var gate = AdmissionGate()
@@ -37,7 +37,7 @@ struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
         }
     }
 
-    /// Sends the state, and again whenever it changes.
+    /// Sends the current status, and then each change.
     func watch(
         request: Grpc_Health_V1_HealthCheckRequest, response: RPCWriter<Grpc_Health_V1_HealthCheckResponse>,
         context: ServerContext

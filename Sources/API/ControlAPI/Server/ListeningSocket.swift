@@ -1,18 +1,17 @@
 internal import Foundation
 internal import Glibc
 
-/// A socket that already listens, so that clients may connect before the server accepts.
+/// A listening socket, to which clients can connect before the server accepts.
 ///
-/// It is bound here and not by the transport to give each failure its own words, and to set the mode of a Unix socket
-/// before anyone can connect to it.
+/// It is bound here and not by the transport, to report specific errors and to set a Unix socket's mode before anyone
+/// can connect.
 package struct ListeningSocket: Sendable {
-    /// The address with its real port.
+    /// The address with its actual port.
     package let address: APIAddress
     package let descriptor: CInt
-    /// Whether socket and name belong to the service manager.
+    /// Whether the socket and its path belong to the service manager.
     var isInherited = false
 
-    /// Connections that may wait to be accepted.
     static let backlog: CInt = 1024
     /// Owner and group may connect.
     static let unixMode: mode_t = 0o660
@@ -25,7 +24,7 @@ package struct ListeningSocket: Sendable {
         }
     }
 
-    /// Removes a Unix socket's name; the descriptor belongs to the transport by then.
+    /// Unlinks a Unix socket's path; the descriptor belongs to the transport by then.
     func removeName() {
         if !isInherited, case .unix(let path) = address { unlink(path) }
     }
@@ -53,7 +52,7 @@ package struct ListeningSocket: Sendable {
         guard mkdir(parent, 0o755) == 0 || errno == EEXIST else { throw failure("mkdir \(parent)", address) }
     }
 
-    /// A name that nobody listens behind is what a killed process left.
+    /// Removes a socket file without a listener, which a killed process has left.
     private static func removeStale(_ path: String, _ address: APIAddress) throws(APIServerError) {
         guard let attributes = try? FileManager.default.attributesOfItem(atPath: path) else { return }
         guard attributes[.type] as? FileAttributeType == .typeSocket else {
@@ -62,7 +61,7 @@ package struct ListeningSocket: Sendable {
         let probe = socket(AF_UNIX, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue | SOCK_NONBLOCK.rawValue), 0)
         guard probe >= 0 else { throw failure("socket", address) }
         defer { _ = Glibc.close(probe) }
-        // EAGAIN: someone listens there, whose backlog is full.
+        // EAGAIN means that there is a listener whose backlog is full.
         if withUnixAddress(path, { connect(probe, $0, $1) }) == 0 || errno == EAGAIN { throw .inUse(address) }
         guard unlink(path) == 0 || errno == ENOENT else { throw failure("unlink", address) }
     }
@@ -79,7 +78,7 @@ package struct ListeningSocket: Sendable {
             throw .cannotListen(address, call: "resolve \(host)", reason: String(cString: gai_strerror(status)))
         }
         defer { freeaddrinfo(found) }
-        // A name may stand for addresses of families that this machine does not have.
+        // A name may resolve to address families that this machine does not have.
         var next: UnsafeMutablePointer<addrinfo>? = found
         var failure = APIServerError.cannotListen(address, call: "resolve \(host)", reason: "no address")
         while let info = next?.pointee {
@@ -134,13 +133,13 @@ package struct ListeningSocket: Sendable {
     }
 }
 
-/// The listening sockets that a service manager has passed to this process, as sd_listen_fds(3) describes it.
+/// The listening sockets that a service manager has passed to this process; see sd_listen_fds(3).
 ///
-/// They outlive the process: clients that connect between two nodes wait for the second one.
+/// They outlive the process, so clients that connect during a restart wait for the new one.
 package struct InheritedSockets: Sendable {
-    /// The number of the first one; the others follow it.
+    /// The first descriptor; the others follow consecutively.
     private static let first: CInt = 3
-    /// More than any unit has; a larger count is a mistake.
+    /// A larger count is treated as an error.
     private static let countMax: CInt = 64
 
     /// In the order of their descriptors.
@@ -149,9 +148,10 @@ package struct InheritedSockets: Sendable {
     /// No sockets.
     package init() {}
 
-    /// Takes the sockets that `LISTEN_FDS` counts, if `LISTEN_PID` names this process; children do not inherit them.
+    /// Takes the `LISTEN_FDS` sockets if `LISTEN_PID` names this process, and marks them close-on-exec.
     ///
-    /// - Throws: `APIServerError.badAddress` for a descriptor that is no listening stream socket with a path or a port.
+    /// - Throws: `APIServerError.badAddress` for a descriptor that is not a listening stream socket with a path or
+    ///   port.
     package init(environment: [String: String]) throws(APIServerError) {
         guard environment["LISTEN_PID"] == String(getpid()), let text = environment["LISTEN_FDS"] else { return }
         guard let count = CInt(text), (0...Self.countMax).contains(count) else {
@@ -170,7 +170,7 @@ package struct InheritedSockets: Sendable {
         }
     }
 
-    /// The socket that listens at an address: the inherited one, else a new one.
+    /// Returns the inherited socket for an address, or else opens a new one.
     func socket(at address: APIAddress) throws(APIServerError) -> ListeningSocket {
         guard let index = addresses.firstIndex(of: address) else { return try ListeningSocket.open(address) }
         return ListeningSocket(address: address, descriptor: Self.first + CInt(index), isInherited: true)

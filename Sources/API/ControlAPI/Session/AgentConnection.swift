@@ -6,11 +6,11 @@ internal import Interfaces
 internal import SwiftProtobuf
 internal import Tasks
 
-/// One connection to a client's SSH agent: a byte stream over a call that the session runs.
+/// One connection to a client's SSH agent, as a byte stream over a call in the session.
 final class AgentConnection: ByteDuplex {
-    /// Pieces that may wait in each direction.
+    /// The number of chunks buffered in each direction.
     private static let piecesMax = 8
-    /// Largest piece sent, as BuildKit's own forwarder has it.
+    /// The largest chunk, as in BuildKit's forwarder.
     private static let pieceBytesMax = 32 << 10
 
     private let incoming = BoundedChannel<[UInt8]>(capacity: piecesMax)
@@ -32,7 +32,7 @@ final class AgentConnection: ByteDuplex {
         incoming.finish()
     }
 
-    /// Carries the connection until the agent ends it or `close` was called.
+    /// Forwards the connection until the agent ends it or `close` is called.
     func run(agent id: String, on session: TunneledSession) async {
         await withTaskGroup(of: Void.self) { group in
             group.addTask {

@@ -5,21 +5,21 @@ internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 
-/// A call with streams in both directions, driven by one body that reads and writes.
+/// A bidirectional streaming call, driven by one body that reads and writes.
 ///
-/// Go's servers send their headers with their first message, so a body that had to wait for the response would never
-/// write the request that the server waits for. The body therefore runs beside the response.
+/// Go servers send their headers with their first message, so a body that waited for the response would never write the
+/// request that the server waits for. The body therefore runs concurrently with the response handler.
 struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>: Sendable {
-    /// Messages that may wait for the body; more wait in HTTP/2's windows.
+    /// The number of messages buffered for the body; further ones wait in HTTP/2's flow control.
     private static var responseBufferSize: Int { 16 }
 
     private let writer: RPCWriter<Request>
-    /// What the other side sends; only one task may read it.
+    /// The peer's messages; only one task may read them.
     let responses: BoundedChannel<Response>
 
-    /// Writes a message, waiting while the other side is slower.
+    /// Writes a message, waiting for flow control.
     ///
-    /// Throws when the stream takes no more: the other side has ended the call, and its status says why.
+    /// Throws if the peer has ended the call; its status has the reason.
     func send(_ message: Request) async throws {
         do {
             try await writer.write(message)
@@ -28,13 +28,13 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
         }
     }
 
-    /// The next message; nil when the other side is done.
+    /// Returns the next message; nil when the peer has finished.
     func receive() async throws -> Response? { try await responses.next() }
 
-    /// Runs the call until the body has ended, the request stream with it, and the other side has answered.
+    /// Runs the call until the body has ended and the peer has sent its status.
     ///
-    /// Throws the body's own error, or the other side's status as `RPCError`; the latter only if `needsStatus` when the
-    /// body is already done.
+    /// Throws the body's error, or the peer's status as `RPCError`. After a successful body, the status is thrown only
+    /// if `needsStatus`.
     static func run<Value: Sendable>(
         _ method: MethodDescriptor, on session: TunneledSession, metadata: Metadata = [:], needsStatus: Bool = true,
         _ body: @escaping @Sendable (DuplexCall) async throws -> Value
@@ -42,12 +42,12 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
         let responses = BoundedChannel<Response>(capacity: responseBufferSize)
         let outcome = Promise<Value>()
         let request = StreamingClientRequest<Request>(metadata: metadata) { writer in
-            // Nobody reads after the body: what still comes is dropped, and must not hold the response up.
+            // Messages that arrive after the body has ended are dropped, so that they do not block the response.
             defer { responses.finish() }
             do {
                 outcome.fulfil(try await body(DuplexCall(writer: writer, responses: responses)))
             } catch let error as StreamClosed {
-                // Thrown on, it would reset the stream, perhaps before the status that closed it has been read.
+                // Rethrowing would reset the stream, possibly before its status was read.
                 outcome.fail(error)
             } catch {
                 outcome.fail(error)
@@ -71,7 +71,7 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
         } catch {
             switch outcome.outcome {
             case .success(let value) where !needsStatus: return value
-            // What a broken stream does to the body says less than the status that broke it.
+            // The status that broke a stream is more informative than its effect on the body.
             case .failure(let cause) where isOwn(cause): throw cause
             case .failure(let closed as StreamClosed) where error is StreamClosed: throw closed.cause
             default: throw error
@@ -79,19 +79,19 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
         }
     }
 
-    /// Whether an error is the body's and not the stream's.
+    /// Whether an error comes from the body and not from the stream.
     private static func isOwn(_ error: any Error) -> Bool {
         !(error is StreamClosed || error is RPCError || error is CancellationError)
     }
 }
 
-/// The body wrote to a call that the other side had ended.
+/// The body wrote to a call that the peer had ended.
 private struct StreamClosed: Error {
-    /// What the stream said; of interest only when the other side ended the call as if all were well.
+    /// The stream's error, which matters only if the peer ended the call with a success status.
     let cause: any Error
 }
 
-/// Cuts what is written into pieces that fit a message.
+/// Splits writes into chunks that fit a message.
 struct ChunkingSink: ByteSink {
     let pieceBytesMax: Int
     let send: @Sendable (ArraySlice<UInt8>) async throws -> Void

@@ -1,18 +1,18 @@
 internal import Interfaces
 
-/// Why a client's session could not do what a build asked of it.
+/// A failure of a call to a client's session.
 package enum SessionError: ClientCausedError, Hashable, Sendable, CustomStringConvertible {
-    /// No session of that id was opened in time.
+    /// No session with that id was opened in time.
     case missing(id: String)
-    /// The client went away.
+    /// The client has disconnected.
     case ended(id: String)
-    /// The client is there but hangs: it did not answer pings.
+    /// The client is connected but does not answer health checks.
     case unresponsive(id: String, seconds: Int64)
-    /// The client did not do in time what it was asked for.
+    /// The client did not provide the named item in time.
     case timedOut(String, seconds: Int64)
     /// The client does not offer the service.
     case notServed(method: String)
-    /// The client's own answer.
+    /// The client's own error message.
     case refused(String)
     case secretTooLarge(id: String, bytes: Int)
     case invalidResponse(method: String, reason: String)

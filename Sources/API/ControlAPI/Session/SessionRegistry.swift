@@ -3,14 +3,14 @@ internal import Interfaces
 internal import LLB
 internal import OCI
 
-/// The open session tunnels of this node by the id that the client chose.
+/// The open sessions of this node, by the id that the client chose.
 final class SessionRegistry: Sendable {
-    /// How long a build waits for the session that it names.
+    /// The time that a build waits for its session.
     static let timeout = Duration.seconds(5)
 
     private let sessions = AwaitableRegistry<TunneledSession>()
 
-    /// Makes a session known; an id that is in use is refused.
+    /// Registers a session; an id that is in use is rejected.
     func register(_ session: TunneledSession) throws(RPCError) {
         guard sessions.insert(session, named: session.id) else {
             throw RPCError(code: .alreadyExists, message: "session \(session.id) is already open")
@@ -19,16 +19,18 @@ final class SessionRegistry: Sendable {
 
     func remove(_ session: TunneledSession) { sessions.remove(session, named: session.id) }
 
-    /// The session of that id, waiting for it for a while; one that never came answers every call with an error.
+    /// Waits for the session with an id.
+    ///
+    /// If it does not open in time, returns a `MissingSession`.
     func session(_ id: String) async throws -> any ClientSession { try await open(id) ?? MissingSession(id: id) }
 
-    /// The session of that id, waiting for it for a while; nil when it is not open.
+    /// Waits for the session with an id; nil if it does not open in time.
     func open(_ id: String) async throws -> (any ClientSession)? {
         try await sessions.value(named: id, within: Self.timeout)
     }
 }
 
-/// Stands for a session that a build names but whose client never opened it: builds that need none still work.
+/// Replaces a session that a build names but its client never opened, so that builds which need no session still work.
 final class MissingSession: ClientSession {
     let id: String
     let sharedKey = ""
@@ -78,7 +80,7 @@ final class MissingSession: ClientSession {
     func waitUntilClosed() async {}
 }
 
-/// A content store of a session that never came.
+/// The content store of a `MissingSession`.
 private struct MissingStore: SessionContentStore {
     let error: SessionError
 

@@ -6,16 +6,16 @@ internal import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// One of the content stores that a client lends or fills.
+/// One of a client's content stores, accessed through its session.
 struct TunneledContentStore: SessionContentStore {
     private typealias Content = Containerd_Services_Content_V1_Content
     private typealias WriteCall = DuplexCall<
         Containerd_Services_Content_V1_WriteContentRequest, Containerd_Services_Content_V1_WriteContentResponse
     >
 
-    /// Bytes of a blob that one message carries.
+    /// The largest chunk of a blob per message.
     private static let pieceBytesMax = 1 << 20
-    /// Pieces sent before the first of them must be acknowledged.
+    /// The most chunks in flight without an acknowledgement.
     private static let unacknowledgedMax = 4
 
     let store: String
@@ -74,7 +74,7 @@ struct TunneledContentStore: SessionContentStore {
                 try await send(digest, size: size, name: name, body, over: call)
             }
         } catch let error as RPCError where error.code == .alreadyExists {
-            // The client has the blob.
+            // The client already has the blob.
         } catch {
             throw session.translated(error)
         }
@@ -132,7 +132,7 @@ struct TunneledContentStore: SessionContentStore {
     }
 }
 
-/// How far a blob has been written.
+/// The progress of a blob write.
 private final class WriteProgress: Sendable {
     private let state = Mutex((offset: Int64(0), unacknowledged: 0))
 

@@ -8,9 +8,9 @@ internal import Protos
 internal import SwiftProtobuf
 internal import Tasks
 
-/// Files that come from the client and files that go to it.
+/// File transfers from and to the client.
 extension TunneledSession {
-    /// Bytes of a file that one message carries.
+    /// The largest chunk of a file per message.
     private static var pieceBytesMax: Int { 64 << 10 }
 
     func receiveDirectory(
@@ -29,7 +29,7 @@ extension TunneledSession {
                     let packets = PacketCall(call, recordActivity: recordActivity)
                     do {
                         let outcome = try await receiver.run(packets: packets, send: packets.send, progress: progress)
-                        // The client says FIN last; what becomes of the stream after that does not matter.
+                        // The client's FIN is the last packet; the stream's status after it is irrelevant.
                         await call.finish()
                         return outcome
                     } catch {
@@ -69,7 +69,7 @@ extension TunneledSession {
                     })
             }
         } catch let error as RPCError where error.code == .alreadyExists {
-            // The client has the file and wants no more of it.
+            // The client already has the file.
         } catch {
             throw translated(error)
         }
@@ -80,8 +80,8 @@ extension TunneledSession {
     ) async throws {
         let sender = DirectorySender(root: directory.path, times: directory.times)
         do {
-            // Same method as `sendFile`, other messages: the client knows which by its exporter. It may answer the end
-            // of the call with a cancellation, after everything has arrived.
+            // The method is that of `sendFile`, with other messages; the client knows which from its exporter. It may
+            // respond to the end of the call with a cancellation, after everything has arrived.
             try await DuplexCall<Fsutil_Types_Packet, Fsutil_Types_Packet>.run(
                 Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
                 metadata: SyncMetadata.ofDirectory(exporter: index, [:]), needsStatus: false
@@ -94,7 +94,7 @@ extension TunneledSession {
     }
 }
 
-/// Sends trees in fsutil's protocol over a connection whose pieces are its packets.
+/// Sends directories in the fsutil protocol, over a stream with one packet per chunk.
 package struct FSUtilTreeSender: TreeSender {
     package init() {}
 
@@ -112,7 +112,7 @@ package struct FSUtilTreeSender: TreeSender {
 extension TunneledSession {
     func relayDirectory(exporter index: Int, metadata: [String: String], from sender: any ByteDuplex) async throws {
         do {
-            // As with a tree of this node, the client may answer the end of the call with a cancellation.
+            // As in `sendDirectory`, the client may respond to the end of the call with a cancellation.
             try await DuplexCall<Fsutil_Types_Packet, Fsutil_Types_Packet>.run(
                 Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
                 metadata: SyncMetadata.ofDirectory(exporter: index, metadata), needsStatus: false
@@ -121,7 +121,7 @@ extension TunneledSession {
                     group.addTask {
                         while let packet = try await call.receive() {
                             try await sender.write(packet.serializedBytes())
-                            // Nothing follows these, and the client ends its side only after ours.
+                            // No packet follows these, and the client closes its side only after ours.
                             if packet.type == .packetFin || packet.type == .packetErr { break }
                         }
                         return false
@@ -132,7 +132,7 @@ extension TunneledSession {
                         }
                         return true
                     }
-                    // The sender has the last word.
+                    // The relay ends when the sender does.
                     while try await group.next() == false {}
                     group.cancelAll()
                 }
@@ -143,9 +143,9 @@ extension TunneledSession {
     }
 }
 
-/// The packets of a file sync, for the one task that reads and answers them.
+/// The packets of a file sync, for the single task that reads and responds to them.
 ///
-/// Answers wait until that task has read all packets that have arrived, and then travel together.
+/// Outgoing packets are buffered until that task has read all received ones, and are then sent together.
 final class PacketCall: AsyncSequence, AsyncIteratorProtocol {
     typealias Packet = Fsutil_Types_Packet
 
@@ -154,7 +154,7 @@ final class PacketCall: AsyncSequence, AsyncIteratorProtocol {
     private var unread: ArraySlice<[UInt8]> = []
     private var unsent: [[UInt8]] = []
 
-    /// Calls `heard` whenever packets have arrived.
+    /// Calls `recordActivity` whenever packets arrive.
     init(_ call: BulkCall, recordActivity: @escaping () -> Void) {
         self.call = call
         self.recordActivity = recordActivity
@@ -178,14 +178,14 @@ final class PacketCall: AsyncSequence, AsyncIteratorProtocol {
 
     func send(_ packet: Packet) throws { unsent.append(try packet.serializedBytes()) }
 
-    /// Sends the answers that wait.
+    /// Sends the buffered packets.
     func flush() async {
         await call.send(unsent)
         unsent = []
     }
 }
 
-/// The headers by which a client knows which of its directories or exporters is meant.
+/// The headers that tell a client which of its directories or exporters a call is for.
 enum SyncMetadata {
     static func of(_ request: DirectoryRequest) -> Metadata {
         var metadata = Metadata()
@@ -200,23 +200,25 @@ enum SyncMetadata {
         var metadata = Metadata()
         metadata.addString(String(index), forKey: "buildkit-attachable-exporter-id")
         for (key, value) in entries.sorted(by: { $0.key < $1.key }) {
-            // Header names are lower case, and their values printable; other entries can't be said this way.
+            // Headers must be printable, so other entries are skipped.
             guard isPrintable(value), isPrintable(key), !key.contains(" ") else { continue }
             metadata.addString(value, forKey: "exporter-md-" + key.lowercased())
         }
         return metadata
     }
 
-    /// The same for a directory.
+    /// The headers for a directory export.
     ///
-    /// All platforms come in the one call: a client that is to remove everything else waits for that word.
+    /// All platforms are sent in one call. A client that deletes all other files requires this header.
     static func ofDirectory(exporter index: Int, _ entries: [String: String]) -> Metadata {
         var metadata = of(exporter: index, entries)
         metadata.addString("1", forKey: "buildkit-exporter-multi-platform")
         return metadata
     }
 
-    /// Adds one header a value; if any of them is not printable ASCII, all are escaped, and a second header says so.
+    /// Adds one header per value.
+    ///
+    /// If any value is not printable ASCII, all are escaped, which a second header indicates.
     private static func add(_ values: [String], as key: String, to metadata: inout Metadata) {
         guard !values.isEmpty else { return }
         let isPlain = values.allSatisfy(isPrintable)
@@ -228,7 +230,7 @@ enum SyncMetadata {
         text.utf8.allSatisfy { (0x20...0x7E).contains($0) }
     }
 
-    /// As Go's `url.QueryEscape` does it.
+    /// Escapes like Go's `url.QueryEscape`.
     static func escaped(_ text: String) -> String {
         let unreserved = CharacterSet(charactersIn: "a"..."z").union(CharacterSet(charactersIn: "A"..."Z"))
             .union(CharacterSet(charactersIn: "0123456789-_.~ "))

@@ -8,9 +8,9 @@ internal import Protos
 internal import SwiftProtobuf
 internal import Tasks
 
-/// The small services: secrets, credentials, agents and uploads.
+/// Secrets, credentials, SSH agents, exporters and uploads.
 extension TunneledSession {
-    /// One small question, which the client answers in time or not at all.
+    /// Makes a unary call with `responseTimeout`.
     private func answer<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>(
         _ method: MethodDescriptor, _ request: Request, for what: String
     ) async throws -> Response {
@@ -87,7 +87,7 @@ extension TunneledSession {
                 Moby_Sshforward_V1_CheckAgentRequest.with { $0.id = id }, for: "the SSH agent \(id)")
             return true
         } catch is RPCError {
-            // Any answer but yes means that the client does not expose the agent; a lost client is another matter.
+            // Any error from the client means that it does not expose the agent; a lost client is still an error.
             if case let error as SessionError = translated(CancellationError()) { throw error }
             return false
         }
@@ -101,7 +101,7 @@ extension TunneledSession {
 
     func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest] {
         do {
-            // Without a limit: the client may read all of the result first. One that has gone ends the session.
+            // No timeout, because the client may read the whole result first. A lost client ends the session.
             let answer: Moby_Exporter_V1_FindExportersResponse = try await call(
                 Moby_Exporter_V1_Exporter.Method.FindExporters.descriptor,
                 Moby_Exporter_V1_FindExportersRequest.with {
@@ -128,7 +128,7 @@ extension TunneledSession {
         }
     }
 
-    /// Whether the client says that it does not do what it was asked for, which is no failure of the build.
+    /// Whether the client does not implement the call, which is not a failure of the build.
     private static func isWithoutService(_ error: RPCError) -> Bool {
         error.code == .unimplemented || error.code == .unavailable
     }
@@ -147,13 +147,13 @@ extension TunneledSession {
     }
 }
 
-/// The client's own decisions about sources.
+/// The client's source policy service.
 extension TunneledSession {
     private typealias Service = Moby_Buildkit_V1_Sourcepolicy_Policysession_PolicyVerifier
     private typealias Request = Moby_Buildkit_V1_Sourcepolicy_Policysession_CheckPolicyRequest
     private typealias Answer = Moby_Buildkit_V1_Sourcepolicy_Policysession_CheckPolicyResponse
 
-    /// How long a policy may take for one answer; it may fetch keys and look signatures up in public logs.
+    /// The timeout for one decision; a policy may fetch keys and look signatures up in public logs.
     static let policyTimeout = Duration.seconds(180)
 
     func checkPolicy(

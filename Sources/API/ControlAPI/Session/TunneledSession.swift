@@ -7,14 +7,14 @@ internal import Protos
 internal import SwiftProtobuf
 internal import Tasks
 
-/// A client's session: what it offers is called through the tunnel that it opened with `Control.Session`.
+/// A client's session, whose services are called through the tunnel that it opened with `Control.Session`.
 final class TunneledSession: ClientSession {
     static let diffCopy = "/moby.filesync.v1.FileSync/DiffCopy"
-    /// BuildKit's bound for a secret, in bytes.
+    /// BuildKit's size limit for a secret.
     static let secretBytesMax = 500 << 10
-    /// How long a client may take to answer for a secret, a login or an agent; it may ask a helper program or a person.
+    /// The timeout for a secret, credentials or an SSH agent; the client may consult a helper program or the user.
     static let responseTimeout = Duration.seconds(60)
-    /// How long a client that sends files may say nothing; it may walk through much that it leaves out.
+    /// The idle timeout for file transfers; the client may walk many excluded files without sending any.
     static let filesTimeout = Duration.seconds(300)
 
     let id: String
@@ -25,7 +25,7 @@ final class TunneledSession: ClientSession {
     let client: GRPCClient<HTTP2ClientTransport>
     private let closed = Promise<SessionError>()
     private let health: SessionHealth
-    /// Work that outlives the call that began it, such as a forwarded agent connection.
+    /// Work that outlives the call that started it, such as a forwarded agent connection.
     private let background: AsyncStream<@Sendable () async -> Void>
     private let backgroundStart: AsyncStream<@Sendable () async -> Void>.Continuation
 
@@ -49,7 +49,7 @@ final class TunneledSession: ClientSession {
 
     func waitUntilClosed() async { _ = try? await closed.value }
 
-    /// Carries the session until the client ends it; everything under way fails then.
+    /// Runs the session until the client ends it; all calls in progress fail then.
     func run(
         from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>, to outgoing: RPCWriter<SessionTransport.Message>
     ) async {
@@ -60,9 +60,9 @@ final class TunneledSession: ClientSession {
                     works.cancelAll()
                 }
             }
-            // A client that is gone and one that is done look alike: what still needs it fails by itself.
+            // A lost client looks like a finished one; whatever still needs it fails on its own.
             await carry(from: incoming, to: outgoing)
-            // First, so that calls that fail now know why.
+            // Set first, so that the calls that fail now can report the reason.
             closed.fulfil(.ended(id: id))
             tunnel.close()
             backgroundStart.finish()
@@ -70,7 +70,7 @@ final class TunneledSession: ClientSession {
         }
     }
 
-    /// Moves bytes until the client ends the session or is found to hang.
+    /// Pumps the tunnel until the client ends the session or fails its health checks.
     private func carry(
         from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>, to outgoing: RPCWriter<SessionTransport.Message>
     ) async {
@@ -85,7 +85,7 @@ final class TunneledSession: ClientSession {
         }
     }
 
-    /// Lets go of a session that was refused before it ran.
+    /// Releases a session that was rejected before it ran.
     func discard() {
         closed.fulfil(.ended(id: id))
         backgroundStart.finish()
@@ -95,7 +95,7 @@ final class TunneledSession: ClientSession {
     /// Starts work that ends with the session at the latest.
     func runInBackground(_ work: @escaping @Sendable () async -> Void) { backgroundStart.yield(work) }
 
-    /// What an error of a call means to a build.
+    /// Converts a call's error into the error for the build.
     func translated(_ error: any Error) -> any Error {
         if let reason = try? closed.outcome?.get() { return reason }
         guard let error = error as? RPCError else { return error }
@@ -109,9 +109,9 @@ final class TunneledSession: ClientSession {
         return options
     }
 
-    /// One call with one request and one answer.
+    /// Makes a unary call.
     ///
-    /// Throws `RPCError` as the client sent it.
+    /// Throws the client's `RPCError`.
     func call<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>(
         _ method: MethodDescriptor, _ request: Request, metadata: Metadata = [:]
     ) async throws -> Response {
@@ -122,9 +122,9 @@ final class TunneledSession: ClientSession {
         ) { try $0.message }
     }
 
-    /// One call with one request and a stream of answers.
+    /// Makes a server-streaming call.
     ///
-    /// Throws `RPCError` as the client sent it.
+    /// Throws the client's `RPCError`.
     func callStreaming<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>(
         _ method: MethodDescriptor, _ request: Request, metadata: Metadata,
         onResponse: @escaping @Sendable (Response) async throws -> Void
@@ -141,17 +141,17 @@ final class TunneledSession: ClientSession {
 
 /// An HTTP/2 client connection whose bytes travel as the messages of another call.
 ///
-/// The client of `Control.Session` is the HTTP/2 *server* inside.
+/// Inside the tunnel, the client of `Control.Session` is the HTTP/2 server.
 struct SessionTransport: Sendable {
     typealias Message = Moby_Buildkit_V1_BytesMessage
 
-    /// Flow-control window inside the tunnel; Go's side takes 1 MiB too.
+    /// The flow-control window inside the tunnel; Go also uses 1 MiB.
     static let windowBytes = 1 << 20
 
     let transport: HTTP2ClientTransport
     private let tunnel: HTTP2Tunnel
 
-    /// Calls can be made at once; they wait for `pump`.
+    /// Calls can be made immediately; they wait for `pump`.
     init() {
         var limits = HTTP2Limits()
         limits.windowBytes = Self.windowBytes
@@ -184,16 +184,18 @@ struct SessionTransport: Sendable {
     }
 }
 
-/// How a client is found to hang: it is pinged through its session, as BuildKit does it and with BuildKit's times.
+/// Detects an unresponsive client by health checks through its session, with BuildKit's method and timing.
 struct SessionHealth: Sendable {
-    /// The header by which a client asks for a shorter limit, in milliseconds; at least a second.
+    /// The header with which a client sets another timeout, in milliseconds; the minimum is one second.
     static let header = "x-buildkit-session-health-custom-timeout"
     private static let timeoutMin = Duration.seconds(1)
 
     var interval = Duration.seconds(5)
-    /// How long an answer may take; a slow link may make it slow, so it grows with the answers before.
+    /// The timeout of one check.
+    ///
+    /// It grows with the previous response time, to tolerate slow links.
     var timeout = Duration.seconds(15)
-    /// Pings in a row without an answer.
+    /// The number of consecutive failed checks that ends the session.
     var failuresMax = 2
 
     init(metadata: Metadata = [:]) {
@@ -205,7 +207,7 @@ struct SessionHealth: Sendable {
         failuresMax = 1
     }
 
-    /// Pings until the client is found to hang; returns for how long it did not answer.
+    /// Checks until the client is unresponsive, and returns the time since its last response.
     func watch(_ session: TunneledSession) async throws -> Duration {
         let clock = ContinuousClock()
         var failures = 0
@@ -225,8 +227,9 @@ struct SessionHealth: Sendable {
         return clock.now - lastAnswer
     }
 
-    /// Whether the client says anything; that it does not know the question is an answer too, and a broken connection ends
-    /// the session by itself.
+    /// Whether the client responds at all, even with an error.
+    ///
+    /// A broken connection ends the session by itself.
     private func answers(_ session: TunneledSession, within timeout: Duration) async throws -> Bool {
         let answer: Void? = try await withTimeout(timeout) {
             do {

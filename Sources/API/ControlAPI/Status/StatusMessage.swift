@@ -4,13 +4,13 @@ internal import OCI
 internal import Interfaces
 internal import SwiftProtobuf
 
-/// Build events in BuildKit's messages.
+/// Encodes build events as BuildKit's messages.
 enum StatusMessage {
     static func vertex(_ vertex: VertexProgress) -> Moby_Buildkit_V1_Vertex {
         .with {
             $0.digest = vertex.digest.description
             $0.inputs = vertex.inputs.map(\.description)
-            // BuildKit has no field for it, and every client shows the name.
+            // BuildKit has no field for the node, and every client shows the name.
             $0.name = vertex.node.isEmpty ? vertex.name : "\(vertex.name) @\(vertex.node)"
             $0.cached = vertex.isCached
             if let started = vertex.started { $0.started = timestamp(started) }

@@ -5,11 +5,11 @@ internal import OCI
 internal import Protos
 internal import Tasks
 
-/// Writes a build's events as BuildKit's status messages: in batches, when events come faster than the client reads.
+/// Streams a build's events as BuildKit's status messages, in batches.
 enum StatusStream {
-    /// Events that may wait for the client; the build's own log bounds what waits behind them.
+    /// The number of events buffered for the client; further ones wait in the build's bounded event log.
     private static let waitingMax = 1024
-    /// Time that a batch is given to fill; clients draw about ten times a second.
+    /// The time for a batch to fill; clients redraw about ten times per second.
     private static let batchInterval = Duration.milliseconds(20)
 
     static func write(
@@ -20,7 +20,7 @@ enum StatusStream {
         }
     }
 
-    /// Gives the events to `send` in batches, and at last the ends of vertices that have none.
+    /// Passes the events to `send` in batches, and finally cancels the vertices that have not completed.
     static func write(_ events: AsyncStream<BuildEvent>, send: ([BuildEvent]) async throws -> Void) async throws {
         let queue = BoundedChannel<BuildEvent>(capacity: waitingMax)
         try await withThrowingTaskGroup(of: Void.self) { group in
@@ -35,7 +35,7 @@ enum StatusStream {
                 // The end of the build does not wait for a batch to fill.
                 _ = try await withTimeout(batchInterval) { try await queue.waitForEnd() }
             }
-            // Clients show a vertex without an end as running for ever.
+            // Clients would show a vertex without an end as running forever.
             let ends = open.cancelled(at: UnixTime.now())
             try await send(ends)
             try await group.waitForAll()
@@ -43,15 +43,15 @@ enum StatusStream {
     }
 }
 
-/// Puts events that wait together into as few status messages as fit.
+/// Packs events into as few status messages as possible.
 enum StatusBatch {
-    /// Log bytes in one message; clients take messages of 16 MiB, BuildKit itself keeps to 1 MiB.
+    /// The most log bytes per message; clients accept 16 MiB, and BuildKit itself sends at most 1 MiB.
     static let logBytesMax = 1 << 20
 
-    /// The messages for `events`, in order.
+    /// Returns the messages for `events`, in order.
     ///
-    /// Progress that a later event of the batch replaces is left out. A vertex's states are all kept, as a second start
-    /// after a completion is an interval of its own.
+    /// A status that a later one in the batch replaces is omitted. All vertex states are kept, because a restart after
+    /// a completion is a separate interval.
     static func messages(of events: [BuildEvent]) -> [Moby_Buildkit_V1_StatusResponse] {
         var messages: [Moby_Buildkit_V1_StatusResponse] = []
         var message = Moby_Buildkit_V1_StatusResponse()
@@ -111,7 +111,7 @@ struct OpenVertices {
         }
     }
 
-    /// How each of them ends when the build does.
+    /// The events that mark each of them as cancelled.
     func cancelled(at time: Int64) -> [BuildEvent] {
         order.compactMap { digest in
             guard var vertex = open[digest] else { return nil }

@@ -6,7 +6,7 @@ internal import OCI
 internal import Protos
 package import Telemetry
 
-/// The places where a server's builds show beside its log.
+/// The destinations of a server's build metrics and spans.
 package struct APITelemetry: Sendable {
     let node: String
     let meters: MetricCounters
@@ -20,15 +20,15 @@ package struct APITelemetry: Sendable {
     }
 }
 
-/// Tells operators of each build: a line of the log at its beginning and its end, BuildKit's metrics, and its span.
+/// Reports each build to operators: log lines at its start and end, BuildKit's metrics, and a span.
 struct BuildTelemetry: Sendable {
     typealias Request = Moby_Buildkit_V1_SolveRequest
 
-    /// Longest value in a line of the log.
+    /// The longest value in a log line.
     private static let valueBytesMax = 1_024
-    /// The options that say what is built.
+    /// The frontend options that are logged.
     ///
-    /// Build arguments are not among them, as they may hold secrets.
+    /// Build arguments are not, because they may hold secrets.
     private static let shownOptions = [
         "target": "target", "filename": "file", "platform": "platform", "context": "context", "vcs:source": "source",
         "vcs:revision": "revision",
@@ -44,7 +44,7 @@ struct BuildTelemetry: Sendable {
     let cluster: any ClusterView
     let logger: Logger
 
-    /// Runs a call of `Control.Solve` in the scope of its build; `body` leaves the counts of its steps in its argument.
+    /// Runs a `Control.Solve` call in the scope of its build; `body` stores the step counts in its argument.
     func around<Value>(
         _ request: ServerRequest<Request>, _ context: ServerContext,
         _ body: (inout StepCounts?) async throws -> Value
@@ -58,7 +58,7 @@ struct BuildTelemetry: Sendable {
         scope.span = span?.context ?? scope.span
         span?.attributes = ["build.ref": scope.build, "rpc.system": "grpc"]
         for (name, value) in fields { span?.attributes["peerbuild." + name] = value }
-        // Clients probe a builder with builds of their own.
+        // Clients probe a builder with internal builds.
         let isProbe = request.message.internal
         return try await BuildScope.$current.withValue(scope) {
             log("build began", fields, isProbe: isProbe)
@@ -105,7 +105,7 @@ struct BuildTelemetry: Sendable {
         }
     }
 
-    /// The nodes that ran steps, each with their number (`a:3,b:1`), and the step that failed with its node.
+    /// The log fields for the nodes that ran steps, with counts (`a:3,b:1`), and for the failed step and its node.
     private static func places(in report: BuildReport, failed: VertexProgress?) -> [String: String] {
         var counts: [String: Int] = [:]
         for vertex in report.vertices where vertex.outcome == .executed {
@@ -140,7 +140,7 @@ struct BuildTelemetry: Sendable {
     }
 }
 
-/// OTLP's `TraceService`: clients hand their own spans to the node, which passes them on to its collector.
+/// OTLP's `TraceService`, which forwards clients' spans to the node's collector.
 struct TraceService: RegistrableRPCService {
     let spans: SpanQueue
 
