@@ -5,17 +5,18 @@ internal import Synchronization
 internal import Telemetry
 package import Wire
 
-/// A node's place in the cluster: tells the node's other parts what the membership says, and takes their word to it.
+/// Connects the membership protocol to the rest of the node: it forwards events, logs notices and opens streams to
+/// peers.
 ///
-/// It lives on the peer links' loop thread, as the membership's own shell does.
+/// Like `MembershipShell`, it runs on the event loop of the peer links.
 package actor ClusterShell: ClusterMembership {
-    /// What other parts of a node hear of the cluster.
+    /// The callbacks through which the rest of the node receives cluster events.
     package struct Listener: Sendable {
         var changed: @Sendable (MemberChange) async -> Void
         var delivered: @Sendable ([UInt8], PeerID) async -> Void
-        /// A datagram of one member to this one.
+        /// Receives a datagram that a member sent only to this node.
         var deliveredDirect: @Sendable ([UInt8], PeerID) async -> Void
-        /// This member knows other cache maps.
+        /// Receives a member whose cache maps differ from this node's.
         var mapRootDiffers: @Sendable (PeerID) async -> Void
         var persist: @Sendable ([MemberSnapshot]) -> Void
 
@@ -34,13 +35,13 @@ package actor ClusterShell: ClusterMembership {
         }
     }
 
-    /// Changes and records that may wait for the rest of the node: some minutes' worth in a cluster of hundreds.
+    /// The capacity of the event queue: a few minutes' worth in a cluster of hundreds.
     static let eventsMax = 65_536
 
-    /// How long a member that has left is still shown: an autoscaler replaces many nodes a day.
+    /// The time for which a departed member is still listed; an autoscaler replaces many nodes a day.
     private static let leftMemberTTL = Duration.seconds(300)
 
-    /// What the rest of the node is told, in the order in which it happened.
+    /// An event for the listener; events are delivered in order.
     enum Event: Sendable {
         case changed(MemberChange)
         case delivered([UInt8], PeerID)
@@ -55,15 +56,15 @@ package actor ClusterShell: ClusterMembership {
     private var listener: Listener?
     private let (events, eventFeed) = AsyncStream.makeStream(of: Event.self, bufferingPolicy: .bufferingOldest(eventsMax))
     private var causes = RateLimitedLog<Cause>()
-    /// What was noticed and is shown until it is over.
+    /// A condition that `status` shows for as long as it lasts.
     private enum WarningKind: Int { case identity, address, blocked }
     private var activeWarnings: [WarningKind: String] = [:]
     private let view = Mutex(KnownMembers())
     private let draining = Mutex(false)
     private let stalled = Mutex(StalledPeers())
-    /// Peers to which no stream could be opened since `takeFailedDials`.
+    /// The peers to which a stream could not be opened since the last `takeFailedDials`.
     private let failedDials = Mutex<Set<PeerID>>([])
-    /// Another process keeps this node's identity: what the membership knew then says nothing of now.
+    /// Whether a clone kept this node's identity, which makes the member table stale.
     private var hasRelinquishedIdentity = false
 
     package init(selfID: PeerID, own: Member, shell: MembershipShell, links: PeerLinks, logger: Logger) {
@@ -76,7 +77,7 @@ package actor ClusterShell: ClusterMembership {
 
     package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
 
-    /// Starts the protocol and goes on until the task is cancelled.
+    /// Runs the protocol until the task is cancelled.
     package func run(seeds: [PeerAddress], listener: Listener) async {
         self.listener = listener
         do {
@@ -87,7 +88,7 @@ package actor ClusterShell: ClusterMembership {
         }
         await withTaskGroup(of: Void.self) { group in
             group.addTask { [events] in
-                // One after the other: a death that overtook the return to life would leave a ghost.
+                // Strictly in order: a reordered death and return would leave a member in the wrong state.
                 for await item in events {
                     switch item {
                     case .changed(let change): await listener.changed(change)
@@ -97,30 +98,30 @@ package actor ClusterShell: ClusterMembership {
                     }
                 }
             }
-            // Ends with the links or with the task; datagrams come by their handler.
+            // Ends when the links stop or the task is cancelled; datagrams go to their handler instead.
             for await _ in links.datagrams {}
             group.cancelAll()
         }
     }
 
-    /// Says good-bye and waits until it was told; at once when that was done before.
+    /// Announces that this node leaves and waits until that is broadcast; returns at once if it has already left.
     package func leave() async { await shell.leave() }
 
-    /// Gossips this node's load, soon when it is of another class than before.
+    /// Gossips this node's load; a change of its class is pushed at once.
     package func setLoad(_ load: LoadRecord) { handle(.loadChanged(load)) }
 
     /// Gossips how many cache keys and bytes this node holds.
     package func setCacheSummary(_ cacheSummary: CacheSummary) { handle(.cacheSummaryChanged(cacheSummary)) }
 
-    /// What the protocol has done and met so far.
+    /// The protocol's counters since the start.
     package var counters: GossipCounters { state.report }
-    /// 0 well … 7: how much this node doubts itself.
+    /// The local health score, from 0 (healthy) to 7.
     package var localHealth: Int { state.localHealthScore }
-    /// Word of the cluster that the rest of the node had no room for.
+    /// The number of events that were dropped because the queue was full.
     package private(set) var eventsDropped: UInt64 = 0
-    /// Times that the wall clock was set while this node ran.
+    /// The number of wall-clock jumps since the start.
     package var clockJumps: UInt64 { shell.assumeIsolated { $0.clockJumps } }
-    /// What an operator should look at now, in words.
+    /// The current warnings for the operator.
     package var warnings: [String] {
         let flags = state.own.load.flags
         return activeWarnings.keys.sorted { $0.rawValue < $1.rawValue }.compactMap { cause in
@@ -132,7 +133,7 @@ package actor ClusterShell: ClusterMembership {
         }
     }
 
-    /// Tells all members whether this node takes steps of others.
+    /// Announces whether this node is draining.
     package func setDraining(_ isDraining: Bool) {
         draining.withLock { $0 = isDraining }
         handle(.draining(isDraining))
@@ -142,7 +143,7 @@ package actor ClusterShell: ClusterMembership {
 
     func publish(_ record: [UInt8], isUrgent: Bool = true) { handle(.publish(record, isUrgent: isUrgent)) }
 
-    /// Tells all members what `change` makes of this node's own metadata; returns what `change` does.
+    /// Applies `change` to this node's metadata, announces the result, and returns the closure's value.
     package func announce<Value: Sendable>(_ change: @Sendable (inout MemberMetadata) -> Value) -> Value {
         var metadata = state.own.metadata
         let value = change(&metadata)
@@ -150,22 +151,22 @@ package actor ClusterShell: ClusterMembership {
         return value
     }
 
-    /// One datagram to one member, at best effort.
+    /// Sends one datagram to one member, best effort.
     package func sendDirect(_ record: [UInt8], to peer: PeerID) { handle(.sendDirect(record, to: peer)) }
 
-    /// The most bytes that `sendDirect` takes.
+    /// The maximum size of a record for `sendDirect`.
     package var directBytesMax: Int { state.directBytesMax }
 
-    /// The addresses of the seeds have changed.
+    /// Replaces the addresses of the seeds.
     package func seedsResolved(_ addresses: [PeerAddress]) { handle(.seedsResolved(addresses)) }
 
-    /// The root over the cache maps that this node knows.
+    /// Sets the root hash over the cache maps that this node knows.
     func setMapRoot(_ root: UInt32) { handle(.mapRootChanged(root)) }
 
-    /// All members ever heard of, this node included, by name.
+    /// All members in the table, including this node, sorted by ID.
     package var allMembers: [Member] { hasRelinquishedIdentity ? [state.own] : state.members }
 
-    /// The same without those that left long ago, with the instant that their load's age is counted to.
+    /// All members except those that left long ago, and the current time for computing the age of their load.
     package var membersNow: ([Member], MonotonicInstant) {
         let now = shell.assumeIsolated { $0.now }
         return (hasRelinquishedIdentity ? [state.own] : state.members(leftWithin: Self.leftMemberTTL, at: now), now)
@@ -208,7 +209,7 @@ package actor ClusterShell: ClusterMembership {
 
     // MARK: Stalled transfers
 
-    /// The nodes whose transfers stall; `livePeers` leaves them out.
+    /// The nodes whose transfers stall; `livePeers` omits them.
     package nonisolated var stalls: StalledPeers { stalled.withLock { $0 } }
 
     func changeStalls(_ change: @Sendable (inout StalledPeers) -> Void) {
@@ -236,9 +237,9 @@ package actor ClusterShell: ClusterMembership {
         log(.overload, .error, "this node is overloaded and dropped gossip events")
     }
 
-    // MARK: Log
+    // MARK: Logging
 
-    /// What may happen often and is logged once a minute.
+    /// The causes of log lines, each of which is logged at most once a minute.
     private enum Cause: Hashable {
         case seed(PeerAddress)
         case ownSeed(PeerAddress)
@@ -246,14 +247,13 @@ package actor ClusterShell: ClusterMembership {
         case stall, clock, records, malformed, identity, givenUp, address, blocked, members, overload
     }
 
-    /// One line per cause and minute, with how many went unsaid.
     private func log(_ cause: Cause, _ level: Logger.Level, _ text: String, _ metadata: Logger.Metadata = [:]) {
         causes.log(cause, to: logger, level, text, metadata)
     }
 
-    /// Says that a seed takes connections and ends them, as a node does that has another key; nil when it does not.
+    /// Explains why a seed accepts connections but refuses the link; nil if it does not.
     ///
-    /// A node tells a stranger nothing, so the reason is a guess.
+    /// A node reveals nothing to an unauthenticated peer, so a wrong key is a guess.
     package func refusal(by seed: PeerAddress) -> String? {
         let failure = links.assumeIsolated { $0.dialFailure(at: seed) }
         if let failure, case .incompatibleVersion = failure { return "cannot join a seed: \(failure)" }
@@ -317,12 +317,12 @@ package actor ClusterShell: ClusterMembership {
 
     package nonisolated var livePeers: [Member] { upPeers.filter(stalls.allows) }
 
-    /// The live peers and those whose transfers stall, by id.
+    /// The live peers and those whose transfers stall, sorted by ID.
     package nonisolated var upPeers: [Member] {
         view.withLock { known in known.members.values.filter { $0.isUp && $0.id != selfID } }.sorted { $0.id < $1.id }
     }
 
-    /// All members that are remembered, this node and those that are down included.
+    /// All remembered members, including this node and those that are down.
     package nonisolated var knownMembers: [Member] { view.withLock { Array($0.members.values) } }
 
     package nonisolated func open(
@@ -348,20 +348,20 @@ package actor ClusterShell: ClusterMembership {
     }
 }
 
-/// The members that this node has heard of: all that are up, and of the others those that went down last.
+/// All members that are up, and those that went down most recently.
 ///
-/// Those are kept for their names in reports; nodes that live for one start only, under an identity each, would fill it
-/// for good.
+/// The latter are kept for their names in reports. They are bounded because nodes may have a new identity at each
+/// start.
 struct KnownMembers: Sendable {
-    /// Members that are down and kept.
+    /// The maximum number of remembered members that are down.
     static let downMax = 4_096
 
     private(set) var members: [PeerID: Member] = [:]
-    /// When each that is down went down, as a number of its turn.
+    /// The order in which the members went down.
     private var downTurns: [PeerID: UInt64] = [:]
     private var turns: UInt64 = 0
 
-    /// Takes what is known of a member now; the one that has been down for longest goes when there are too many.
+    /// Stores a member's current state, and evicts the one that has been down the longest if there are too many.
     mutating func update(_ member: Member) {
         members[member.id] = member
         guard !member.isUp else {

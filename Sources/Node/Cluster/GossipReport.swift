@@ -4,21 +4,21 @@ package import Gossip
 package import Interfaces
 package import Wire
 
-/// All counters of gossip under one set of names: what `status --format json` shows below `gossip`.
+/// The gossip counters by name, as `status --format json` shows them under `gossip`.
 package struct GossipReport {
     package private(set) var counters: [String: UInt64] = [:]
 
-    /// What a node's shells have counted beside the protocols.
+    /// The counters that the shells keep, as opposed to the protocols.
     package struct Shells {
         package var localHealth = 0
         package var keyExchanges: (made: UInt64, failed: UInt64) = (0, 0)
         package var clockJumps: UInt64 = 0
-        /// Word of the cluster that the rest of the node had no room for.
+        /// Cluster events that were dropped because their queue was full.
         package var eventsDropped: UInt64 = 0
         package var seedsUnresolved: UInt64 = 0
-        /// Messages of multicast DNS that are none; 0 without it.
+        /// Malformed multicast DNS messages; 0 if discovery is off.
         package var discoveriesMalformed: UInt64 = 0
-        /// Live peers whose digest is further than this node knows it.
+        /// Live peers whose digest is ahead of this node's copy.
         package var digestsBehind = 0
 
         package init() {}
@@ -129,7 +129,7 @@ package struct GossipReport {
 }
 
 extension LinksView {
-    /// What `status --format json` shows of links; the gossip counters have their datagrams.
+    /// Creates the `links` part of `status --format json`; datagrams are in the gossip counters.
     package init(_ counters: LinkCounters, _ reports: [LinkReport], name: (PeerID) -> String) {
         self.init()
         for (service, moved) in counters.services {

@@ -7,7 +7,7 @@ package import Sodium
 internal import Tasks
 package import Wire
 
-/// Carries out what `KeyRotation` decides: exchanges rings over links, writes the ring down and lets the links use it.
+/// The shell of `KeyRotation`: it exchanges rings with peers, persists the ring and applies it to the links.
 package actor KeyShell {
     private typealias Rotation = KeyRotation<ClusterKey>
 
@@ -18,7 +18,7 @@ package actor KeyShell {
         var message: [UInt8]
     }
 
-    /// What may happen often and is logged once a minute.
+    /// The causes of log lines, each of which is logged at most once a minute.
     private enum Cause: Hashable { case ringRefused }
 
     private static let exchangeTimeout = Duration.seconds(5)
@@ -31,22 +31,22 @@ package actor KeyShell {
     private let mapKeyChanged: @Sendable ([UInt8]) async -> Void
     private let origin = ContinuousClock.now
     private var rotation: Rotation
-    /// What the links use.
+    /// The ring that the links use.
     private var used: ClusterKeyRing
-    /// Under way while the links do not use the newest ring yet.
+    /// The task that applies the newest ring to the links, while it runs.
     private var applying: Task<Void, Never>?
     private var wakeAt = MonotonicInstant.zero
     private var sleep: Task<Void, Never>?
     private let (exchanged, exchangeFeed) = AsyncStream.makeStream(of: Exchange.self)
     private var tokens: UInt64 = 0
-    /// Peers that wait for this node's ring, while an event of theirs is handled.
+    /// The answers for peers' exchanges, while their event is handled.
     private var answers: [UInt64: ClusterKeyRing] = [:]
     private var isOver = false
     private var causes = RateLimitedLog<Cause>()
-    /// Operators that wait, by the token of their order.
+    /// The callers that wait for a command, by its token.
     private var waiting: [UInt64: CheckedContinuation<Void, any Error>] = [:]
 
-    /// `ring` is what the links use now; changes go to `path`.
+    /// `ring` is the ring that the links use now; changes are persisted at `path`.
     package init(
         ring: ClusterKeyRing, links: PeerLinks, cluster: ClusterShell, path: String, graceSeconds: UInt64,
         logger: Logger, loadChanged: @escaping @Sendable () async -> Void,
@@ -62,9 +62,9 @@ package actor KeyShell {
         self.mapKeyChanged = mapKeyChanged
     }
 
-    /// What the load record shows of the ring.
+    /// The hash of the ring for the load record.
     package var keySet: UInt16 { rotation.keySet }
-    /// Rings exchanged with peers, and those that failed, since the start.
+    /// The number of completed and failed ring exchanges since the start.
     package var exchanges: UInt64 { rotation.exchangesDone }
     package var exchangesFailed: UInt64 { rotation.exchangesFailed }
 
@@ -76,9 +76,9 @@ package actor KeyShell {
         }
     }
 
-    // MARK: Life
+    // MARK: Lifecycle
 
-    /// Keeps the ring equal to the others' until the task is cancelled.
+    /// Keeps the ring equal to those of the peers until the task is cancelled.
     package func run() async {
         await withDiscardingTaskGroup { group in
             group.addTask {
@@ -93,7 +93,7 @@ package actor KeyShell {
     }
 
     private func runTimer() async {
-        // A node without a key has nothing to tell.
+        // A node without a cluster key exchanges no rings.
         while !Task.isCancelled, rotation.ring.hasClusterKey {
             handle(.timer(await peers()))
             let duration = wakeAt - moment.now
@@ -132,7 +132,7 @@ package actor KeyShell {
                     Exchange(number: number, peer: peer, address: address, message: ring.encoded()))
             case .answer(let token, let ring): answers[token] = ring
             case .adopt(let ring, let cause):
-                // The rest of the effects follow from a ring that there is not.
+                // The remaining effects assume a ring that was not persisted.
                 guard keep(ring, cause) else { return handle(.notPersisted) }
             case .agreed(let address): Task { await links.keyRingMatched(at: address) }
             case .finish(let token, let error):
@@ -180,8 +180,9 @@ package actor KeyShell {
         }
     }
 
-    /// Brings the newest ring to the links, and word of it to the rest of the node; one such task at a time, so that no
-    /// ring overtakes a newer one.
+    /// Applies the newest ring to the links and notifies the rest of the node.
+    ///
+    /// Only one such task runs at a time, so an older ring never overwrites a newer one.
     private func applyRing() async {
         while used != rotation.ring {
             let (fresh, before) = (rotation.ring, used)
@@ -213,23 +214,23 @@ package actor KeyShell {
         }
     }
 
-    /// Serves a peer's exchange: takes its ring, answers with what both know together.
+    /// Serves a peer's exchange: merges its ring and replies with the result.
     package func serve(_ stream: any PeerStream) async throws {
         guard let message = try await stream.receive() else { return }
         let theirs = try ClusterKeyRing(decoding: message)
         tokens += 1
         let token = tokens
         handle(.exchangeRequested(token: token, theirs))
-        // The links open what the peer may seal with once it has the answer.
+        // The links must accept the keys that the peer may use once it has the reply.
         await applying?.value
-        // None when the ring could not be kept: what a restart would forget is not shown.
+        // No reply if the ring could not be persisted, because a restart would forget it.
         if let ring = answers.removeValue(forKey: token) { try await stream.send(ring.encoded()) }
         await stream.finish()
     }
 
-    // MARK: Operator
+    // MARK: Commands
 
-    /// Carries out an operator's word, here and at all live members.
+    /// Runs an operator's command on this node and all live members.
     package func change(_ change: KeyChange) async throws {
         let order: KeyCommand<ClusterKey>
         switch change {
@@ -246,7 +247,7 @@ package actor KeyShell {
             waiting[token] = requester
             handle(.ordered(token: token, order))
         }
-        // The links seal with it when the operator is told so.
+        // The links must use the new ring before the command returns.
         await applying?.value
     }
 }

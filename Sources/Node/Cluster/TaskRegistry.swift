@@ -1,10 +1,10 @@
 internal import Synchronization
 package import Telemetry
 
-/// The tasks of a node, each under a key: the one place that starts unstructured tasks.
+/// Owns a node's unstructured tasks, so that they can be cancelled by name and awaited at shutdown.
 ///
-/// Work of a solver has no parent to wait for it: it starts with an effect and ends with an event, and may be cancelled
-/// by a later effect. A key that is started again replaces nothing: the older task goes on under no name.
+/// A solver's work has no parent task: it starts with an effect, ends with an event, and may be cancelled by a later
+/// effect. Reusing a name does not cancel the older task; that task only loses its name.
 package final class TaskRegistry: Sendable {
     private struct State {
         var named: [String: (number: UInt64, task: Task<Void, Never>)] = [:]
@@ -17,9 +17,9 @@ package final class TaskRegistry: Sendable {
 
     package init() {}
 
-    /// Starts `work`; after `stop` it does nothing.
+    /// Starts `work`; does nothing after `stop`.
     ///
-    /// The work belongs to no build unless `scope` names one: it may outlive its caller's build, or serve many.
+    /// The work belongs to no build unless `scope` names one, because it may outlive its caller's build or serve many.
     package func start(
         _ name: String? = nil, for scope: BuildScope? = nil, _ work: @escaping @Sendable () async -> Void
     ) {
@@ -43,13 +43,13 @@ package final class TaskRegistry: Sendable {
         }
     }
 
-    /// Cancels the newest task of that name, if it still runs.
+    /// Cancels the newest task with this name, if it is still running.
     package func cancel(_ name: String) {
-        // Outside the lock: the task's cancel handlers run in this call, and may come back here.
+        // Cancel outside the lock: the task's cancellation handlers run in this call and may re-enter.
         state.withLock { $0.named[name]?.task }?.cancel()
     }
 
-    /// Cancels everything and waits until it has ended.
+    /// Cancels all tasks and waits for them.
     package func stop() async {
         let tasks = state.withLock { state in
             state.isStopped = true

@@ -9,24 +9,24 @@ internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 
-/// The history of all builds of the cluster, as this node shows it to clients.
+/// The build history of the whole cluster, as this node serves it to clients.
 ///
-/// Each node keeps the records of the builds that it led, and gives each to one other node, so that the death of a node loses
-/// none. When a node has gone for good, whoever is left with the only copy gives it to another one. Every node shows what all
-/// live nodes have.
+/// Each node stores the records of the builds that it coordinated and replicates each to one other node, so one node's
+/// failure loses none. If a node is gone permanently, the holder of the remaining replica replicates it again. Every
+/// node lists the records of all live nodes.
 package final class ClusterHistory: BuildHistory {
-    /// Gives the bytes of a manifest or configuration that the cluster has.
+    /// Reads a manifest or configuration from any node of the cluster.
     package typealias DocumentReader = @Sendable (Descriptor) async throws -> [UInt8]
 
-    /// Waits before the attempts to give a new record's copy away; after the last one `run` does it.
+    /// The delays before the attempts to replicate a new record; after the last one, `run` takes over.
     static let replicationBackoff: [Duration] = [.zero, .seconds(2), .seconds(20)]
-    /// How long the end of a build waits for the copy of its record, if it does.
+    /// The time for which `finishWithCopy` waits for the replica.
     static let replicationWaitTimeout = Duration.seconds(2)
-    /// Between two looks at whether nodes have gone, and records become too old.
+    /// The interval for checking replicas and expiring records.
     static let maintenanceInterval = Duration.seconds(30)
-    /// Records in a row that nobody takes, after which a look for missing copies ends until the next turn.
+    /// After this many consecutive failed replications, a repair stops until the next interval.
     private static let refusalsMax = 10
-    /// Blobs of other nodes whose holder is remembered between two parts of a read.
+    /// The maximum number of remote blobs whose holder is cached between reads.
     private static let holdersMax = 256
 
     let store: HistoryStore
@@ -39,7 +39,7 @@ package final class ClusterHistory: BuildHistory {
     private let logger: Logger
     private let holders = Mutex<[Digest: (size: Int64, holder: PeerID)]>([:])
 
-    /// `readDocument` gets the manifests of exported images, wherever in the cluster they were made.
+    /// `readDocument` reads the manifests of exported images from whichever node built them.
     package init(
         store: HistoryStore, own: LocalCoordinator, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger,
         readDocument: @escaping DocumentReader
@@ -53,7 +53,7 @@ package final class ClusterHistory: BuildHistory {
         self.logger = logger
     }
 
-    /// Answers other nodes.
+    /// The server side of the `history` service.
     package var server: HistoryServer { HistoryServer(store: store, own: own) }
 
     // MARK: Builds of this node
@@ -99,9 +99,9 @@ package final class ClusterHistory: BuildHistory {
         replicaChecks.withLock { $0.missed() }
     }
 
-    /// Gives a record to one other node: the same for a reference as long as it lives.
+    /// Replicates a record to one other node, chosen by rendezvous hash of its reference.
     ///
-    /// - Returns: whether that needs no further attempt.
+    /// - Returns: whether no further attempt is needed.
     private func replicate(_ reference: String) async -> Bool {
         // It may have been deleted or pinned meanwhile.
         guard let entry = store.entry(of: reference), !entry.isDeleted, entry.completed != nil else { return true }
@@ -122,12 +122,12 @@ package final class ClusterHistory: BuildHistory {
         return false
     }
 
-    /// Nodes that are offered a copy in one attempt.
+    /// The number of nodes that one replication attempt tries.
     private static let candidatesMax = 3
 
-    // MARK: Care
+    // MARK: Maintenance
 
-    /// Keeps a second copy of each record as nodes come and go, and drops what gets too old, until it is cancelled.
+    /// Maintains a second replica of each record and expires old records, until the task is cancelled.
     package func run() async {
         while (try? await Task.sleep(for: Self.maintenanceInterval)) != nil {
             store.expire()
@@ -137,13 +137,13 @@ package final class ClusterHistory: BuildHistory {
         }
     }
 
-    /// Takes note of deletions and pins that this node has missed, and gives away records that no other live node has.
+    /// Applies the deletions and pins that this node missed, and replicates the records that no other live node has.
     ///
-    /// - Returns: whether each of them has a copy now.
+    /// - Returns: whether all of them have a replica now.
     package func repairReplicas() async -> Bool {
         let check = ReplicaCheck(own: store.outlines(), others: await list.ofPeers())
         for entry in await entries(of: check.outdated) {
-            // A later build of that name stays where its blobs are.
+            // This fails for a newer build with the same reference, which stays where its blobs are.
             _ = try? store.store(entry)
         }
         var (refusals, isComplete) = (0, true)
@@ -209,7 +209,7 @@ package final class ClusterHistory: BuildHistory {
     }
 }
 
-/// A blob on its way into the store of the history.
+/// Writes a blob into the history store.
 private struct HistoryBlobIngest: HistoryBlobWriter {
     let writer: BlobWriter
 
@@ -221,7 +221,7 @@ private struct HistoryBlobIngest: HistoryBlobWriter {
     }
 }
 
-/// The history knows where builds run: only its home has the entry of a build that has not ended.
+/// Locates running builds: only a build's coordinator has its unfinished entry.
 extension ClusterHistory: ClusterBuilds {
     package func include(_ builds: any RunningBuilds, at addresses: [String]) {
         own.builds.fulfil(builds)
@@ -250,18 +250,18 @@ extension ClusterHistory: ClusterBuilds {
     }
 }
 
-/// This node's part in the running builds of the cluster.
+/// The history's access to the builds that this node coordinates.
 package struct LocalCoordinator: Sendable {
-    /// The builds that it leads; pending until its client API is there.
+    /// The running builds; pending until the client API has started.
     let builds = Promise<any RunningBuilds>()
-    /// Where that API listens.
+    /// The addresses of the client API.
     let addresses = Promise<[String]>()
     let hasClusterKey: Bool
     let stopOrphans: @Sendable (_ reference: String) -> Bool
 
-    /// `namesNodes`: clients may be sent to other members, and with them their secrets.
+    /// Only with `hasClusterKey` are clients referred to other members, which would then receive their secrets.
     ///
-    /// `stopOrphans` stops the steps here that go on for a build without a home, and tells whether there were any.
+    /// `stopOrphans` stops the local steps of a build that lost its coordinator, and returns whether there were any.
     package init(hasClusterKey: Bool, stopOrphans: @escaping @Sendable (_ reference: String) -> Bool) {
         self.hasClusterKey = hasClusterKey
         self.stopOrphans = stopOrphans

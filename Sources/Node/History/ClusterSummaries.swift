@@ -3,16 +3,16 @@ internal import ClusterModel
 internal import Gossip
 package import Interfaces
 
-/// What all live nodes know of builds: one question to each of them serves everybody who wants to know it at that time.
+/// Caches the build summaries of all live nodes; concurrent callers share one query to each node.
 actor ClusterSummaries {
     private let store: HistoryStore
     private let peers: HistoryClient
     private var known: [PeerID: (mark: UInt64, outlines: [HistoryEntry])] = [:]
-    /// When the questions were sent whose answers are `known`.
+    /// The start of the query that produced `known`.
     private var refreshedAt: ContinuousClock.Instant?
     private var isRefreshing = false
     private var waiting: [CheckedContinuation<Void, Never>] = []
-    /// Everything as one list, as long as nothing has changed since.
+    /// The merged list, which is valid until something changes.
     private var list: (mark: UInt64, outlines: [HistoryEntry])?
 
     init(store: HistoryStore, peers: HistoryClient) {
@@ -20,10 +20,12 @@ actor ClusterSummaries {
         self.peers = peers
     }
 
-    /// One outline a reference, the oldest first; other nodes were asked at most `age` ago.
+    /// Returns one summary per reference, oldest first.
+    ///
+    /// The peers' summaries are at most `age` old.
     func merged(noOlderThan age: Duration) async -> [HistoryEntry] {
         await refresh(noOlderThan: age)
-        // Before the list: a change meanwhile makes it a new one next time.
+        // Read before the list, so that a concurrent change invalidates the cached list.
         let mark = store.mark
         if let list, list.mark == mark { return list.outlines }
         let outlines = HistoryMerge.merged(known.values.map(\.outlines) + [store.outlines()])
@@ -31,7 +33,7 @@ actor ClusterSummaries {
         return outlines
     }
 
-    /// What each of the other live nodes has just now.
+    /// Returns the current summaries of each live peer.
     func ofPeers() async -> [[HistoryEntry]] {
         await refresh(noOlderThan: .zero)
         return known.values.map(\.outlines)
@@ -41,7 +43,7 @@ actor ClusterSummaries {
         let earliest = ContinuousClock.now - age
         while refreshedAt.map({ $0 < earliest }) ?? true, !Task.isCancelled {
             if isRefreshing {
-                // Its answers may be too old: whoever wakes first asks for all.
+                // The running query may be too old; the first waiter to wake then starts a new one for all.
                 await withCheckedContinuation { waiting.append($0) }
             } else {
                 await queryPeers()
@@ -49,12 +51,12 @@ actor ClusterSummaries {
         }
     }
 
-    /// Ends in `HistoryPeers.answerLimit`, and so do the waits for it.
+    /// Queries all live peers, which takes at most `HistoryClient.responseTimeout`.
     private func queryPeers() async {
         isRefreshing = true
         let began = ContinuousClock.now
         let answers = await peers.outlines(since: known.mapValues(\.mark))
-        // Then there may be answers missing, which others need.
+        // A cancelled query may lack answers that other callers need.
         if !Task.isCancelled {
             refreshedAt = began
             let live = Set(peers.dialer.livePeers.map(\.id))
@@ -74,9 +76,9 @@ actor ClusterSummaries {
     }
 }
 
-/// What several nodes know of the same builds, as one list.
+/// Merges the history entries of several nodes.
 package enum HistoryMerge {
-    /// The latest word on each reference, the oldest build first.
+    /// Returns the newest entry for each reference, oldest build first.
     package static func merged(_ lists: [[HistoryEntry]]) -> [HistoryEntry] {
         var latest: [String: HistoryEntry] = [:]
         for entry in lists.joined() {

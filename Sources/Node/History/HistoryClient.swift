@@ -13,13 +13,15 @@ typealias HistoryResponse = Peerbuild_Peer_V1_HistoryResponse
 
 /// The client side of the `history` service.
 struct HistoryClient: Sendable {
-    /// A node that does not answer in this time has nothing to say: clients wait for the slowest.
+    /// The timeout for a peer's response; it is short because clients wait for the slowest peer.
     static let responseTimeout = Duration.seconds(3)
-    /// For a copy with all its blobs.
+    /// The timeout for replicating a record with all its blobs.
     static let replicationTimeout = Duration.seconds(120)
-    /// What a build leaves behind at most; its log is what is long, and a build's own log is bounded far below.
+    /// The maximum size of a record's blobs.
+    ///
+    /// The log is the largest of them, and its own limit is far lower.
     static let replicaBytesMax: Int64 = 256 << 20
-    /// Nodes that are asked where they listen for clients, and addresses that count of each.
+    /// The maximum number of nodes that are asked for their client addresses, and of addresses per node.
     static let coordinatorsMax = 8
 
     /// The maximum number of build references in one request.
@@ -30,16 +32,16 @@ struct HistoryClient: Sendable {
     let dialer: any PeerDialer
     let logger: Logger
 
-    /// What a node knows of all builds; `outlines` is nil when that is still what `mark` stands for.
+    /// A node's summaries of all builds; `outlines` is nil if they have not changed since `mark`.
     struct Answer: Sendable {
         var mark: UInt64
         var outlines: [HistoryEntry]?
     }
 
-    /// The answer of each live node that gives one; `marks` are those of earlier answers.
+    /// Returns the summaries of each live node that responds; `marks` are those of its earlier responses.
     func outlines(since marks: [PeerID: UInt64]) async -> [(peer: PeerID, answer: Answer)] {
         await callAll { peer, stream in
-            // 0 is no mark.
+            // No node has the mark 0.
             let known = marks[peer] ?? 0
             try await stream.send(HistoryRequest.with { $0.outlines = known })
             let mark = try await stream.receive(HistoryResponse.self).mark
@@ -49,7 +51,7 @@ struct HistoryClient: Sendable {
         }
     }
 
-    /// What each live node has of at most `referencesMax` references.
+    /// Returns each live node's entries for at most `referencesMax` references.
     func entries(of references: [String]) async -> [(peer: PeerID, answer: [HistoryEntry])] {
         await callAll { _, stream in
             try await stream.send(HistoryRequest.with { $0.entries.references = references })
@@ -66,7 +68,7 @@ struct HistoryClient: Sendable {
         return entries
     }
 
-    /// Whether a live node knows the reference, after all have done what `request` says.
+    /// Sends `request` to all live nodes, and returns whether any of them knew the reference.
     func change(_ request: HistoryRequest.OneOf_Request) async -> Bool {
         await callAll { _, stream in
             try await stream.send(HistoryRequest.with { $0.request = request })
@@ -74,7 +76,7 @@ struct HistoryClient: Sendable {
         }.contains { $0.answer }
     }
 
-    /// The length of a blob and a node that has it.
+    /// Returns the size of a blob and a node that has it.
     func find(_ blob: Digest) async -> (size: Int64, holder: PeerID)? {
         let answers = await callAll { _, stream in
             try await Self.piece(of: blob, from: 0, count: 0, on: stream).size
@@ -82,7 +84,9 @@ struct HistoryClient: Sendable {
         return answers.first.map { ($0.answer, $0.peer) }
     }
 
-    /// A part of a blob of another node; its bytes are not checked before the client has all of them.
+    /// Reads a part of a peer's blob.
+    ///
+    /// The bytes are verified only when the client has all of them.
     func read(_ blob: Digest, from offset: Int64, count: Int, at peer: PeerID) async throws -> [UInt8] {
         try await dialer.withStream(.history, to: peer, timeout: Self.responseTimeout) { stream in
             try await Self.piece(of: blob, from: offset, count: count, on: stream).bytes
@@ -104,7 +108,7 @@ struct HistoryClient: Sendable {
         return (response.size, [UInt8](response.data))
     }
 
-    /// Gives a record with its blobs to another node.
+    /// Replicates a record with its blobs to a peer.
     func replicate(_ entry: HistoryEntry, from blobs: ContentStore, to peer: PeerID) async throws {
         try await dialer.withStream(.history, to: peer, priority: .prefetch, timeout: Self.replicationTimeout) { stream in
             try await stream.send(HistoryRequest.with { $0.store = Data(entry.encoded()) })
@@ -122,7 +126,7 @@ struct HistoryClient: Sendable {
         }
     }
 
-    /// Writes the log of a build that another node leads, until the build has ended; the link's pings limit the wait.
+    /// Streams the log of a build that another node coordinates until the build ends; the link's pings bound the wait.
     func follow(_ reference: String, created: Int64, _ write: RunningBuilds.LogWriter) async throws {
         let answers = await entries(of: [reference])
         let coordinator = answers.first { $0.answer.contains { $0.created == created && $0.completed == nil } }
@@ -138,7 +142,7 @@ struct HistoryClient: Sendable {
         }
     }
 
-    /// Where some nodes in service listen for clients; each call chooses others, so that builds spread.
+    /// Returns the client addresses of some nodes that are not draining, chosen at random so that builds spread.
     func clientAddresses() async -> [(id: String, address: String)] {
         let members = Array(dialer.livePeers.filter { !$0.load.isDraining }.shuffled().prefix(Self.coordinatorsMax))
         let answers = await callAll(members) { _, stream -> [String] in
@@ -154,7 +158,7 @@ struct HistoryClient: Sendable {
         }
     }
 
-    /// A listener's address, with `host` in place of one that means all interfaces.
+    /// Replaces a wildcard host in a listener's address with `host`.
     static func address(_ text: String, on host: String) -> String {
         guard let all = ["tcp://0.0.0.0:", "tcp://[::]:"].first(where: text.hasPrefix) else { return text }
         return "tcp://\(host.contains(":") ? "[\(host)]" : host):" + text.dropFirst(all.count)
@@ -162,7 +166,7 @@ struct HistoryClient: Sendable {
 
     // MARK: Calls
 
-    /// The answers of the live nodes that have one, or of some `members`, in the order of their coming.
+    /// Calls all live nodes or the given `members`, and returns the successful answers in order of arrival.
     private func callAll<Answer: Sendable>(
         _ members: [Member]? = nil,
         _ body: @escaping @Sendable (PeerID, any PeerStream) async throws -> Answer

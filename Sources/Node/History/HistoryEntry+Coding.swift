@@ -4,12 +4,12 @@ internal import Foundation
 internal import OCI
 package import Interfaces
 
-/// The form of an entry on disk and between nodes.
+/// The encoding of an entry on disk and between nodes.
 extension HistoryEntry {
     private static let version: UInt8 = 1
     private static let (deletedFlag, pinnedFlag, completedFlag) = (UInt8(1), UInt8(2), UInt8(4))
 
-    /// Writes the entry behind a byte for the version of its form.
+    /// Encodes the entry after one byte of format version.
     package func encoded() -> [UInt8] {
         var writer = ByteWriter(capacity: document.count + 128 + blobs.count * 40)
         writer.append(Self.version)
@@ -29,7 +29,7 @@ extension HistoryEntry {
         return writer.bytes
     }
 
-    /// Reads what `encoded` wrote, at another node or before a restart; every length is checked.
+    /// Decodes an entry from a peer or from disk, and checks every length.
     package init(decoding bytes: [UInt8]) throws(CodecError) {
         var reader = ByteReader(bytes)
         guard try reader.read(UInt8.self) == Self.version else { throw .invalid(field: "version") }

@@ -1,21 +1,21 @@
 package import Interfaces
 
-/// How long records of builds are kept.
+/// The retention policy of build records.
 ///
-/// A record goes when it is older than `age` and not among the newest `count`; pinned ones stay. What a node keeps has bounds
-/// besides, for bursts of builds: then the oldest go first.
+/// A record expires when it is older than `age` and not among the newest `count`; pinned records never expire. A node
+/// also has hard limits for bursts of builds, and drops the oldest records first.
 package struct HistoryLimits: Sendable, Hashable {
-    /// Entries in a node, with copies for others and notes of deletion.
+    /// The maximum number of entries per node, including replicas and tombstones.
     package static let entriesMax = 5_000
-    /// Pinned entries in a node: nothing pushes them out.
+    /// The maximum number of pinned entries per node; they are never evicted.
     package static let pinnedMax = 1_000
-    /// Bytes of all documents, which a node has in memory.
+    /// The maximum size of all documents, which are kept in memory.
     package static let documentBytesMax = 64 << 20
-    /// Bytes of all blobs on disk.
+    /// The maximum size of all blobs on disk.
     package static let blobBytesMax: Int64 = 2 << 30
-    /// How long the word of a deletion is kept for nodes that were away: a week, in nanoseconds.
+    /// The time for which a tombstone is kept for nodes that were offline: a week, in nanoseconds.
     package static let deletionAge: Int64 = 7 * 86_400 * 1_000_000_000
-    /// Two days and fifty builds, as BuildKit has it.
+    /// Two days and fifty builds, as in BuildKit.
     package static let standard = HistoryLimits(age: .seconds(48 * 3_600), count: 50)
 
     package var age: Duration
@@ -26,7 +26,7 @@ package struct HistoryLimits: Sendable, Hashable {
         self.count = count
     }
 
-    /// The references of what is to go at `now`, in nanoseconds since 1970.
+    /// Returns the references that have expired at `now`, in nanoseconds since 1970.
     package func expired(of entries: some Sequence<HistoryEntry>, at now: Int64) -> [String] {
         let newestFirst = entries.sorted { ($0.created, $0.reference) > ($1.created, $1.reference) }
         let nanoseconds = age.components.seconds.multipliedReportingOverflow(by: 1_000_000_000)
@@ -34,7 +34,7 @@ package struct HistoryLimits: Sendable, Hashable {
         var (records, kept, documentBytes, blobBytes) = (0, 0, 0, Int64(0))
         var expired: [String] = []
         for entry in newestFirst {
-            // Pinned ones take no room from others.
+            // Pinned records do not count against `count`.
             if !entry.isDeleted, !entry.isPinned { records += 1 }
             let isOld =
                 entry.isDeleted

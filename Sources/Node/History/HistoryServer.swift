@@ -7,17 +7,17 @@ internal import Interfaces
 internal import SwiftProtobuf
 internal import Tasks
 
-/// Answers what other nodes ask about the history; only from what is here, so that no question goes in circles.
+/// The server side of the `history` service.
+///
+/// It answers only from the local store, so requests never loop.
 package struct HistoryServer: Sendable {
-    /// Longest time between two messages of a copy.
+    /// The maximum time between two messages of a call.
     static let idleTimeout = Duration.seconds(30)
 
     let store: HistoryStore
     let own: LocalCoordinator
 
-    /// Serves one request.
-    ///
-    /// - Throws: when the peer sends what no node would, or the disk fails.
+    /// Serves one request; throws if it is invalid or the disk fails.
     package func serve(_ stream: any PeerStream) async throws {
         var response = HistoryResponse()
         switch try await stream.receive(HistoryRequest.self, timeout: Self.idleTimeout).request {
@@ -63,7 +63,7 @@ package struct HistoryServer: Sendable {
                 try await stream.send([])
                 await stream.finish()
             }
-            // The peer says nothing more: an end or a reset means that its client has left.
+            // The peer sends nothing more; an end or a reset means that its client has disconnected.
             group.addTask { _ = try await stream.receive() }
             try await group.next()
         }
@@ -92,7 +92,7 @@ package struct HistoryServer: Sendable {
         try await BlockingThread.runPooled { [store] in store.secure(entry) }
     }
 
-    /// Stores an entry with the blobs that follow it; false when there is a later word on its reference.
+    /// Stores an entry with the blobs that follow it; returns false if a newer entry has its reference.
     private func receive(_ entry: HistoryEntry, from stream: any PeerStream) async throws -> Bool {
         let use = store.blobs.lease()
         defer {

@@ -6,20 +6,20 @@ internal import OCI
 package import Interfaces
 internal import Synchronization
 
-/// The records of builds that this node keeps, and their blobs: `builds/` and `blobs/` below its root.
+/// Stores this node's build records and their blobs, in `builds/` and `blobs/` below its root.
 ///
-/// A record and its blobs are written at once, but made durable only by `secure`: no client waits for the disk. After a power
-/// cut a record whose blobs are not whole is dropped.
+/// They are written at once but synced only by `secure`, so no client waits for the disk. After a power loss, a record
+/// with incomplete blobs is dropped.
 package final class HistoryStore: Sendable {
     private struct State {
-        /// Builds that run, with what keeps their blobs.
+        /// The running builds, each with the lease that protects its blobs.
         var running: [String: (entry: HistoryEntry, blobs: BlobLease)] = [:]
         var entries: [String: HistoryEntry] = [:]
-        /// Blobs whose records are gone, but which were in use then.
+        /// Blobs of deleted records that were in use at the time.
         var unwanted: Set<Digest> = []
         var readers: [UInt64: AsyncStream<Void>.Continuation] = [:]
         var count: UInt64 = 0
-        /// Another number after each change, also after a restart.
+        /// Changes with every update, and across restarts.
         var mark = UInt64(max(1, UnixTime.now()))
     }
 
@@ -28,10 +28,10 @@ package final class HistoryStore: Sendable {
     private let limits: HistoryLimits
     private let logger: Logger
     private let state = Mutex(State())
-    /// Held from a look at what is known until the disk and the state have what comes of it.
+    /// Serialises each read-modify-write of the disk and the state.
     private let changing = Mutex(())
 
-    /// Reads what an earlier run left below `root`, and drops what is not whole.
+    /// Loads the records below `root`, and drops incomplete ones.
     package init(root: String, limits: HistoryLimits, logger: Logger) throws {
         var disk = DiskCalls()
         disk.sync = { _ in 0 }
@@ -71,12 +71,12 @@ package final class HistoryStore: Sendable {
         return entries
     }
 
-    /// References are the clients' words: none of them becomes a path.
+    /// Hashes the reference, because clients choose it and it must not become a path.
     private static func name(of reference: String) -> String { Digest.of(reference.utf8).hex }
 
     // MARK: Reading
 
-    /// Running builds and records, one outline a reference.
+    /// The summaries of running and finished builds, one per reference.
     package func outlines() -> [HistoryEntry] {
         let lists = state.withLock { state in
             [state.entries.values.map(\.outline), state.running.values.map(\.entry.outline)]
@@ -84,17 +84,17 @@ package final class HistoryStore: Sendable {
         return HistoryMerge.merged(lists)
     }
 
-    /// What is known of a build, with its document.
+    /// Returns a build's entry with its document.
     package func entry(of reference: String) -> HistoryEntry? {
         state.withLock { state in
             HistoryMerge.merged([[state.entries[reference], state.running[reference]?.entry].compactMap(\.self)]).first
         }
     }
 
-    /// Stands for what `outlines` gives: an equal number means the same list.
+    /// The version of `outlines`: an equal number means an equal list.
     var mark: UInt64 { state.withLock(\.mark) }
 
-    /// Words that there is news; several may come as one.
+    /// Returns a stream that signals changes; several may be coalesced.
     package func changes() -> AsyncStream<Void> {
         let (stream, continuation) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
         let number = state.withLock { state in
@@ -106,7 +106,7 @@ package final class HistoryStore: Sendable {
         return stream
     }
 
-    /// Outside the lock: a reader may end in this call, which takes it.
+    /// Yields outside the lock, because a reader that terminates in this call takes it.
     private func notifyReaders() {
         let readers = state.withLock { state in
             state.mark &+= 1
@@ -117,7 +117,7 @@ package final class HistoryStore: Sendable {
 
     // MARK: Changes
 
-    /// Notes a build that runs; what is written until it is stored stays.
+    /// Registers a running build; the blobs that are written until it is stored are protected.
     package func begin(_ entry: HistoryEntry) {
         let use = blobs.lease()
         let replaced = state.withLock { $0.running.updateValue((entry, use), forKey: entry.reference) }
@@ -125,9 +125,9 @@ package final class HistoryStore: Sendable {
         notifyReaders()
     }
 
-    /// Stores a record unless there is a later word on its reference; returns whether it was stored.
+    /// Stores a record unless a newer one has its reference, and returns whether it was stored.
     ///
-    /// - Throws: when a blob is missing or the disk does not take it; a running build is over then all the same.
+    /// - Throws: if a blob is missing or the write fails; a running build is ended in any case.
     @discardableResult
     package func store(_ entry: HistoryEntry) throws -> Bool {
         defer { end(entry) }
@@ -144,19 +144,19 @@ package final class HistoryStore: Sendable {
 
     private func end(_ entry: HistoryEntry) {
         let ended = state.withLock { state in
-            // Its reference may be that of a newer build by now.
+            // A newer build may have taken over the reference.
             state.running[entry.reference]?.entry.created == entry.created
                 ? state.running.removeValue(forKey: entry.reference) : nil
         }
         ended?.blobs.end()
-        // Of a record that was not taken, and of others that went while this build kept their blobs.
+        // Removes the blobs of a rejected record, and of records that were deleted while this build held its lease.
         removeUnwanted([entry])
         notifyReaders()
     }
 
-    /// Sets whether the record is kept whatever its age; false when there is none.
+    /// Pins or unpins a record; returns false if there is none.
     ///
-    /// - Throws: `BuildError` when too many are pinned, or what the disk says.
+    /// - Throws: `BuildError` if too many are pinned, or the error of the disk.
     package func pin(_ reference: String, _ isPinned: Bool) throws -> Bool {
         guard var entry = state.withLock({ $0.entries[reference] }), !entry.isDeleted else { return false }
         guard entry.isPinned != isPinned else { return true }
@@ -169,7 +169,7 @@ package final class HistoryStore: Sendable {
         return try store(entry)
     }
 
-    /// Puts the word of its deletion in place of a record; returns whether anything was known of the reference.
+    /// Replaces a record with a tombstone, and returns whether the reference was known.
     package func delete(_ reference: String, at time: Int64) throws -> Bool {
         let known = entry(of: reference)
         if let known, known.isDeleted { return true }
@@ -179,10 +179,10 @@ package final class HistoryStore: Sendable {
         return known != nil
     }
 
-    /// Drops what has become too old since the last build.
+    /// Drops the records that have expired since the last build.
     func expire() { changing.withLock { _ in removeExpired() } }
 
-    /// Drops what is older or more than is kept.
+    /// Drops the records that exceed the retention policy.
     private func removeExpired() {
         let expired = state.withLock { state in
             limits.expired(of: state.entries.values, at: UnixTime.now()).compactMap {
@@ -195,9 +195,9 @@ package final class HistoryStore: Sendable {
         notifyReaders()
     }
 
-    /// Deletes the blobs of entries that are gone, as far as no other entry has them and nobody writes them just now.
+    /// Deletes the blobs of removed entries, unless another entry references them or they are in use.
     func removeUnwanted(_ gone: [HistoryEntry]) {
-        // All under the lock: a record that comes meanwhile may have the same blob.
+        // Hold the lock throughout, because a concurrent new record may have the same blob.
         state.withLock { state in
             state.unwanted.formUnion(gone.flatMap { $0.blobs.map(\.digest) })
             guard !state.unwanted.isEmpty else { return }
@@ -216,7 +216,7 @@ package final class HistoryStore: Sendable {
 
     private func write(_ entry: HistoryEntry) throws(SystemError) {
         let path = "\(directory)/\(Self.name(of: entry.reference))"
-        // Names with a point are no hex digits: `load` drops what a crash leaves of them.
+        // The suffix makes the name invalid, so `load` removes such a file after a crash.
         let fresh = path + ".new"
         let file = try FileDescriptor.open(fresh, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
         do throws(SystemError) {
@@ -228,7 +228,7 @@ package final class HistoryStore: Sendable {
         guard rename(fresh, path) == 0 else { throw SystemError("rename", path, code: errno) }
     }
 
-    /// Makes a record durable with its blobs; harmless when it is gone.
+    /// Syncs a record and its blobs to disk; does nothing for files that are gone.
     package func secure(_ entry: HistoryEntry) {
         let files =
             entry.blobs.map { blobs.path(of: $0.digest) } + ["\(directory)/\(Self.name(of: entry.reference))"]

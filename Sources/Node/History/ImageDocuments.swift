@@ -1,11 +1,11 @@
 internal import Foundation
 package import OCI
 
-/// The documents of an image from its root on: indexes, manifests, configurations and attestations, but no layers.
+/// Iterates over the documents of an image: indexes, manifests, configurations and attestations, but not layers.
 package struct ImageDocuments: AsyncSequence {
-    /// Documents of one image: what a record may refer to.
+    /// The maximum number of documents per image that a record references.
     static let countMax = 512
-    /// Longest document in bytes.
+    /// The maximum size of a document in bytes.
     static let bytesMax: Int64 = 16 << 20
 
     private let root: Descriptor
@@ -51,7 +51,7 @@ package struct ImageDocuments: AsyncSequence {
         var layers: [Descriptor]
     }
 
-    /// What a document refers to without layers of file systems; nothing of one that cannot be read.
+    /// Returns the documents that a document references, without layers; none if it cannot be parsed.
     package static func children(of document: Descriptor, _ bytes: [UInt8]) -> [Descriptor] {
         switch document.mediaType {
         case MediaType.ociIndex, MediaType.dockerIndex:

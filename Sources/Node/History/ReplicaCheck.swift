@@ -1,11 +1,11 @@
 internal import ClusterModel
 internal import Interfaces
 
-/// What a node has to do about its records, now that it knows what the other live nodes have.
+/// The repairs that a node's records need, given the summaries of the other live nodes.
 struct ReplicaCheck: Hashable {
-    /// References of records that no other live node has, the newest first.
+    /// The references of records that no other live node has, newest first.
     private(set) var unreplicated: [String] = []
-    /// References on which another node has a later word: a deletion or a pin that this node has missed.
+    /// The references for which another node has a deletion or pin that this node missed.
     private(set) var outdated: [String] = []
 
     init(own: [HistoryEntry], others: [[HistoryEntry]]) {
@@ -24,23 +24,23 @@ struct ReplicaCheck: Hashable {
     }
 }
 
-/// Says when it is time for a `CopyCheck`: the set of live nodes has changed, and has stayed as it is for one turn.
+/// Schedules a `ReplicaCheck` once the set of live nodes has changed and then stayed the same for one interval.
 ///
-/// A node that only restarts is back by then, with its records.
+/// A node that only restarts is back with its records by then.
 struct ReplicaCheckSchedule {
     private var seen: Set<PeerID>?
     private var checked: Set<PeerID>?
 
     mutating func isDue(_ live: Set<PeerID>) -> Bool {
         defer { seen = live }
-        // Alone there is nobody to compare with; whoever comes back then has news.
+        // A node without peers cannot compare, and must check again when one returns.
         if live.isEmpty { checked = nil }
         return !live.isEmpty && live == seen && live != checked
     }
 
-    /// All records have a copy among these nodes.
+    /// Records that all records have a replica among these nodes.
     mutating func done(_ live: Set<PeerID>) { checked = live }
 
-    /// A record has none: the next turn looks again.
+    /// Records a failed replication, so that the next interval checks again.
     mutating func missed() { checked = nil }
 }

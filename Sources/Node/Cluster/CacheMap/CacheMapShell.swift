@@ -6,15 +6,16 @@ package import Logging
 internal import Tasks
 internal import Wire
 
-/// Drives the cache map: records and datagrams of gossip, streams and a timer in, effects out.
+/// The shell of the cache map: it feeds gossip records, datagrams, streams and a timer to `MapExchange` and performs
+/// the effects.
 package actor CacheMapShell {
-    /// What this node says when it is asked for exact keys.
+    /// Answers a peer's query for exact keys.
     package typealias QueryHandler = @Sendable (HaveQuery) async -> HaveResponse
 
-    /// Makes the exchange of this node: from the map key, the epoch, the cluster's size and where the last run stood.
+    /// Creates this node's `MapExchange` from the map key, the epoch, the cluster size and the last run's position.
     package typealias ExchangeMaker = @Sendable ([UInt8], UInt32, Int, SavedPosition?) throws -> MapExchange
 
-    /// What goes to the membership, in the order of the effects.
+    /// A message for the membership protocol; they are delivered in the order of the effects.
     private enum Outgoing: Sendable {
         case publish([UInt8], isUrgent: Bool)
         case direct([UInt8], PeerID)
@@ -23,12 +24,12 @@ package actor CacheMapShell {
 
     private static let fetchTimeout = Duration.seconds(60)
     private static let timer = "cache-map-timer"
-    /// Messages on their way to the membership, which takes them within milliseconds.
+    /// The capacity of the queue to the membership protocol, which drains it within milliseconds.
     private static let outgoingMax = 16_384
 
     private var exchange: MapExchange
     private let makeExchange: ExchangeMaker
-    /// Members that are up, with their boots: what an exchange under another key has to be told.
+    /// The boot IDs of the live members, which are replayed to a new exchange after a rekey.
     private var live: [PeerID: UInt64] = [:]
     private var clusterSize = 1
     private var queries: KeyQueryBatcher
@@ -61,7 +62,9 @@ package actor CacheMapShell {
 
     private var now: MonotonicInstant { MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds) }
 
-    /// Starts what goes on until the jobs are stopped; `answerer` is asked by peers.
+    /// Starts the background task, which runs until the jobs are stopped.
+    ///
+    /// `queryHandler` answers peers' queries.
     package func start(_ queryHandler: @escaping QueryHandler) {
         self.queryHandler = queryHandler
         outgoingFeed.yield(.root(exchange.mapRoot))
@@ -78,16 +81,15 @@ package actor CacheMapShell {
 
     // MARK: View
 
-    /// Keys that this node holds.
+    /// The number of keys that this node holds.
     package var keyCount: Int { exchange.own.count }
 
-    /// Where this node's digest stands, and how many keys it had then; rides in its holdings.
+    /// The position of this node's digest and its key count at that position, for the cache summary.
     package var position: (epoch: UInt32, sequence: UInt32, count: Int) {
         (exchange.own.epoch, exchange.own.sequence, exchange.own.announcedKeyCount)
     }
 
-    /// How many of these live peers have said that their digest is further than this node knows it: what they made
-    /// lately is not found here yet.
+    /// Counts the live peers whose digest is ahead of this node's copy, so that their newest results are not found yet.
     package func digestsBehind(_ members: [Member]) -> Int {
         members.count { member in
             guard member.isUp, member.id != cluster.selfID, member.cacheSummary.cacheKeys > 0 else { return false }
@@ -98,13 +100,17 @@ package actor CacheMapShell {
 
     package var counters: MapCounters { exchange.counters }
 
-    /// Peers that say they hold the key; each has to be asked.
+    /// The peers whose digest contains the key.
+    ///
+    /// Each is only a hint and must be confirmed.
     package func holders(of key: CacheKey) -> [PeerID] { exchange.digests.holders(of: key) }
 
-    /// The same for many keys, in their order.
+    /// The holders of each of `keys`, in order.
     package func holders(of keys: [CacheKey]) -> [[PeerID]] { exchange.digests.holders(of: keys) }
 
-    /// Those of the peers whose digest is not here yet, as just after a start or a join: any of them may hold any key.
+    /// Returns the peers whose digest has not arrived yet, as after a start or a join.
+    ///
+    /// Each of them may hold any key.
     package func withoutDigest(among peers: [PeerID]) -> [PeerID] {
         peers.filter { exchange.digests.position(of: $0) == nil }
     }
@@ -117,14 +123,16 @@ package actor CacheMapShell {
         await loadChanged()
     }
 
-    /// Notes that results which this node holds were used now; returns at once.
+    /// Records that these local results were just used, without waiting.
     package nonisolated func used(_ entries: [MapEntry]) {
         jobs.start { await self.recordUse(entries) }
     }
 
     private func recordUse(_ entries: [MapEntry]) { handle(.used(entries)) }
 
-    /// Takes keys back, a protocol period or more before their records are deleted.
+    /// Withdraws keys.
+    ///
+    /// Call it at least one protocol period before their records are deleted.
     package func remove(_ keys: [CacheKey]) async {
         handle(.removed(keys))
         await loadChanged()
@@ -132,14 +140,16 @@ package actor CacheMapShell {
 
     // MARK: Cluster
 
-    /// Takes an announcement that came by gossip.
+    /// Handles an announcement that arrived by gossip.
     package func received(_ record: [UInt8], from peer: PeerID) { handle(.delivered(record, from: peer)) }
-    /// Takes a datagram that a member sent to this node only.
+    /// Handles a datagram that a member sent only to this node.
     package func receivedDirect(_ record: [UInt8], from peer: PeerID) { handle(.direct(record, from: peer)) }
-    /// Compares digests with a member that knows others than this node.
+    /// Compares digests with a member whose map root differs.
     package func rootDiffers(_ peer: PeerID) { handle(.rootDiffers(peer)) }
 
-    /// Forgets the digest of a member that is down; `clusterSize` counts this node too.
+    /// Updates the live members, and drops the digest of one that is down.
+    ///
+    /// `clusterSize` includes this node.
     package func memberChanged(_ change: MemberChange, clusterSize: Int) {
         guard change.member.id != cluster.selfID else { return }
         self.clusterSize = clusterSize
@@ -149,13 +159,13 @@ package actor CacheMapShell {
                 change.member.id, isLive: change.member.isUp, bootID: change.member.bootID, clusterSize: clusterSize))
     }
 
-    /// Takes another map key: the hashes of all digests are others now.
+    /// Switches to another map key, which changes the hashes of all digests.
     ///
-    /// Digests of peers are forgotten and fetched again, and peers fetch this node's, under a new epoch.
+    /// This node fetches its peers' digests again, and they fetch its digest under a new epoch.
     package func rekey(_ mapKey: [UInt8]) async {
         do {
             let fresh = try makeExchange(mapKey, exchange.own.epoch &+ 1, clusterSize, nil)
-            // Ends the streams of the former one.
+            // This cancels the fetches of the old exchange.
             for (peer, boot) in live.sorted(by: { $0.key < $1.key }) {
                 handle(.member(peer, isLive: false, bootID: boot, clusterSize: clusterSize))
             }
@@ -172,7 +182,7 @@ package actor CacheMapShell {
         await loadChanged()
     }
 
-    /// Serves a peer that lacks a part of what this node knows.
+    /// Serves a peer that lacks parts of the digests.
     package nonisolated func serve(_ stream: any PeerStream) async throws {
         guard let message = try await stream.receive() else { return }
         guard let parts = await answer(message) else {
@@ -190,13 +200,15 @@ package actor CacheMapShell {
         return answer
     }
 
-    // MARK: Exact questions
+    // MARK: Exact queries
 
-    /// The exact word of `peer` on a key, by a datagram that many questions share; nil when none came in time.
+    /// Asks `peer` whether it holds a key, in a datagram that is shared with other queries.
+    ///
+    /// Returns nil on timeout.
     package func ask(_ key: CacheKey, at peer: PeerID) async -> KeyQueryBatcher.Answer? {
         await withCheckedContinuation { continuation in
             guard queries.add(key, peer, continuation) else { return }
-            // The solver asks for many keys in one turn: they go together.
+            // The solver queries many keys at once; yielding lets them be batched.
             jobs.start {
                 await Task.yield()
                 await self.sendQueries(to: peer)
@@ -227,7 +239,7 @@ package actor CacheMapShell {
             do {
                 try await Task.sleep(for: HaveExchange.responseTimeout)
             } catch {
-                // The node stops: who waits is answered all the same.
+                // The node is stopping; the waiters are still resumed.
             }
             await self.expireQueries()
         }
@@ -327,7 +339,7 @@ package actor CacheMapShell {
         }
     }
 
-    /// What the last run wrote down; nil begins a new epoch.
+    /// Reads the last run's position; nil starts a new epoch.
     package static func saved(_ path: String) -> SavedPosition? {
         FileManager.default.contents(atPath: path).flatMap { try? SavedPosition(decoding: [UInt8]($0)) }
     }

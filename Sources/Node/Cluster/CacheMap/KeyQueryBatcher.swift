@@ -1,31 +1,34 @@
 internal import CacheMap
 internal import ClusterModel
 
-/// Who waits for which answer: joins single keys to questions of a datagram and gives the answers back.
+/// Batches queries for single keys into datagrams, and routes the answers to their waiters.
 package struct KeyQueryBatcher: Sendable {
-    /// What a peer says of one key.
+    /// A peer's answer for one key.
     package struct Answer: Sendable {
-        /// Bytes of the result's layers; nil where the key is not held.
+        /// The size of the result's layers; nil if the peer does not hold the key.
         package var bytes: UInt64?
-        /// Steps that run and wait at the holder.
+        /// The number of running and queued steps at the peer.
         package var load: Int
     }
 
     typealias Waiter = CheckedContinuation<Answer?, Never>
 
     private var exchange: HaveExchange
-    /// Payload of a datagram to one member.
     private let datagramBytesMax: Int
     private var gathered: [PeerID: [(key: CacheKey, waiter: Waiter)]] = [:]
     private var waiting: [HaveExchange.QuestionID: [Waiter]] = [:]
 
-    /// Numbers questions from `first` on; `datagramBytesMax` is the payload of a datagram to one member.
+    /// Numbers queries from `first` on.
+    ///
+    /// `datagramBytesMax` is the maximum payload of a direct datagram.
     package init(first: UInt32, datagramBytesMax: Int) {
         exchange = HaveExchange(first: first)
         self.datagramBytesMax = datagramBytesMax
     }
 
-    /// Puts a key into the next question to `peer`; true when it is the first and somebody has to send it.
+    /// Adds a key to the next query to `peer`.
+    ///
+    /// Returns true for the first key, whose caller must send the query.
     mutating func add(_ key: CacheKey, _ peer: PeerID, _ waiter: Waiter) -> Bool {
         gathered[peer, default: []].append((key, waiter))
         return gathered[peer]?.count == 1
@@ -55,7 +58,7 @@ package struct KeyQueryBatcher: Sendable {
 
     mutating func expire(at now: MonotonicInstant) -> [HaveExchange.Effect] { exchange.expire(at: now) }
 
-    /// Hands the answer out; returns how many keys were confirmed and denied.
+    /// Resumes the waiters, and returns the numbers of confirmed and denied keys.
     mutating func finish(_ id: HaveExchange.QuestionID, _ answer: HaveResponse) -> (confirmed: Int, denied: Int) {
         let waiters = waiting.removeValue(forKey: id) ?? []
         for (waiter, bytes) in zip(waiters, answer.sizes) {

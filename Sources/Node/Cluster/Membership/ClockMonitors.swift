@@ -1,16 +1,16 @@
 internal import ClusterModel
 
-/// Compares the wall clock with the monotonic one: finds that it was set, and follows it as it drifts.
+/// Compares the wall clock with the monotonic clock, to detect jumps and follow drift.
 struct ClockJumpDetector: Sendable {
-    /// The wall clock may differ so much from what it was without a word to the protocol: a hundredth of the usual
-    /// period moves no probe to another period.
+    /// Smaller changes are not reported to the protocol; a hundredth of the default period moves no probe to another
+    /// period.
     static let tolerance = Duration.milliseconds(10)
-    /// A step that no time service makes by slewing.
+    /// The smallest change that counts as a jump; slewing by a time service never produces it.
     static let jump = Duration.seconds(1)
-    /// The clock is read at most so often: a jump is harmless, noticing it is no hurry.
+    /// The minimum time between readings; a jump is harmless, so noticing it is not urgent.
     static let interval = Duration.seconds(1)
 
-    /// The wall clock minus the monotonic one, and by how much it was set.
+    /// The new offset of the wall clock from the monotonic clock, and the size of the jump, if any.
     struct Change: Hashable, Sendable {
         var offset: Duration
         var jump: Duration?
@@ -20,7 +20,7 @@ struct ClockJumpDetector: Sendable {
     private var offset: Duration?
     private var readAt: MonotonicInstant?
 
-    /// What there is to say of the wall clock; nil when there is nothing new.
+    /// Reads the wall clock and returns its change; nil if there is none to report.
     mutating func read(_ wall: @autoclosure () -> Duration, at now: MonotonicInstant) -> Change? {
         if let readAt, now - readAt < Self.interval { return nil }
         readAt = now
@@ -38,24 +38,26 @@ struct ClockJumpDetector: Sendable {
     }
 }
 
-/// Finds that this machine may have gone back to an earlier state: a virtual machine that a snapshot was restored of.
+/// Detects that this machine may be a virtual machine that was restored from a snapshot.
 ///
-/// Its memory is what it was then, so that this process would seal under counters that it has used. Nothing inside says
-/// so, but the wall clock, once it is right again, is ahead of the clock that counts only while the machine runs
-/// (clock_gettime(2)). So it is after a suspend, where a gap this long costs nothing: for the others the node was gone.
+/// A restored process would reuse nonces. The only sign is that the wall clock, once corrected, is ahead of the clock
+/// that counts only while the machine runs (clock_gettime(2)). A suspend looks the same, but a false alarm then costs
+/// nothing: peers considered the node gone anyway.
 struct SnapshotRestoreDetector: Sendable {
-    /// A gap that is no time service's step, and longer than it takes until links break and members are given up.
+    /// The smallest gap that counts.
+    ///
+    /// It exceeds a time service's steps, and the time until links break and members are declared dead.
     static let gapMin = Duration.seconds(30)
-    /// The clocks are read at most so often.
+    /// The minimum time between readings.
     static let interval = Duration.seconds(1)
 
     /// The wall clock minus the clock that counts while the machine runs.
     private var offset: Duration?
     private var readAt: Duration?
 
-    /// By how much the wall clock went ahead since the last reading, when that is a gap; nil otherwise.
+    /// Returns how far the wall clock jumped ahead since the last reading, if that is at least `gapMin`.
     ///
-    /// `awake` is how long the machine has run, from any beginning.
+    /// `awake` is the machine's running time from any origin.
     mutating func read(_ wall: @autoclosure () -> Duration, awake: Duration) -> Duration? {
         if let readAt, awake - readAt < Self.interval { return nil }
         readAt = awake

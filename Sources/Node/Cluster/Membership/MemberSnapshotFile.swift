@@ -2,9 +2,9 @@ internal import Foundation
 package import Gossip
 package import Logging
 
-/// The members of the last run, for a rejoin when no seed answers.
+/// Persists the members of the last run, for a rejoin when no seed answers.
 ///
-/// Losing it costs nothing but that.
+/// Nothing else depends on the file.
 package struct MemberSnapshotFile: Sendable {
     let path: String
     let logger: Logger
@@ -14,7 +14,7 @@ package struct MemberSnapshotFile: Sendable {
         self.logger = logger
     }
 
-    /// The members that were written last; none when there is no file that can be read.
+    /// Returns the persisted members; none if the file is missing or unreadable.
     package func load() -> [MemberSnapshot] {
         guard let data = FileManager.default.contents(atPath: path) else { return [] }
         do {

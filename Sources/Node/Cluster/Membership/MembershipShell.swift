@@ -5,35 +5,35 @@ package import Logging
 internal import Tasks
 package import Wire
 
-/// Drives the membership protocol: datagrams, timer and streams in, effects out.
+/// The shell of the membership protocol: it feeds it datagrams, timers and streams, and performs its effects.
 ///
-/// It lives on the peer links' loop thread, so that a datagram goes from the socket to the protocol and back without a hop.
-/// What a node and what the benchmark run is this type; a node adds what it tells its other parts.
+/// It runs on the event loop of the peer links, so a datagram is handled and answered without an actor hop. Nodes and
+/// the gossip benchmark share it.
 package actor MembershipShell {
-    /// What the protocol says to the rest of a node.
+    /// An output of the protocol for the rest of the node.
     package enum Output: Sendable {
         case changed(MemberChange)
         case notice(GossipNotice)
         /// A record that a member published.
         case delivered([UInt8], from: PeerID)
-        /// A datagram of one member to this one.
+        /// A datagram that a member sent only to this node.
         case deliveredDirect([UInt8], from: PeerID)
-        /// This member knows other cache maps.
+        /// This member's cache maps differ from this node's.
         case mapRootDiffers(PeerID)
         case persist([MemberSnapshot])
-        /// The wall clock was set; by so much it went forward, or back when negative.
+        /// The wall clock jumped by this amount, which is negative for a jump back.
         case clockJumped(Duration)
     }
 
-    /// What the shell needs of its surroundings.
+    /// The clocks, resolver and task runner that the shell uses.
     package struct Dependencies: Sendable {
-        /// The instant that the protocol's times are counted from.
+        /// The origin of the protocol's monotonic time.
         package var origin: ContinuousClock.Instant
         /// The time since 1970, which may jump.
         package var wallClock: @Sendable () -> Duration
-        /// What the names of the seeds mean now.
+        /// Resolves the seeds to their current addresses.
         package var lookUpSeeds: @Sendable () async -> [PeerAddress]
-        /// A boot id of this node that is higher than this one and than all before, written down before it is used.
+        /// Persists and returns a boot ID that is higher than the argument and than all earlier ones.
         package var advanceBootID: @Sendable (UInt64) throws -> UInt64
         /// Starts a task of the node.
         package var start: @Sendable (@escaping @Sendable () async -> Void) -> Void
@@ -52,9 +52,9 @@ package actor MembershipShell {
         }
     }
 
-    /// Longest exchange: a stalled member must not hold it open.
+    /// The timeout of an exchange, so that a stalled member cannot hold it open.
     private static let exchangeTimeout = Duration.seconds(10)
-    /// A boot id that could not be written down is tried again after this long.
+    /// The delay before retrying a boot ID that could not be persisted.
     private static let bootIDRetryDelay = Duration.seconds(10)
 
     private let links: PeerLinks
@@ -62,7 +62,7 @@ package actor MembershipShell {
     private let dependencies: Dependencies
     private var membership: Membership
     private var output: (@Sendable (Output) -> Void)?
-    /// When the protocol wants to be woken.
+    /// The time of the protocol's outstanding wake.
     private var wakeAt: MonotonicInstant?
     private var wallClock: ClockJumpDetector
     private var restore = SnapshotRestoreDetector()
@@ -83,27 +83,27 @@ package actor MembershipShell {
         wallClock = ClockJumpDetector()
     }
 
-    /// What the system's clock says: the time since 1970.
+    /// The system's wall clock, as the time since 1970.
     package static var systemWallClock: Duration {
         var time = timespec()
         clock_gettime(CLOCK_REALTIME, &time)
         return .seconds(time.tv_sec) + .nanoseconds(time.tv_nsec)
     }
 
-    /// The time of the protocol.
+    /// The protocol's current time.
     package var now: MonotonicInstant {
         MonotonicInstant(nanoseconds: (ContinuousClock.now - dependencies.origin).nanoseconds)
     }
 
-    /// What is known; to be read only.
+    /// The current state of the protocol.
     package var state: Membership { membership }
 
-    /// Times that the wall clock was set while this node ran.
+    /// The number of wall-clock jumps since the start.
     package var clockJumps: UInt64 { wallClock.jumps }
 
-    // MARK: Life
+    // MARK: Lifecycle
 
-    /// Begins the protocol; `output` is called on the loop's thread.
+    /// Starts the protocol; `output` is called on the event loop's thread.
     package func begin(seeds: [PeerAddress], _ output: @escaping @Sendable (Output) -> Void) throws {
         self.output = output
         try links.assumeIsolated { links in
@@ -114,7 +114,7 @@ package actor MembershipShell {
         handle(.join(seeds: seeds))
     }
 
-    /// Says good-bye and waits until it was told; at once when that was done before.
+    /// Announces that this node leaves and waits until that is broadcast; returns at once if it has already left.
     package func leave() async {
         guard !hasLeft else { return }
         await withCheckedContinuation { continuation in
@@ -168,7 +168,7 @@ package actor MembershipShell {
         } catch {
             logger.debug("cannot send a datagram", metadata: ["to": "\(address)", "error": "\(error)"])
         }
-        // Not from inside the event whose effects are being carried out.
+        // Deferred, because the effects of another event are being performed.
         dependencies.start { await self.handle(.sendFailed(to: address)) }
     }
 
@@ -188,14 +188,14 @@ package actor MembershipShell {
     private func forward(_ notice: GossipNotice) {
         output?(.notice(notice))
         guard case .identityRelinquished = notice else { return }
-        // The others hold another process for this node: nothing of theirs is to be used under its name.
+        // Peers treat the clone as this node, so this process must stop using them.
         for member in membership.members where member.isUp && member.id != links.peerID {
             links.assumeIsolated { $0.giveUp(member.id, at: member.address) }
             output?(.changed(MemberChange(leaving: member)))
         }
     }
 
-    /// Goes on under a higher boot id, as if this node had been restarted; `reason` is for the log.
+    /// Switches to a higher boot ID, as after a restart; `reason` is logged.
     private func advanceBootID(above: UInt64, _ reason: String) async {
         while !Task.isCancelled {
             do {
@@ -212,7 +212,7 @@ package actor MembershipShell {
     }
 
     private func resume(under bootID: UInt64, _ reason: String) {
-        // Sealed under the new one before the protocol speaks of it.
+        // The links must use the new boot ID before the protocol announces it.
         links.assumeIsolated { $0.advanceBootID(bootID) }
         handle(.bootIDAdvanced(bootID))
         logger.notice("\(reason)", metadata: ["boot": "\(bootID)"])
@@ -220,13 +220,13 @@ package actor MembershipShell {
 
     private func lookUpSeeds() async { handle(.seedsResolved(await dependencies.lookUpSeeds())) }
 
-    /// A TCP connection as evidence about a member that does not answer datagrams.
+    /// Probes a member that does not answer datagrams over TCP.
     private func connect(_ token: UInt64, _ address: PeerAddress, _ peer: PeerID, _ within: Duration) async {
         let outcome: Membership.ConnectOutcome =
             switch await links.probeTCP(at: address, within: within) {
             case .refused: .refused
             case .accepted: .accepted
-            // Somebody else has its address now: of the member itself there is no sign.
+            // If another node has the address now, the member itself is gone.
             case .answered(let found, let bootID): found == peer ? .answered(bootID: bootID) : .refused
             case .silent: .silent
             case .unreachable: .unreachable
@@ -236,7 +236,9 @@ package actor MembershipShell {
 
     // MARK: Time
 
-    /// Sets the one timer; the loop's timers cost no system call, and one that fires for nothing wakes a processor.
+    /// Sets the protocol's single timer.
+    ///
+    /// The loop's timers cost no system call, but a needless firing wakes a CPU.
     private func wake(at instant: MonotonicInstant) {
         wakeAt = instant
         let delay = max(.zero, instant - now)
@@ -246,13 +248,13 @@ package actor MembershipShell {
     private func woke() {
         readWallClock()
         guard let wakeAt else { return }
-        // The loop's time stands still while it works: a timer set late in a turn may come early.
+        // The loop's time does not advance within an iteration, so a timer that was set late in one may fire early.
         guard wakeAt <= now else { return wake(at: wakeAt) }
         self.wakeAt = nil
         handle(.timer)
     }
 
-    /// Nodes number the periods alike by the wall clock, so that each member is probed once in each.
+    /// Passes wall-clock changes to the protocol, by which all nodes number the periods alike.
     private func readWallClock() {
         let awake = awakeSince.duration(to: SuspendingClock.now)
         if let gap = restore.read(dependencies.wallClock(), awake: awake) { advanceBootIDAfterRestore(after: gap) }
@@ -261,7 +263,7 @@ package actor MembershipShell {
         if let jump = change.jump { output?(.clockJumped(jump)) }
     }
 
-    /// What this boot has sealed may have been sealed before: no counter of it is used again.
+    /// Switches to a new boot ID, because a restored process may already have used its next nonces.
     private func advanceBootIDAfterRestore(after gap: Duration) {
         guard !hasLeft, leaving.isEmpty else { return }
         let (bootID, seconds) = (membership.own.bootID, gap.components.seconds)
@@ -279,7 +281,7 @@ package actor MembershipShell {
         _ id: Membership.ExchangeID, _ address: PeerAddress, _ peer: PeerID?, _ message: [UInt8]
     ) async {
         do {
-            // A seed may be a load balancer, which leads each new connection to another node.
+            // A seed may be a load balancer, which routes each new connection to another node.
             if peer == nil { await links.redialNext(address) }
             let stream = try await links.open(PeerService.gossip.name, to: address, expecting: peer)
             let answer = try await withTimeout(Self.exchangeTimeout) { try await stream.exchange(message) }

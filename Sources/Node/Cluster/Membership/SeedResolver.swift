@@ -3,7 +3,7 @@ package import Logging
 package import Interfaces
 package import Wire
 
-/// The seeds that a node was given, what their names meant when they were last looked up, and what went wrong.
+/// Resolves the configured seeds, and remembers their last addresses and errors.
 package actor SeedResolver {
     private struct Entry {
         let name: String
@@ -14,25 +14,25 @@ package actor SeedResolver {
     private let links: PeerLinks
     private let logger: Logger
     private var entries: [Entry]
-    /// One line per name and minute.
+    /// Limits warnings to one per name and minute.
     private var causes = RateLimitedLog<String>()
-    /// Times that a name meant nothing.
+    /// The number of failed lookups.
     package private(set) var failures: UInt64 = 0
 
-    /// Takes names as they were given, `HOST:PORT` or a DNS name; `lookUp` checks them.
+    /// Takes the seeds as configured, `HOST:PORT` or a DNS name; `lookUp` validates them.
     package init(seeds: [String], links: PeerLinks, logger: Logger) {
         self.links = links
         self.logger = logger
         entries = seeds.map { Entry(name: $0) }
     }
 
-    /// Nodes that multicast DNS shows on this link now.
+    /// The nodes that multicast DNS has currently discovered.
     private var onLink: [PeerAddress]?
 
-    /// Takes what multicast DNS shows instead of what it showed before.
+    /// Replaces the addresses that multicast DNS has discovered.
     package func setDiscovered(_ addresses: [PeerAddress]) { onLink = addresses }
 
-    /// Looks all names up again; what does not resolve now is left out and tried again with the next call.
+    /// Resolves all seeds again; one that fails is omitted until the next call.
     package func lookUp() async -> [PeerAddress] {
         for index in entries.indices {
             let name = entries[index].name
@@ -59,7 +59,7 @@ package actor SeedResolver {
         logger.warning("seed \(entries[index].name): \(reason); retrying until it resolves")
     }
 
-    /// What the names meant when they were last looked up.
+    /// The seeds' addresses from the last lookup.
     package var addresses: [PeerAddress] { entries.flatMap(\.addresses) }
 
     package var views: [SeedView] {

@@ -20,7 +20,7 @@ package actor StallMonitor {
     private static let recheckInterval = Duration.seconds(5)
     /// More than a jumbo frame, so that an echo has a full-size packet at every MTU.
     private static let echoPayload = [UInt8](repeating: 0, count: 10_000)
-    /// Diagnoses at once, and peers that one round of echoes asks.
+    /// The maximum numbers of concurrent diagnoses, and of peers per round of echoes.
     private static let diagnosesMax = 16
     private static let echoesMax = 3
     private static let resetReason = "its transfers stall"
@@ -76,7 +76,7 @@ package actor StallMonitor {
 
     private func alive(_ peer: PeerID) -> Member? { cluster.upPeers.first { $0.id == peer && $0.state == .alive } }
 
-    /// Tells a stall from a crash, a partition or a short outage, which the failure detector and TCP handle.
+    /// Distinguishes a stall from a crash, a partition or a short outage, which the failure detector and TCP handle.
     private func isStalled(_ peer: PeerID) async throws -> Bool {
         let deadline = ContinuousClock.now + Self.diagnosisTimeout
         while let member = alive(peer) {
@@ -184,7 +184,7 @@ package actor StallMonitor {
     }
 }
 
-/// The nodes whose transfers stall, as far as this node has found out itself.
+/// The nodes whose transfers stall, by this node's own observation.
 package struct StalledPeers: Sendable {
     /// Peers with which transfers stall.
     var peers: Set<PeerID> = []

@@ -8,13 +8,13 @@ package import Solver
 internal import SwiftProtobuf
 internal import Telemetry
 
-/// Short questions to a peer: one message there, one back.
+/// Typed wrappers for the unary peer services.
 package struct PeerClient: Sendable {
-    /// How long a peer may take to answer a short question before it counts as not answering.
+    /// The default timeout of a unary call.
     package static let defaultTimeout = Duration.seconds(5)
-    /// Offers are only advice: a slow one is not waited for.
+    /// The timeout of an offer, which is only advice and not worth a long wait.
     package static let offerTimeout = Duration.seconds(1)
-    /// A content digest may read a large tree's manifests.
+    /// The timeout of a content digest, which may read the manifests of a large snapshot.
     static let contentTimeout = Duration.seconds(120)
 
     let dialer: any PeerDialer
@@ -23,7 +23,7 @@ package struct PeerClient: Sendable {
         self.dialer = dialer
     }
 
-    /// The peer's records of `keys`, in order; nil where it has none.
+    /// Returns the peer's records for `keys` in order, with nil for a cache miss.
     ///
     /// The peer leases their layers to the current build.
     package func have(_ keys: [CacheKey], at peer: PeerID) async throws -> [FoundRecord?] {
@@ -36,7 +36,7 @@ package struct PeerClient: Sendable {
         return try answer.records.map { try $0.canonicalKey.isEmpty ? nil : PeerMessage.record($0) }
     }
 
-    /// What it would cost the peer to run on `layers`, of which the first `primary` are the primary input.
+    /// Returns the peer's cost of running a step on `layers`, of which the first `primary` are the primary input.
     package func offer(
         _ layers: [LayerDescriptor], primary: Int, step: SlotRequest? = nil, at peer: PeerID,
         within limit: Duration = Self.offerTimeout
@@ -51,7 +51,8 @@ package struct PeerClient: Sendable {
         return try await dialer.call(.offer, at: peer, request, timeout: limit)
     }
 
-    /// Tells a keeper the seconds that steps took, and returns those that it knows of the wanted ones; all by coarse name.
+    /// Reports run times in seconds to the node that stores them, and returns its times for `wanted`; all by coarse
+    /// name.
     package func times(observed: [String: Double], wanted: [String], at peer: PeerID) async throws -> [String: Double] {
         var request = Peerbuild_Peer_V1_TimesRequest()
         (request.observed, request.wanted) = (observed, wanted)
@@ -60,7 +61,7 @@ package struct PeerClient: Sendable {
         ).known
     }
 
-    /// The digest of what `selections` read of a tree that the peer holds.
+    /// Returns the content digest of `selections` in a snapshot that the peer holds.
     package func content(_ chain: LayerChain, _ selections: [ContentSelection], at peer: PeerID) async throws -> Digest
     {
         let request = Peerbuild_Peer_V1_ContentRequest.with {
@@ -73,9 +74,9 @@ package struct PeerClient: Sendable {
         return try PeerMessage.digest(answer.digest)
     }
 
-    /// Keeps layers at the peer from being collected for a while; returns those that it has.
+    /// Protects layers at the peer from GC for a while, and returns those that it has.
     ///
-    /// The earlier leases of the `released` owners end at the same time. Leases of the empty `owner` only expire.
+    /// The earlier leases of the `released` owners end at the same time. Leases of the empty `owner` can only expire.
     package func lease(
         _ layers: [Digest], at peer: PeerID, owner: String = "", releasing released: [String] = []
     ) async throws -> Set<Digest> {
@@ -95,9 +96,9 @@ package struct PeerClient: Sendable {
         try await dialer.call(.invalidations, at: peer, request)
     }
 
-    /// Tells a holder that it sent wrong bytes for a layer or blob, and waits until it has verified its copy.
+    /// Reports to a holder that it sent wrong bytes for a layer or blob, and waits until it has verified its copy.
     ///
-    /// A failure is only logged: the holder's scrub finds the damage too.
+    /// A failure is only logged, because the holder's scrub finds the corruption too.
     package func reportCorruption(of digest: Digest, to peer: PeerID, logger: Logger) async {
         let request = Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(digest.bytes) }
         do {

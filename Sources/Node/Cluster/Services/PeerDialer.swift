@@ -7,13 +7,13 @@ package import Tasks
 /// Lists the live peers and opens streams to them.
 package protocol PeerDialer: AnyObject, Sendable {
     var selfID: PeerID { get }
-    /// Members that answer and whose transfers do not stall, without this node, by id.
+    /// The peers that are up and whose transfers do not stall, sorted by ID.
     var livePeers: [Member] { get }
     /// The clock of the timeouts of calls.
     var clock: any NodeClock { get }
     /// Opens a stream to a live peer.
     func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream
-    /// What a node is called, for people.
+    /// Returns a node's display name.
     func name(of peer: PeerID) -> String
 }
 
@@ -65,19 +65,19 @@ extension PeerDialer {
         try await open(service, to: peer, priority: service.priority)
     }
 
-    /// Whether `localhost` means the same machine to all live nodes: they reach each other over loopback.
+    /// Whether `localhost` is the same machine for all live nodes, because they reach each other over loopback.
     package var sharesLoopback: Bool {
         livePeers.allSatisfy { $0.address.host.hasPrefix("127.") || $0.address.host == "::1" }
     }
 
-    /// Whether the peer answers, as far as this node knows; it is live itself.
+    /// Whether the peer is this node or a live peer.
     package func isLive(_ peer: PeerID) -> Bool { peer == selfID || livePeers.contains { $0.id == peer } }
 }
 
-/// Opens a stream for a caller that may give up before the link is there.
+/// Opens a stream in a way that the caller can cancel while the link is still being dialed.
 ///
-/// A link to a peer that does not answer takes seconds to fail, and all callers share that one dial, which none of them can
-/// cancel. So the wait has a task of its own, which ends with the dial, and the caller keeps its own time limit.
+/// A dial to an unresponsive peer takes seconds to fail, and all callers share it, so none can cancel it. The wait
+/// therefore runs in its own task, which ends with the dial.
 func openUnlessCancelled(_ open: @escaping @Sendable () async throws -> any PeerStream) async throws -> any PeerStream {
     let opened = Promise<any PeerStream>()
     let dial = Task {
@@ -92,7 +92,7 @@ func openUnlessCancelled(_ open: @escaping @Sendable () async throws -> any Peer
         return try await opened.value
     } catch {
         dial.cancel()
-        // The stream may have come in the same moment.
+        // The stream may have been opened at the same moment.
         if !opened.fail(error) { try? opened.outcome?.get().reset() }
         throw error
     }

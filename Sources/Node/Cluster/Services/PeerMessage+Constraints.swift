@@ -4,7 +4,7 @@ package import Scheduler
 internal import Solver
 
 extension PeerMessage {
-    /// Encodes the requirements that concern a peer; excluded nodes travel in the request itself.
+    /// Encodes the constraints that concern a peer; excluded nodes are sent in the request itself.
     package static func constraints(_ constraints: PlacementConstraints) -> Peerbuild_Peer_V1_Constraints {
         var message = Peerbuild_Peer_V1_Constraints()
         message.platform = constraints.platform?.description ?? ""
@@ -20,9 +20,7 @@ extension PeerMessage {
         return message
     }
 
-    /// Decodes requirements.
-    ///
-    /// - Throws: an error for a label constraint that is invalid.
+    /// Decodes constraints; throws for an invalid label constraint.
     package static func constraints(_ message: Peerbuild_Peer_V1_Constraints) throws -> PlacementConstraints {
         var constraints = PlacementConstraints(platform: Platform(message.platform))
         constraints.allowsEmulation = !message.nativeOnly

@@ -1,7 +1,7 @@
 package import Solver
 
 extension PeerMessage {
-    /// The times that a home expects of a step.
+    /// Encodes a step's duration estimate.
     package static func estimate(_ estimate: DurationEstimate) -> Peerbuild_Peer_V1_DurationEstimate {
         var message = Peerbuild_Peer_V1_DurationEstimate()
         message.seconds = estimate.seconds
@@ -11,7 +11,7 @@ extension PeerMessage {
         return message
     }
 
-    /// Takes times that no step has as the nearest ones in range.
+    /// Decodes an estimate and clamps its values to the valid range.
     package static func estimate(_ message: Peerbuild_Peer_V1_DurationEstimate) -> DurationEstimate {
         DurationEstimate(
             seconds: message.seconds, chainSeconds: message.chainSeconds,

@@ -6,17 +6,15 @@ package import Interfaces
 package import Solver
 internal import SwiftProtobuf
 
-/// Conversions between the cluster's values and their form on the peer link.
-///
-/// Whatever a peer sent is checked here.
+/// Converts between the cluster's values and their protobuf messages, and validates what peers send.
 package enum PeerMessage {
-    /// Layers in one chain; overlayfs takes 500.
+    /// The maximum number of layers in a chain; overlayfs allows 500.
     package static let layersMax = 512
     package static let outputsMax = 256
-    /// Nodes that are named as holders of one result; more than a few are never asked.
+    /// The maximum number of holders of one result; only a few are ever contacted.
     static let holdersMax = 1_024
 
-    /// Checks the length of a digest that a peer sent.
+    /// Decodes a digest and checks its length.
     package static func digest(_ bytes: Data) throws(PeerCallError) -> Digest {
         guard let digest = Digest(bytes: bytes) else { throw .malformed("a digest of \(bytes.count) bytes") }
         return digest
@@ -30,7 +28,7 @@ package enum PeerMessage {
         return text
     }
 
-    /// A layer with the blob that it came from or was packed as.
+    /// Encodes a layer with its blob, if it has one.
     package static func layer(_ layer: LayerDescriptor) -> Peerbuild_Peer_V1_Layer {
         .with {
             $0.id = Data(layer.id.bytes)
@@ -46,7 +44,7 @@ package enum PeerMessage {
         }
     }
 
-    /// Checks the sizes that a peer gives for a layer.
+    /// Decodes a layer and checks its sizes.
     package static func layer(_ message: Peerbuild_Peer_V1_Layer) throws(PeerCallError) -> LayerDescriptor {
         guard (0...LayerDescriptor.bytesMax).contains(message.bytes) else {
             throw .malformed("a layer of \(message.bytes) bytes; \(LayerDescriptor.bytesMax) is the limit")
@@ -67,7 +65,9 @@ package enum PeerMessage {
         return layer
     }
 
-    /// The layers of a tree; nil, an output that the step did not make, differs from a tree without layers.
+    /// Encodes a snapshot's layers.
+    ///
+    /// Nil is an output that the step did not produce, which differs from an empty snapshot.
     package static func chain(_ chain: LayerChain?) -> Peerbuild_Peer_V1_Chain {
         .with {
             $0.absent = chain == nil
@@ -75,7 +75,7 @@ package enum PeerMessage {
         }
     }
 
-    /// Refuses a chain of more than `layersMax` layers.
+    /// Decodes a chain of at most `layersMax` layers.
     package static func chain(_ message: Peerbuild_Peer_V1_Chain) throws(PeerCallError) -> LayerChain? {
         guard !message.absent else { return nil }
         guard message.layers.count <= layersMax else { throw .malformed("a chain of \(message.layers.count) layers") }
@@ -84,7 +84,7 @@ package enum PeerMessage {
         return LayerChain(layers)
     }
 
-    /// A result under its canonical key.
+    /// Encodes a result with its canonical key.
     package static func record(_ record: FoundRecord) -> Peerbuild_Peer_V1_Record {
         .with {
             $0.canonicalKey = Data(record.canonicalKey.digest.bytes)
@@ -95,7 +95,7 @@ package enum PeerMessage {
         }
     }
 
-    /// Refuses a record with more than `outputsMax` outputs or `holdersMax` holders.
+    /// Decodes a record with at most `outputsMax` outputs and `holdersMax` holders.
     package static func record(_ message: Peerbuild_Peer_V1_Record) throws(PeerCallError) -> FoundRecord {
         guard message.outputs.count <= outputsMax else { throw .malformed("\(message.outputs.count) outputs") }
         var outputs: [LayerChain?] = []
@@ -107,7 +107,7 @@ package enum PeerMessage {
             reads: try lineage(message.reads))
     }
 
-    /// Refuses a truncated lineage.
+    /// Decodes a lineage; throws if it is truncated.
     package static func lineage(_ bytes: Data) throws(PeerCallError) -> Lineage {
         do { return try Lineage(decoding: [UInt8](bytes)) } catch {
             throw .malformed("a lineage of \(bytes.count) bytes")
@@ -131,7 +131,7 @@ package enum PeerMessage {
         RegistryTokenRequest(host: message.host, realm: message.realm, service: message.service, scopes: message.scopes)
     }
 
-    /// What an op reads of a tree.
+    /// Encodes the part of a snapshot that an op reads.
     package static func selection(_ selection: ContentSelection) -> Peerbuild_Peer_V1_Selection {
         .with {
             $0.path = selection.path
@@ -143,14 +143,14 @@ package enum PeerMessage {
         }
     }
 
-    /// Takes the patterns as they are: they are checked where they are used.
+    /// Decodes a selection; its patterns are validated where they are used.
     package static func selection(_ message: Peerbuild_Peer_V1_Selection) -> ContentSelection {
         ContentSelection(
             path: message.path, allowsWildcards: message.wildcards, followsSymlinks: message.followsSymlinks,
             includePatterns: message.include, excludePatterns: message.exclude, requiredPaths: message.required)
     }
 
-    /// Without selections all of the tree is to be read.
+    /// Encodes a prefetch request; no selections means the whole snapshot.
     package static func prefetch(_ reading: SnapshotSelection) -> Peerbuild_Peer_V1_Prefetch {
         .with {
             $0.input = input(reading.tree)
@@ -158,14 +158,14 @@ package enum PeerMessage {
         }
     }
 
-    /// Refuses what `input` refuses.
+    /// Decodes a prefetch request, with the checks of `input`.
     package static func prefetch(_ message: Peerbuild_Peer_V1_Prefetch) throws(PeerCallError) -> SnapshotSelection {
         SnapshotSelection(
             tree: try input(message.input),
             selections: message.selections.isEmpty ? nil : message.selections.map(selection))
     }
 
-    /// Adds what was moved for a step to the message of its end.
+    /// Adds a step's transfer statistics to its final message.
     package static func set(_ moved: TransferredBytes, in message: inout Peerbuild_Peer_V1_ExecuteEvent.Finished) {
         message.pulledBytes = moved.pulled
         message.deduplicatedBytes = moved.deduplicated
@@ -176,7 +176,7 @@ package enum PeerMessage {
         message.servedBytes = served(moved)
     }
 
-    /// What a peer says that it moved: for people only.
+    /// Decodes a step's transfer statistics, which are only informational.
     package static func moved(_ message: Peerbuild_Peer_V1_ExecuteEvent.Finished) -> TransferredBytes {
         var moved = TransferredBytes()
         moved.pulled = max(0, message.pulledBytes)
@@ -189,7 +189,7 @@ package enum PeerMessage {
         return moved
     }
 
-    /// Adds what was moved for an export to the message of its end.
+    /// Adds an export's transfer statistics to its final message.
     package static func set(_ moved: TransferredBytes, in message: inout Peerbuild_Peer_V1_ExportEvent.Done) {
         message.pulledBytes = moved.pulled
         message.deduplicatedBytes = moved.deduplicated
@@ -198,7 +198,7 @@ package enum PeerMessage {
         message.servedBytes = served(moved)
     }
 
-    /// What a peer says that it moved for an export: for people only.
+    /// Decodes an export's transfer statistics, which are only informational.
     package static func moved(_ message: Peerbuild_Peer_V1_ExportEvent.Done) -> TransferredBytes {
         var moved = TransferredBytes()
         moved.pulled = max(0, message.pulledBytes)
@@ -213,15 +213,15 @@ package enum PeerMessage {
         Dictionary(moved.served.map { ($0.rawValue, $1) }) { $0 &+ $1 }
     }
 
-    /// Nothing of a list that is too long: it is for people only, and no reason to fail.
+    /// Ignores an oversized list instead of failing, because it is only informational.
     private static func served(_ bytes: [UInt64: Int64]) -> [PeerID: Int64] {
         guard bytes.count <= holdersMax else { return [:] }
         return Dictionary(bytes.map { (PeerID(rawValue: $0), max(0, $1)) }) { $0 &+ $1 }
     }
 
-    /// A failure with its exit code, and whose fault it is.
+    /// Encodes a failure with its exit code and cause.
     package static func failure(_ failure: VertexFailure) -> Peerbuild_Peer_V1_Failure {
-        // The failure itself has to arrive, whatever it leaves behind.
+        // The failure must fit into a message even if its snapshots do not.
         let left = failure.left.map { $0.map(input) ?? .init() }
         let leftBytes = left.reduce(0) { $0 + ((try? $1.serializedData().count) ?? 0) }
         return .with {
@@ -235,11 +235,13 @@ package enum PeerMessage {
         }
     }
 
-    /// Trees that a failure may leave behind; more are none.
+    /// The maximum number of snapshots of a failure; a longer list is ignored.
     private static let leftMax = 1_024
     private static let leftBytesMax = 512 << 10
 
-    /// Takes a code of blame that this version does not know as unclear, and trees that make no sense as none.
+    /// Decodes a failure.
+    ///
+    /// An unknown cause becomes unclear, and invalid snapshots are ignored.
     package static func failure(_ message: Peerbuild_Peer_V1_Failure) -> VertexFailure {
         var failure = VertexFailure(
             message.message, exitCode: message.hasExitCode_p ? message.exitCode : nil, isCancelled: message.cancelled,
@@ -251,7 +253,7 @@ package enum PeerMessage {
         return failure
     }
 
-    /// A tree and the nodes that hold it.
+    /// Encodes a snapshot with its holders.
     package static func input(_ input: Assignment.Input) -> Peerbuild_Peer_V1_Input {
         .with {
             $0.chain = chain(input.chain)
@@ -259,7 +261,7 @@ package enum PeerMessage {
         }
     }
 
-    /// Refuses a tree of too many layers or holders.
+    /// Decodes a snapshot, and checks the numbers of its layers and holders.
     package static func input(_ message: Peerbuild_Peer_V1_Input) throws(PeerCallError) -> Assignment.Input {
         Assignment.Input(
             chain: try chain(message.chain) ?? .scratch, holders: try holders(message.holders))

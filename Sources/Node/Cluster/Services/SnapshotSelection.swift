@@ -2,10 +2,10 @@ internal import ClusterModel
 package import OCI
 package import Solver
 
-/// A tree that will be read, and what of it.
+/// A snapshot and the parts of it that will be read.
 package struct SnapshotSelection: Sendable {
     package var tree: Assignment.Input
-    /// Nil: all of it.
+    /// Nil selects the whole snapshot.
     package var selections: [ContentSelection]?
 
     package init(tree: Assignment.Input, selections: [ContentSelection]?) {
@@ -13,6 +13,6 @@ package struct SnapshotSelection: Sendable {
         self.selections = selections
     }
 
-    /// Whether one of these layers is part of the tree.
+    /// Whether the snapshot contains any of these layers.
     package func hasAny(of layers: Set<Digest>) -> Bool { tree.chain.layers.contains { layers.contains($0.id) } }
 }
