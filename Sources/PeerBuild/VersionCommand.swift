@@ -1,8 +1,4 @@
-internal import Daemon
 internal import ArgumentParser
-internal import Client
-internal import Protos
-internal import Synchronization
 
 /// `peerbuild version`.
 struct VersionCommand: ParsableCommand {

@@ -1,6 +1,5 @@
 internal import ArgumentParser
 internal import Client
-internal import Foundation
 
 /// `peerbuild cancel`.
 struct CancelCommand: AsyncParsableCommand {

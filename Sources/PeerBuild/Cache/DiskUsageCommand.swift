@@ -1,8 +1,6 @@
 internal import ArgumentParser
 internal import Client
-internal import GoFormats
 internal import Protos
-internal import GarbageCollection
 
 /// `peerbuild du`.
 struct DiskUsageCommand: AsyncParsableCommand {

@@ -1,8 +1,6 @@
-internal import Daemon
 internal import ArgumentParser
 internal import Client
 internal import Protos
-internal import Synchronization
 
 /// `peerbuild leave`.
 struct LeaveCommand: AsyncParsableCommand {

@@ -1,6 +1,5 @@
 internal import ArgumentParser
 internal import Client
-internal import GoFormats
 internal import Protos
 internal import Foundation
 

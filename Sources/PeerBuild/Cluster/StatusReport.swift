@@ -1,4 +1,3 @@
-internal import ArgumentParser
 internal import Client
 internal import GoFormats
 internal import Protos

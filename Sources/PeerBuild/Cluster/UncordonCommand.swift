@@ -1,8 +1,5 @@
-internal import Daemon
 internal import ArgumentParser
 internal import Client
-internal import Protos
-internal import Synchronization
 
 /// `peerbuild uncordon`.
 struct UncordonCommand: AsyncParsableCommand {
