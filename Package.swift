@@ -107,7 +107,7 @@ let package = Package(
         // Values and formats.
         target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
-        target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies"]),
+        target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks"]),
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", [], settings: core),
@@ -139,7 +139,7 @@ let package = Package(
         target("Archive", in: "Sources/Storage", ["CZlib", "CZstd", "Files", "OCI", "Transfer"]),
         target("ContentStore", in: "Sources/Storage", ["CDeflate", "ClusterModel", "Files", "OCI", "Tasks"]),
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
-        target("Registry", in: "Sources/Storage", ["HTTP", "Interfaces", "OCI", logging]),
+        target("Registry", in: "Sources/Storage", ["GoFormats", "HTTP", "Interfaces", "OCI", logging]),
         target(
             "Snapshots", in: "Sources/Storage",
             ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
@@ -239,7 +239,7 @@ let package = Package(
                 "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks", "Telemetry", grpcCore,
                 grpcProtobuf, logging, protobuf,
             ]),
-        target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", protobuf]),
+        target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", deque, protobuf]),
         target(
             "GRPCTransport", in: "Sources/API",
             ["Admission", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets", "Tasks", deque, grpcCore]),
@@ -253,7 +253,7 @@ let package = Package(
                 "Admission", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard", "DockerfileFrontend",
                 "Execution", "Exporters", "GarbageCollection", "GoFormats", "History", "HTTP", "HTTPServing",
                 "ImageDiff", "Interfaces", "OCI", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry",
-                "TOMLKit", "TraceExport", "Worker", argumentParser, logging,
+                "TOMLKit", "TraceExport", "Worker", argumentParser, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 
