@@ -10,6 +10,7 @@ internal import Interfaces
 internal import LLB
 package import Logging
 internal import OCI
+internal import Registry
 internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
@@ -26,22 +27,22 @@ package struct Dispatcher: Sendable {
         /// The build whose `max-parallelism` the step counts against, and that limit.
         var parallelism: (build: BuildID, stepsMax: Int?)
         var session: (any StepSession)?
-        var feed: ProgressBroadcaster
-        /// Names of the segment's vertices from this one on.
+        var broadcaster: ProgressBroadcaster
+        /// The names of the segment's vertices from this one on.
         var segment: [String]
-        /// What the rest of the segment reads beside its own results, as far as it exists.
+        /// Returns the existing snapshots that the rest of the segment reads, other than its own results.
         var prefetch: @Sendable () async -> [SnapshotSelection]
-        /// Other ways to the result that were weighed before the step was placed, for the report.
+        /// The alternatives to running the step that were considered, for the report.
         var alternatives: [BuildReport.Candidate] = []
-        /// Whether a client may look into what a failure leaves behind.
+        /// Whether a client may inspect the snapshots of a failure.
         var isDebuggable = false
-        /// Names of nodes that get it only if no other takes it.
+        /// The names of nodes that get the step only if no other node can.
         var antiAffinity: Set<String> = []
         /// As in `StepRequest`.
         var excludedNodes: [PeerID]?
         /// As in `StepRequest`.
         var constraints = PlacementConstraints()
-        /// The label constraints of each build that wants it.
+        /// The label constraints of each build that shares it.
         var buildLabels: [[LabelConstraint]] = []
         /// As in `StepRequest`.
         var link: RequesterConnection?
@@ -49,13 +50,13 @@ package struct Dispatcher: Sendable {
         var generation: Int64 = 0
         /// As in `StepRequest`.
         var resetMounts: Set<String> = []
-        /// Hears of the step if it runs at this node.
+        /// Replicates the step's result if it runs on this node.
         var checkpoints: CheckpointReplicator?
-        /// The times that the home expects; nil for operations that are no steps.
+        /// Nil for operations other than `RUN` steps.
         var estimate: DurationEstimate?
-        /// Those of all builds that want it.
+        /// The crash counters of all builds that share it.
         var crashes: [StepCrashes] = []
-        /// Hears the seconds that it ran.
+        /// Receives its duration in seconds.
         var timed: @Sendable (Double) async -> Void = { _ in }
     }
 
@@ -63,17 +64,17 @@ package struct Dispatcher: Sendable {
         case finished(VertexResult, VertexOutcome)
         case failed(VertexFailure)
         case lost(PeerID)
-        /// The node failed it for a reason that may not be its own.
+        /// The step failed for a reason that may be the node's.
         case refused(Refusal)
-        /// No node is left for it; the text names the requirements that nodes do not meet, if any.
+        /// No node can run it; the text names the unmet requirements, if any.
         case unplaceable(String?)
         case inputLost(Int)
     }
 
-    /// What came of one placement.
+    /// The outcome of one placement.
     private enum Attempt {
         case ended(Outcome)
-        /// It has not begun, and that node has a free slot; or that node had it, and drains.
+        /// The step has not started and that node has a free slot; or that node had the step and is draining.
         case requeued(for: PeerID)
         /// As in `StepRequest.Outcome`.
         case rejected(NodeCapabilities)
@@ -110,7 +111,7 @@ package struct Dispatcher: Sendable {
         var activity = StepActivity()
         (activity.build, activity.key, activity.queued) = (work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds)
         activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
-        work.feed.updateActivity { $0 = activity }
+        work.broadcaster.updateActivity { $0 = activity }
         do { return try await admission.admitting(work) { await dispatch(work, placed: placed) } } catch {
             return .failed(VertexFailure("\(error)"))
         }
@@ -135,7 +136,7 @@ package struct Dispatcher: Sendable {
         return .failed(refusal.failure.pinnedToCoordinator)
     }
 
-    /// Places the vertex, and anew whenever a node gives it back from its queue.
+    /// Places the vertex, and places it again whenever a node requeues or rejects it.
     private func run(
         _ work: Work, within constraints: PlacementConstraints, placed: @Sendable (PeerID) async -> Void
     ) async -> Outcome {
@@ -168,7 +169,7 @@ package struct Dispatcher: Sendable {
                 // A node that rejects the vertex twice does so for a reason that its capabilities do not show.
                 if reported.updateValue(capabilities, forKey: decision.node) != nil { moves.exclude(decision.node) }
                 let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
-                work.feed.status(.done(line))
+                work.broadcaster.status(.done(line))
                 continue
             case .requeued(let node): free = node
             }
@@ -176,12 +177,12 @@ package struct Dispatcher: Sendable {
                 guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
                 antiAffinity.append(free)
                 let line = "node \(dialer.name(of: free)) is draining: restarting the step on another node"
-                work.feed.status(.done(line))
+                work.broadcaster.status(.done(line))
                 continue
             }
             guard !Task.isCancelled, moves.requeued(for: free) else { return .lost(decision.node) }
             let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
-            work.feed.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
+            work.broadcaster.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
         }
         return .unplaceable(await scheduler.explain(moves.request.constraints, reported: reported))
     }
@@ -196,16 +197,16 @@ package struct Dispatcher: Sendable {
         return await scheduler.place(request, reported: reported)
     }
 
-    /// Whether the work asks the client for what nobody else may hear: secrets, an agent, or a registry login.
+    /// Whether the work needs the client's secrets, SSH agent or registry credentials.
     private func usesSecrets(_ work: Work) async -> Bool {
         let operation = work.vertex.operation
         guard let image = operation.imageReference else { return operation.usesSecrets }
-        // Nobody is there who could have it: the client need not be asked again.
+        // Without peers the answer makes no difference, so the client is not asked.
         if dialer.livePeers.isEmpty { return true }
         return await executor.runner.hasCredentials(for: image, session: work.session)
     }
 
-    /// Lets a node that runs a step fetch what a later one reads.
+    /// Asks a node that runs a step to prefetch the input of a later step.
     func prefetch(_ reading: SnapshotSelection, at node: PeerID) async {
         guard node != dialer.selfID else { return executor.runner.prefetch([reading]) }
         do {
@@ -218,8 +219,8 @@ package struct Dispatcher: Sendable {
     }
 
     private func report(_ decision: PlacementDecision, of work: Work) {
-        if !dialer.livePeers.isEmpty { work.feed.place(on: dialer.name(of: decision.node)) }
-        work.feed.updateReport { report in
+        if !dialer.livePeers.isEmpty { work.broadcaster.place(on: dialer.name(of: decision.node)) }
+        work.broadcaster.updateReport { report in
             report.node = dialer.name(of: decision.node)
             report.attempts = work.assignment.excluded.count + 1
             report.candidates =
@@ -233,7 +234,7 @@ package struct Dispatcher: Sendable {
     }
 
     private func execute(_ work: Work, on node: PeerID) async -> Attempt {
-        // Known only now: what comes to be later is told to the node when it does.
+        // Computed as late as possible; later results are announced to the node as they appear.
         let prefetch = await work.prefetch()
         var execution = StepRequest(
             requester: .vertex(work.assignment.vertex), build: work.build,
@@ -299,25 +300,25 @@ package struct Dispatcher: Sendable {
             if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
                 await scheduler.downloaded(bytes: moved.registry, seconds: seconds)
             }
-            work.feed.updateReport {
+            work.broadcaster.updateReport {
                 $0.seconds = seconds
                 $0.moved = moved
             }
             let holder = record.result.holders.first ?? node
-            if merged, holder != node { work.feed.place(on: dialer.name(of: holder)) }
+            if merged, holder != node { work.broadcaster.place(on: dialer.name(of: holder)) }
             return .ended(.finished(record.result, merged ? .merged(with: holder) : .executed(on: node)))
         }
     }
 
     private func observer(of work: Work) -> StepRequest.Observer {
-        let feed = work.feed
+        let broadcaster = work.broadcaster
         return StepRequest.Observer(
             started: {
-                feed.updateActivity { $0.ran = clock.unixNanoseconds }
-                feed.begin()
-            }, log: { feed.log($0, $1) },
+                broadcaster.updateActivity { $0.ran = clock.unixNanoseconds }
+                broadcaster.begin()
+            }, log: { broadcaster.log($0, $1) },
             progress: { [crashes = work.crashes, key = work.assignment.key] status in
-                guard status.action == StepAttempt.statusName else { return feed.status(status) }
+                guard status.action == StepAttempt.statusName else { return broadcaster.status(status) }
                 let node = PeerID(rawValue: UInt64(bitPattern: status.current))
                 for build in crashes { build.began(key, on: node, named: status.id) }
             })
@@ -325,7 +326,7 @@ package struct Dispatcher: Sendable {
 }
 
 extension VertexFailure {
-    /// The failure of work that no other node may try, as the cluster has no key.
+    /// The failure with a note that no other node may retry it, because the cluster has no key.
     var pinnedToCoordinator: VertexFailure {
         var failure = self
         failure.message +=
@@ -337,14 +338,84 @@ extension VertexFailure {
 }
 
 extension Pb_Op {
-    /// The image of a registry that the op pulls; nil when it does something else.
+    /// The registry image that the operation pulls; nil for other operations.
     var imageReference: Reference? {
         source.imageName.flatMap { try? Reference(parsing: $0) }
     }
 
-    /// Whether it asks the client for what nobody else may see.
+    /// Whether it uses the client's secrets or SSH agent.
     var usesSecrets: Bool {
         guard case .exec(let exec) = op else { return false }
         return !exec.secretenv.isEmpty || exec.mounts.contains { $0.mountType == .secret || $0.mountType == .ssh }
+    }
+}
+
+/// The placement constraints of a vertex.
+extension Dispatcher {
+    /// The constraints of an operation that runs no program and stays at the coordinator.
+    var coordinatorOnly: PlacementConstraints {
+        var constraints = PlacementConstraints()
+        (constraints.coordinator, constraints.allowsZeroSlots) = (dialer.selfID, true)
+        return constraints
+    }
+
+    /// Returns the constraints under which the vertex may run; a later entry applies if no node satisfies the earlier ones.
+    func constraints(of work: Work, hasSecrets: Bool) throws(VertexFailure) -> [PlacementConstraints] {
+        let operation = work.vertex.operation
+        // If no other node may run the step, it runs without the optional devices that this node lacks.
+        let requiresOptionalDevices = work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
+        var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
+        // Builds that share a vertex share its result, so the constraints of any one of them will do.
+        func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
+            var seen: Set<[LabelConstraint]> = []
+            return (work.buildLabels.isEmpty ? [[]] : work.buildLabels).filter { seen.insert($0).inserted }.map {
+                var constraints = base
+                constraints.labels += $0
+                return constraints
+            }
+        }
+        if case .exec = operation.op {
+            if hasSecrets { own.coordinator = dialer.selfID }
+            return withBuildLabels(own)
+        }
+        // The coordinator has resolved a repository's ref, so it is known to reach the remote.
+        if hasSecrets || SourceIdentification.repository(of: work.vertex) != nil { return [coordinatorOnly] }
+        // Other operations run no program. They only prefer the nodes where the steps that follow them can run.
+        let preferred = withBuildLabels(own)
+        own.platform = nil
+        let isLoopback = operation.imageReference.map { RegistryClient.isLoopback($0.host) } ?? false
+        // A coordinator without slots runs them itself as a last resort.
+        var lastResort = coordinatorOnly
+        lastResort.labels = own.labels
+        return (isLoopback && !dialer.sharesLoopback ? [coordinatorOnly] : preferred) + [own]
+            + (executor.runner.node.slots == 0 ? [lastResort] : [])
+    }
+
+    /// Whether the coordinator repeats an image pull that failed on a peer.
+    ///
+    /// The coordinator has resolved the image. The peer may lack the route, the name or the certificate of its registry.
+    func retriesAtCoordinator(_ work: Work, after outcome: Outcome) -> Bool {
+        guard work.vertex.operation.imageReference != nil, !work.assignment.excluded.contains(dialer.selfID) else {
+            return false
+        }
+        return switch outcome {
+        case .failed: true
+        case .refused(let refusal): refusal.failure.cause == .unknown
+        case .finished, .lost, .unplaceable, .inputLost: false
+        }
+    }
+
+    /// Adds to a step's failure that it ran without a platform or network that no node offers.
+    func explaining(
+        _ outcome: Outcome, of work: Work, wanted: PlacementConstraints, _ reported: [PeerID: NodeCapabilities]
+    ) async -> Outcome {
+        guard case .failed(var failure) = outcome, case .exec = work.vertex.operation.op else { return outcome }
+        let lackedPlatform = wanted.platform?.os == "linux" && work.constraints.platform == nil
+        let lackedNetwork = wanted.needsNetwork && !work.constraints.needsNetwork && failure.exitCode != nil
+        guard lackedPlatform || lackedNetwork, let reason = await scheduler.explain(wanted, reported: reported) else {
+            return outcome
+        }
+        failure.message += "; " + reason
+        return .failed(failure)
     }
 }
