@@ -1,4 +1,3 @@
-internal import Scheduler
 package import CacheMap
 package import Cluster
 package import ClusterCache
@@ -9,18 +8,19 @@ package import LLB
 package import Logging
 package import OCI
 internal import Provenance
+internal import Scheduler
 internal import Snapshots
 package import Solver
 package import Tasks
 internal import Telemetry
 
-/// Drives the solver of a home node: carries its effects out and tells it what came of them.
+/// Drives a coordinator's solver: performs its effects and feeds their results back as events.
 package actor SolverShell {
     private(set) var solver = Solver()
     private(set) var clients: [BuildID: Client] = [:]
-    /// What the vertices of live builds have shown, as far as they have shown anything.
-    private var feeds: [VertexID: ProgressBroadcaster] = [:]
-    /// Results of live vertices that were weighed against a run.
+    /// The progress broadcasters of live vertices, created on first use.
+    private var broadcasters: [VertexID: ProgressBroadcaster] = [:]
+    /// The remote cache hits of live vertices that were compared with running them.
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
     private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
 
@@ -49,7 +49,7 @@ package actor SolverShell {
         self.logger = logger
     }
 
-    /// Vertices and builds that are held now; both 0 when no build runs.
+    /// The numbers of live vertices and builds; both 0 when no build runs.
     package var held: (vertices: Int, builds: Int) { (solver.vertexCount, clients.count) }
 
     package func begin(_ client: Client) {
@@ -62,23 +62,23 @@ package actor SolverShell {
         jobs.start { await self.renewLeasesWhileBuilding() }
     }
 
-    /// The build reads further caches from now on.
+    /// Adds remote caches to a running build.
     func add(_ imports: RemoteCacheImports, to build: BuildID) {
         guard clients[build] != nil else { return imports.close() }
         clients[build]?.imports.append(imports)
         jobs.start(for: clients[build]?.scope) { await imports.read() }
     }
 
-    /// Layers of this node that its builds still come for.
+    /// The local layers that running builds still need.
     ///
-    /// Asked when something is collected, so that nothing stays for a build that is over.
+    /// Garbage collection reads this each time, so nothing stays pinned for a finished build.
     package var neededLocalLayers: Set<Digest> {
         let results = solver.neededResults.filter { $0.holders.contains(dialer.selfID) }
         return Set(results.flatMap(\.outputs).flatMap { $0?.layers.map(\.id) ?? [] })
     }
 
-    /// While there are builds, what they still come for stays with the peers that have it: a result may wait for another
-    /// branch longer than a lease lasts.
+    /// Renews the leases on peers while builds run, because a result may wait for another branch longer than a lease
+    /// lasts.
     private func renewLeasesWhileBuilding() async {
         while !clients.isEmpty, (try? await clock.sleep(for: leases.interval)) != nil {
             await renewLeases()
@@ -86,19 +86,19 @@ package actor SolverShell {
         isRenewingLeases = false
     }
 
-    /// The build is over: what only it wanted is stopped, and its leases are released.
+    /// Ends a build: cancels the work that only it needed and releases its leases.
     ///
-    /// If it has refreshed results, all live nodes know that when this returns.
+    /// If the build has refreshed results, all live nodes have the invalidations when this returns.
     package func end(_ build: BuildID) async {
         let hasRefreshed = clients[build]?.refreshes == true
         let holders = leaseHolders(of: build)
         clients[build]?.crashes.close()
         apply(solver.handle(.released(build: build)))
         if let client = clients.removeValue(forKey: build) {
-            for feed in feeds.values { feed.leave(client.progress) }
+            for broadcaster in broadcasters.values { broadcaster.leave(client.progress) }
             for imports in client.imports { imports.close() }
         }
-        feeds = feeds.filter { solver.vertex($0.key) != nil }
+        broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
         for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
             for continuation in continuations { continuation.resume(throwing: CancellationError()) }
@@ -107,7 +107,7 @@ package actor SolverShell {
         if let holders { await releaseLeases(of: build, at: holders) }
     }
 
-    /// The tree of an edge, once it exists somewhere.
+    /// Solves an edge and returns its snapshot, whose layers may be on any node.
     package func result(of edge: Edge, in graph: DefinitionGraph, for build: BuildID) async throws -> Assignment.Input {
         guard let client = clients[build] else { throw CancellationError() }
         let uncached = graph.vertices.filter(\.metadata.ignoreCache)
@@ -131,9 +131,9 @@ package actor SolverShell {
         }
     }
 
-    /// All layers of an edge have come here, for an export: this node holds the result from now on, and says so.
+    /// Records and advertises a result whose layers were all fetched for an export.
     ///
-    /// The loss of the node that made it then costs nothing.
+    /// The result then survives the loss of the node that built it.
     func adopt(_ edge: Edge, for build: BuildID, name: String) async {
         guard let known = solver.completedRecord(edge.vertex, for: build), known.isComplete else { return }
         let (record, key) = (known.record, known.record.canonicalKey)
@@ -147,17 +147,15 @@ package actor SolverShell {
         }
     }
 
-    /// What each vertex of a build came to, as long as the build is not over.
+    /// The key and result of each vertex of a running build.
     func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
         solver.outcomes(for: build)
     }
 
-    /// The result that this node has recorded under a key; nil when it has none.
+    /// The result of a key in this node's own records; nil if there is none.
     nonisolated func recorded(_ key: CacheKey) -> VertexResult? { records.local(key)?.result }
 
-    /// The clients behind what another node runs for this one.
-    ///
-    /// Nil when none of them is left.
+    /// The sessions that a step or export on another node may use; nil if none is left.
     package func session(of requester: Requester) -> (any StepSession)? {
         switch requester {
         case .build(let id): clients[id]?.session
@@ -165,16 +163,16 @@ package actor SolverShell {
         }
     }
 
-    /// The clients that wait for a vertex, as one; nil when there is none.
+    /// The combined session of the builds that share a vertex; nil if there is none.
     func session(of id: VertexID) -> SharedSession? {
         guard !sessions(of: id).isEmpty else { return nil }
         return SharedSession { [weak self] in await self?.sessions(of: id) ?? [] }
     }
 
-    /// Who came first is first: a graph that came with another build's result belongs to that one.
+    /// In the order in which the builds joined, because a graph from another build's result belongs to that build.
     private func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.1.session) }
 
-    /// Seeks anew, or makes anew, what builds still want of a peer that has crashed or, with `hasLeft`, was stopped.
+    /// Looks up or rebuilds what builds still need from a peer that has crashed or, with `hasLeft`, was stopped.
     package func nodeLost(_ peer: PeerID, hasLeft: Bool) {
         for client in clients.values { client.crashes.nodeLost(peer, hasLeft: hasLeft) }
         apply(solver.handle(.nodeLost(peer)))
@@ -183,23 +181,25 @@ package actor SolverShell {
     /// Applies new invalidations to the running builds.
     package func invalidated(_ invalidations: [Invalidation]) { handle(.invalidated(invalidations)) }
 
-    /// Nobody gives the layers of a result: it is sought again, and made anew if need be, when it is asked for.
+    /// Records that no holder serves a result's layers.
+    ///
+    /// The next request looks it up again, and rebuilds it if necessary.
     func resultLost(_ edge: Edge, for build: BuildID) { apply(solver.handle(.resultLost(build: build, edge))) }
 
     func handle(_ event: SolverEvent) { apply(solver.handle(event)) }
 
-    /// The builds that have the vertex, in the order in which they came.
+    /// The builds that share the vertex, in the order in which they joined.
     func owners(of id: VertexID) -> [(BuildID, Client)] {
         solver.builds(of: id).compactMap { build in clients[build].map { (build, $0) } }
     }
 
-    /// What a vertex shows, to the builds that have it.
-    func feed(of id: VertexID) -> ProgressBroadcaster {
-        if let feed = feeds[id] { return feed }
-        let feed = ProgressBroadcaster(digest: id.digest, name: solver.vertex(id)?.name ?? "")
-        for (_, client) in owners(of: id) { feed.join(client.progress) }
-        feeds[id] = feed
-        return feed
+    /// Returns the broadcaster of a vertex's progress to its builds.
+    func broadcaster(of id: VertexID) -> ProgressBroadcaster {
+        if let broadcaster = broadcasters[id] { return broadcaster }
+        let broadcaster = ProgressBroadcaster(digest: id.digest, name: solver.vertex(id)?.name ?? "")
+        for (_, client) in owners(of: id) { broadcaster.join(client.progress) }
+        broadcasters[id] = broadcaster
+        return broadcaster
     }
 
     private func apply(_ effects: [SolverEffect]) {
@@ -212,7 +212,7 @@ package actor SolverShell {
         case .lookUp(let id, let key): start(id) { await $0.lookUp(id, key) }
         case .compared(let id, let offer):
             offers[id] = offer
-            feed(of: id).updateReport { $0.candidates = offer.candidates }
+            broadcaster(of: id).updateReport { $0.candidates = offer.candidates }
         case .fellBack(let id, let failure):
             for (_, client) in owners(of: id) { client.progress.warn(failure, instead: solver.vertex(id)?.name ?? "") }
         case .load(let id, let key): start(id) { await $0.load(id, key) }
@@ -236,9 +236,9 @@ package actor SolverShell {
             }
         case .completed(let id, let outcome, let ancestors): completed(id, outcome, ancestors)
         case .joined(let id, let build):
-            if let client = clients[build] { feeds[id]?.join(client.progress) }
-        case .follows(let id, let duplicate): feed(of: duplicate).relay(to: feed(of: id))
-        case .vertexFailed(let id, let failure): feed(of: id).complete(isCached: false, error: failure.message)
+            if let client = clients[build] { broadcasters[id]?.join(client.progress) }
+        case .follows(let id, let duplicate): broadcaster(of: duplicate).relay(to: broadcaster(of: id))
+        case .vertexFailed(let id, let failure): broadcaster(of: id).complete(isCached: false, error: failure.message)
         case .fulfilled(let build, let edge, let tree):
             for continuation in waiting[build]?.removeValue(forKey: edge) ?? [] { continuation.resume(returning: tree) }
         case .buildFailed(let build, let id, let failure):
@@ -258,14 +258,14 @@ package actor SolverShell {
 
     private func completed(_ id: VertexID, _ outcome: VertexOutcome, _ ancestors: [VertexID]) {
         announce(id)
-        for ancestor in ancestors { feed(of: ancestor).complete(isCached: true) }
-        let feed = feed(of: id)
+        for ancestor in ancestors { broadcaster(of: ancestor).complete(isCached: true) }
+        let broadcaster = broadcaster(of: id)
         let isCached = if case .cached = outcome { true } else { false }
-        feed.complete(isCached: isCached)
-        // A source that came with its result never went through placement.
+        broadcaster.complete(isCached: isCached)
+        // A source that the coordinator read itself was never placed.
         let isLoaded = solver.vertex(id)?.isReadByCoordinator == true
         if case .executed = outcome, !isLoaded { countSharing(of: id) }
-        feed.updateReport { report in
+        broadcaster.updateReport { report in
             switch outcome {
             case .executed(let node):
                 report.outcome = isLoaded ? .loaded : .executed
@@ -280,13 +280,13 @@ package actor SolverShell {
         }
     }
 
-    // MARK: What may come early
+    // MARK: Prefetching
 
     func secondaryReads(of rest: ArraySlice<VertexID>) -> [SnapshotSelection] {
         rest.flatMap { solver.secondaryReads(of: $0) }.map { SnapshotSelection(tree: $0.input, selections: $0.selections) }
     }
 
-    /// A result has come to be: nodes that run what its readers grow from may fetch it.
+    /// Asks the nodes that will read a new result to prefetch it.
     private func announce(_ id: VertexID) {
         for (node, reading) in solver.prefetchTargets(of: id) {
             let reading = SnapshotSelection(tree: reading.input, selections: reading.selections)
@@ -298,8 +298,8 @@ package actor SolverShell {
 
     private func identifySource(_ id: VertexID) async {
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
-        let feed = feed(of: id)
-        feed.begin()
+        let broadcaster = broadcaster(of: id)
+        broadcaster.begin()
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
         let held = LayerPins(layers)
@@ -308,7 +308,7 @@ package actor SolverShell {
             let reader = SourceClients(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held)
-            let identity = try await sources.identify(vertex, for: reader) { feed.status($0) }
+            let identity = try await sources.identify(vertex, for: reader) { broadcaster.status($0) }
             handle(.sourceIdentified(id, identity.key, result: identity.result))
         } catch {
             // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.
@@ -317,7 +317,7 @@ package actor SolverShell {
         }
     }
 
-    /// The session that has what a source reads of its client: the one that it names, whichever build asks.
+    /// The session that provides a client-side source: the one that the source names, whichever build requests it.
     private func owner(of vertex: Vertex, id: VertexID, _ client: Client) async throws -> (any ClientSession)? {
         guard case .source(let source) = vertex.operation.op, let named = SourceSession(of: source) else {
             return client.session
@@ -336,7 +336,7 @@ package actor SolverShell {
             let digest = try await sources.digest(tree, selections)
             handle(.contentDigested(id, input: input, digest))
         } catch is LayersUnavailable {
-            // Whoever held the tree is gone: it has to be made again before it can be digested.
+            // The holders are gone, so the input must be rebuilt first.
             handle(.inputLost(id, input: input))
         } catch {
             guard !Task.isCancelled else { return }
@@ -353,4 +353,65 @@ package actor SolverShell {
         for build in solver.builds(of: id) { clients[build]?.executors.insert(node) }
         handle(.placed(id, on: node))
     }
+}
+
+extension SolverShell {
+    /// The solver shell's state for one build.
+    package struct Client: Sendable {
+        var identity: BuildIdentity
+        var session: (any ClientSession)?
+        var progress: BuildProgress
+        /// Other sessions of this node's clients, whose directories the build's graphs may read.
+        var findSession: BuildRequest.SessionFinder = { _ in nil }
+        /// The remote caches that the build imports.
+        var imports: [RemoteCacheImports] = []
+        /// The snapshots of failed steps that its client may inspect.
+        var debugSnapshots = DebugSnapshots()
+        /// The nodes that ran its steps before and are avoided now.
+        var antiAffinity = StepAntiAffinity()
+        /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
+        var resetMounts: Set<String> = []
+        var limits = BuildLimits()
+        /// Identifies the build in logs and traces.
+        var scope = BuildScope.current
+        var traits = ClientTraits()
+        /// Tells steps that the build has migrated to another coordinator.
+        var link: RequesterConnection?
+        /// Replicates the results that are built on this node, so that they outlive it.
+        var checkpoints: CheckpointReplicator?
+        /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
+        var generation: Int64 = 0
+        /// Whether it has steps that ignore the cache.
+        var refreshes = false
+        /// The nodes that crashed while they ran its steps.
+        var crashes = StepCrashes()
+        /// The nodes on which its steps were placed.
+        var executors: Set<PeerID> = []
+    }
+}
+
+extension SolverShell.Client {
+    /// A build without a client session, remote caches or limits.
+    package init(identity: BuildIdentity) { self.init(identity: identity, session: nil, progress: BuildProgress()) }
+}
+
+extension SolverShell {
+    /// Starts a span for a vertex, with BuildKit's name and attribute.
+    func beginSpan(_ prefix: String, of id: VertexID) -> Span? {
+        Span.begin(prefix + (solver.vertex(id)?.name ?? ""), ["vertex": "\(id.digest)"])
+    }
+
+    /// Counts the executions saved because several builds shared the vertex.
+    func countSharing(of id: VertexID) {
+        let others = UInt64(clamping: owners(of: id).count - 1)
+        records.meters.update { $0.stepsSavedByDeduplication += others }
+    }
+}
+
+/// A build's failure with the vertex that caused it.
+struct SolveFailure: Error, CustomStringConvertible {
+    var vertex: Digest
+    var failure: VertexFailure
+
+    var description: String { failure.message }
 }
