@@ -1,14 +1,14 @@
 internal import Files
 
-/// Chooses the files that look unchanged and are compared with the client's all the same.
+/// Samples files that look unchanged, so that their content can be compared with the client's.
 ///
-/// A client's key for a directory is little more than its last name, and `buildctl` gives none, so the tree that is here may
-/// come from another directory. Files that a script wrote in one go agree in size and time. A file that differs gives such a
-/// directory away.
+/// A client's key for a directory is little more than its base name, and `buildctl` sends none, so the local tree may
+/// come from a different directory. Files that a script generated together can have equal sizes and times. A sampled
+/// file that differs reveals such a mix-up.
 struct ContentSampler {
-    /// A file that agrees with the client's in all metadata.
+    /// A file whose metadata equals the client's.
     struct Candidate: Hashable {
-        /// Its number in the client's list.
+        /// The file's index in the client's list.
         let id: UInt32
         let path: String
         let size: Int64
@@ -16,14 +16,14 @@ struct ContentSampler {
         let modified: Int64
     }
 
-    /// Files of one sample, and bytes of one and of all: a few milliseconds' worth.
+    /// Limits a sample's file count, file size and total size to a few milliseconds of work.
     static let filesMax = 64
     private static let fileBytesMax: Int64 = 16 << 10
     private static let bytesMax: Int64 = 256 << 10
-    /// Without a key the sample has so many times the bytes.
+    /// The factor by which the byte limits grow when the client sent no key.
     private static let keylessFactor: Int64 = 16
 
-    /// Whether nothing but the metadata says that the tree here is the client's.
+    /// Whether metadata is the only evidence that the local tree is the client's.
     let isKeyless: Bool
     private var candidates: [Candidate] = []
     private var changed = 0
@@ -35,9 +35,9 @@ struct ContentSampler {
 
     /// The files to compare, once the list is complete.
     ///
-    /// The sample has the newest small files: two copies of one project differ in the files that were written last. Without
-    /// a key, a time of whole seconds proves nothing, since archives and reproducible checkouts give it to many files; and
-    /// if most files differ, the others agree by chance.
+    /// The sample contains the newest small files, because two copies of a project differ in the files written last.
+    /// Without a key, a whole-second time proves nothing, since archives and reproducible checkouts give it to many
+    /// files. If most files differ, the rest are assumed to match by chance.
     var chosen: [Candidate] {
         if isKeyless, changed >= candidates.count { return candidates }
         let factor = isKeyless ? Self.keylessFactor : 1
@@ -54,15 +54,15 @@ struct ContentSampler {
     }
 }
 
-/// Compares files of a tree with the content that a client sends for them, and changes nothing.
+/// Compares local files with the content that the client sends for them, without modifying anything.
 struct SampleVerifier {
-    /// Files that are asked for and have not ended; a client stops reading requests while nobody reads its answers.
+    /// Limits outstanding requests, because a client stops reading requests while its responses go unread.
     private static let requestedMax = 64
 
     private let root: DirectoryHandle
     private var waiting: ArraySlice<ContentSampler.Candidate>
     private var requested: [UInt32: OpenFile] = [:]
-    /// Whether a file was another one than the file here.
+    /// Whether any file differed from its local copy.
     private(set) var hasFailed = false
 
     init(_ files: [ContentSampler.Candidate], in root: DirectoryHandle) {
@@ -72,18 +72,20 @@ struct SampleVerifier {
 
     var isComplete: Bool { waiting.isEmpty && requested.isEmpty }
 
-    /// The number of the next file to ask for, if there is room for one.
+    /// Returns the id of the next file to request, or nil if none can be requested now.
     mutating func next() throws(FileSyncError) -> UInt32? {
         guard requested.count < Self.requestedMax, let file = waiting.popFirst() else { return nil }
         requested[file.id] = try root.openFile(file.path)
         return file.id
     }
 
-    /// Takes a piece of a file's content, the empty one at its end; false when the file is none of these.
+    /// Verifies a chunk of a file; an empty chunk ends the file.
+    ///
+    /// Returns false if the file is not in the sample.
     mutating func receive(_ piece: UnsafeRawBufferPointer, for id: UInt32) throws(FileSyncError) -> Bool {
         guard let file = requested[id] else { return false }
         if piece.isEmpty { requested[id] = nil }
-        // At the end, one more byte shows whether the file here is longer.
+        // At the end, reading one more byte detects a longer local file.
         if try file.read(upTo: max(1, piece.count)) != Array(piece) {
             hasFailed = true
             waiting = []

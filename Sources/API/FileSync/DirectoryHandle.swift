@@ -2,10 +2,12 @@ internal import Files
 internal import Glibc
 internal import Protos
 
-/// An open directory; every call names one entry in it and follows no symbolic link.
+/// An open directory.
+///
+/// Each operation addresses one entry and never follows a symbolic link.
 struct DirectoryHandle: Sendable {
     let directory: FileDescriptor
-    /// Relative to the root; for messages.
+    /// The path relative to the root, for error messages.
     let path: String
 
     private init(_ directory: FileDescriptor, path: String) {
@@ -15,7 +17,9 @@ struct DirectoryHandle: Sendable {
 
     var descriptor: Int32 { directory.number }
 
-    /// Opens the root of a tree; the root itself may be reached through symbolic links.
+    /// Opens the root of a tree.
+    ///
+    /// The root's own path may contain symbolic links.
     static func openRoot(_ path: String) throws(FileSyncError) -> DirectoryHandle {
         do throws(SystemError) {
             return DirectoryHandle(try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY), path: "")
@@ -24,20 +28,22 @@ struct DirectoryHandle: Sendable {
         }
     }
 
-    /// Opens a directory below this one, through directories only.
+    /// Opens a subdirectory without following symbolic links.
     func openDirectory(_ relative: String) throws(FileSyncError) -> DirectoryHandle {
         let full = SyncPath.join(path, relative)
         let target = relative.isEmpty ? "." : relative
         return DirectoryHandle(try open(target, O_RDONLY | O_DIRECTORY, shown: full), path: full)
     }
 
-    /// Opens a file below this directory for reading; a device or fifo does not block.
+    /// Opens a file below this directory for reading.
+    ///
+    /// Opening a device or FIFO does not block.
     func openFile(_ relative: String) throws(FileSyncError) -> OpenFile {
         let full = SyncPath.join(path, relative)
         return OpenFile(try open(relative, O_RDONLY | O_NONBLOCK | O_NOCTTY, shown: full), path: full)
     }
 
-    /// Makes a new file that only its owner can use.
+    /// Creates a file that only its owner can access.
     func createFile(_ name: String) throws(FileSyncError) -> OpenFile {
         let full = SyncPath.join(path, name)
         return OpenFile(try open(name, O_WRONLY | O_CREAT | O_EXCL, mode: 0o600, shown: full), path: full)
@@ -53,7 +59,7 @@ struct DirectoryHandle: Sendable {
         }
     }
 
-    /// Metadata of an entry itself; nil when there is none.
+    /// Returns an entry's metadata without following links, or nil if it does not exist.
     func stat(_ name: String) throws(FileSyncError) -> Glibc.stat? {
         var result = Glibc.stat()
         if fstatat(descriptor, name, &result, AT_SYMLINK_NOFOLLOW) == 0 { return result }
@@ -74,7 +80,7 @@ struct DirectoryHandle: Sendable {
         }
     }
 
-    /// A path to an entry that needs no resolution beyond this descriptor, for calls without an `at` form.
+    /// Returns a path to an entry through this descriptor, for system calls without an `at` variant.
     func processPath(_ name: String) -> [CChar] { directory.procPath(of: Array(name.utf8CString)) }
 }
 
@@ -109,7 +115,7 @@ extension DirectoryHandle {
         try check(symlinkat(target, descriptor, name), "symlink", name)
     }
 
-    /// Makes a fifo or device with the type bits of `mode`.
+    /// Creates a FIFO or device with the type bits of `mode`.
     func makeNode(_ name: String, mode: UInt32, device: dev_t) throws(FileSyncError) {
         try check(mknodat(descriptor, name, (mode & S_IFMT) | 0o600, device), "mknod", name)
     }
@@ -126,10 +132,10 @@ extension DirectoryHandle {
         try check(unlinkat(descriptor, name, 0), "unlink", name)
     }
 
-    /// Gives an entry that the caller made or checked the owner and all that `entry` says of it.
+    /// Applies the owner and the metadata of `entry` to an entry that the caller created or checked.
     ///
-    /// A change of owner clears set-uid bits and capabilities, so it comes first; the time comes last. A file that is
-    /// `open` is not looked up again.
+    /// The owner is set first, because changing it clears set-uid bits and capabilities. The time is set last. A file
+    /// passed as `open` is not looked up again.
     func setMetadata(
         _ name: String, of entry: Fsutil_Types_Stat, owner: (uid: uid_t, gid: gid_t), open: OpenFile? = nil
     ) throws(FileSyncError) {
@@ -147,14 +153,16 @@ extension DirectoryHandle {
         try check(utimensat(descriptor, name, &times, AT_SYMLINK_NOFOLLOW), "utimensat", name)
     }
 
-    /// Sets the permission bits of an entry that is no symbolic link and was made or checked by the caller.
+    /// Sets the permission bits of an entry that the caller created or checked.
+    ///
+    /// It must not be a symbolic link.
     func setMode(_ name: String, _ mode: UInt32) throws(FileSyncError) {
         try check(fchmodat(descriptor, name, mode & 0o7777, 0), "chmod", name)
     }
 
-    /// Sets extended attributes as far as the file system and our rights allow.
+    /// Sets extended attributes as far as the file system and the process's privileges allow.
     ///
-    /// `trusted.*` never: such names carry meaning for overlayfs, and this tree may become one of its layers.
+    /// Skips `trusted.*`: overlayfs interprets those names, and this tree may become one of its layers.
     private func setExtendedAttributes(_ name: String, _ attributes: [String: [UInt8]]) {
         for (key, value) in attributes where !key.hasPrefix("trusted.") && !key.hasPrefix("user.overlay.") {
             try? ExtendedAttributes.set(key, to: value, at: processPath(name), shown: name)
@@ -173,7 +181,7 @@ extension DirectoryHandle {
         return attributes
     }
 
-    /// Removes an entry and, of a directory, all below it.
+    /// Removes an entry recursively.
     func removeTree(_ name: [UInt8]) throws(FileSyncError) {
         let shown = SyncPath.join(path, String(decoding: name, as: UTF8.self))
         do throws(SystemError) {

@@ -1,33 +1,33 @@
 internal import Foundation
 package import Protos
 
-/// Receives a directory tree in the fsutil protocol and makes a local directory equal to it.
+/// Receives a directory tree over the fsutil protocol and updates a local directory to match it.
 ///
-/// Files are written under a temporary name and renamed, so an old file with several names keeps its content. Nothing
-/// outside the root is touched and no symbolic link is followed, whatever the sender lists.
+/// Files are written under a temporary name and then renamed, so other hard links to an old file keep their content.
+/// The receiver never touches anything outside the root or follows a symbolic link, whatever the sender lists.
 package struct DirectoryReceiver: Sendable {
     package typealias Packet = Fsutil_Types_Packet
 
-    /// How a file that is already here is recognised as unchanged.
+    /// The method that decides whether an existing file is unchanged.
     package enum Comparison: Sendable {
-        /// By type, mode, owner, size, time of modification, device and link.
+        /// Compares type, mode, owner, size, modification time, device and link target.
         case metadata
-        /// So too, but some small files are read all the same; `isOtherTree` says if one of them had changed.
+        /// Also compares the content of some small files; a mismatch sets `isDifferentDirectory`.
         case checkedMetadata
-        /// So too, for a tree that may come from any directory: more files are read, and all with weak metadata.
+        /// For a tree of unknown origin: compares the content of more files, including all with weak metadata.
         case untrustedMetadata
-        /// Never.
+        /// Treats every file as changed.
         case none
     }
 
-    /// Whom the received entries belong to.
+    /// The owner of the received entries.
     package enum Ownership: Sendable, Hashable {
-        /// As the sender says; takes root's rights.
+        /// Keeps the sender's owners, which requires root privileges.
         case asSent
         case fixed(uid: UInt32, gid: UInt32)
     }
 
-    /// What was done.
+    /// Statistics of one transfer.
     package struct Outcome: Sendable, Hashable {
         /// Entries created, replaced or removed.
         package var entries = 0
@@ -35,13 +35,14 @@ package struct DirectoryReceiver: Sendable {
         package var bytes: Int64 = 0
         /// Entries in the sender's list.
         package var listed = 0
-        /// What was here came from another directory, which metadata did not tell: it must be received once more, whole.
+        /// Whether the old tree came from a different directory with equal metadata, and must be received again in
+        /// full.
         package var isDifferentDirectory = false
 
         package init() {}
     }
 
-    /// Bytes of content between two reports of progress.
+    /// Bytes of content between progress reports.
     private static let progressBytes: Int64 = 256 << 10
 
     private let root: String
@@ -51,11 +52,11 @@ package struct DirectoryReceiver: Sendable {
     private let ownership: Ownership
     private let wanted: [String]?
 
-    /// Receives into `root`, an existing directory.
+    /// Creates a receiver for `root`, an existing directory.
     ///
-    /// `merging` keeps what is here and not in the list, and asks for every file, as exporter `local` does.
-    /// With patterns in `wanted` only what they match is made; the whole list is then in the file `.fsutil-metadata`.
-    /// Nobody reads a root that `isPrivate` until a run has succeeded, so new files are written under their own names.
+    /// `merging` keeps unlisted entries and requests every file, as the `local` exporter does. If `wanted` has
+    /// patterns, only matching entries are created, and the full list is written to `.fsutil-metadata`. `isPrivate`
+    /// promises that nothing reads the root until a run has succeeded, so new files need no temporary name.
     package init(
         root: String, comparison: Comparison = .metadata, merging: Bool = false, ownership: Ownership = .asSent,
         wanted: [String]? = nil, isPrivate: Bool = false
@@ -68,11 +69,9 @@ package struct DirectoryReceiver: Sendable {
         self.ownership = ownership
     }
 
-    /// Receives one tree.
+    /// Receives one tree, and calls `progress` with the bytes of content received so far.
     ///
-    /// `progress` is told the bytes of content received so far.
-    ///
-    /// When this throws, the directory holds a mixture of old and new whole files; the next run repairs it.
+    /// After an error the directory holds a mix of complete old and new files, which the next run repairs.
     package func run<Packets: AsyncSequence>(
         packets: Packets, send: (Packet) async throws -> Void, progress: (Int64) -> Void = { _ in }
     ) async throws -> Outcome where Packets.Element == Packet {
@@ -126,9 +125,9 @@ package struct DirectoryReceiver: Sendable {
         return tree.outcome
     }
 
-    /// The next packet.
+    /// Returns the next packet.
     ///
-    /// Once all is done, a sender that just goes away is no failure: BuildKit's does so.
+    /// A sender that disconnects after the transfer is complete, as BuildKit's does, is not an error.
     private static func next<Iterator: AsyncIteratorProtocol>(
         _ iterator: inout Iterator, endsQuietly: Bool
     ) async throws -> Packet? where Iterator.Element == Packet {
@@ -141,25 +140,25 @@ package struct DirectoryReceiver: Sendable {
     }
 }
 
-/// Decides when a receiver asks for the files that it wants, so that its requests never have to wait for room.
+/// Paces a receiver's file requests so that sending one never blocks.
 ///
-/// fsutil's sender stops reading requests while nobody reads its answers. A receiver that waited to send one more request
-/// would therefore wait for ever, and a list can run ahead of large files by any number of small ones.
+/// fsutil's sender stops reading requests while its responses go unread, so a receiver that blocked on a request would
+/// deadlock. Pacing is needed because the list can be any number of small files ahead of a large one.
 struct RequestWindow {
-    /// Files that are asked for and have not ended.
+    /// The maximum number of outstanding requests.
     ///
-    /// A request has at most 13 bytes, so all fit into HTTP/2's first window of 64 KiB. With a round trip of 100 ms they
-    /// allow 20,000 files a second.
+    /// A request has at most 13 bytes, so all of them fit into HTTP/2's initial window of 64 KiB. With a round trip of
+    /// 100 ms they allow 20,000 files per second.
     static let requestedMax = 4_096
 
     private var wanted: ArraySlice<UInt32> = []
     private var requested: Set<UInt32> = []
-    /// A full window opens again when it is half empty, so that requests travel together.
+    /// A full window reopens when it is half empty, so that requests are sent in batches.
     private var isFull = false
 
     mutating func enqueue(_ id: UInt32) { wanted.append(id) }
 
-    /// The number of the next file to ask for, if there is room for one.
+    /// Returns the id of the next file to request, or nil if none can be requested now.
     mutating func next() -> UInt32? {
         guard !isFull, let id = wanted.popFirst() else { return nil }
         requested.insert(id)

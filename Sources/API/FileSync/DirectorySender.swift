@@ -5,13 +5,13 @@ internal import Glibc
 package import Protos
 internal import Synchronization
 
-/// Sends a directory tree in the fsutil protocol: the list of entries, and the content of files that are asked for.
+/// Sends a directory tree over the fsutil protocol: the list of entries, and the content of requested files.
 package struct DirectorySender: Sendable {
-    /// Files whose content is sent at the same time; Go's sender reads as many.
+    /// The number of files sent concurrently, the same as in Go's sender.
     package static let concurrentFilesMax = 4
     /// Bytes of content in one packet.
     package static let chunkBytes = 32 * 1_024
-    /// Entries that are listed between two rounds of content, so that the list stays ahead.
+    /// Entries listed between two rounds of content, so that the list stays ahead.
     private static let entriesPerRound = 32
 
     package typealias Packet = Fsutil_Types_Packet
@@ -23,11 +23,12 @@ package struct DirectorySender: Sendable {
     private let resetsOwner: Bool
     private let times: [String: Int64]
 
-    /// Sends what is below `root`.
+    /// Creates a sender for the tree below `root`.
     ///
-    /// `include` and `exclude` are Moby patterns; no includes send everything. Links in `followPaths`, which are
-    /// includes as well, are followed inside the root. `resetsOwner` sends every entry as root's, as clients do. `times`
-    /// are nanoseconds since 1970 that entries get, by the first component of their path, "" for all others.
+    /// `include` and `exclude` are Moby patterns; an empty `include` selects everything. `followPaths` are additional
+    /// includes whose links are followed inside the root. `resetsOwner` sends every entry as owned by root, as clients
+    /// do. `times` overrides modification times (Unix nanoseconds) by first path component; the key "" covers all
+    /// others.
     package init(
         root: String, include: [String] = [], exclude: [String] = [], followPaths: [String] = [],
         resetsOwner: Bool = false, times: [String: Int64] = [:]
@@ -40,10 +41,10 @@ package struct DirectorySender: Sendable {
         self.times = times
     }
 
-    /// Serves one receiver until it has all it wants.
+    /// Serves one receiver until it has everything it requested.
     ///
-    /// `send` is called by one task at a time. `progress` is told the bytes of content sent so far. Errors of our own
-    /// are told to the receiver before they are thrown.
+    /// `send` is never called concurrently. `progress` receives the bytes of content sent so far. Local errors are
+    /// reported to the receiver before they are thrown.
     package func run<Packets: AsyncSequence & Sendable>(
         packets: Packets, send: @escaping @Sendable (Packet) async throws -> Void,
         progress: @escaping @Sendable (Int64) -> Void = { _ in }
@@ -111,20 +112,20 @@ package struct DirectorySender: Sendable {
         switch item {
         case .finished: end = true
         case .request(let request):
-            // What can't be opened any more is sent as empty, as the list can't be taken back (fsutil does so too).
+            // Like fsutil, send a file that can no longer be opened as empty, since it is already listed.
             let file = try? root.openFile(request.path)
             if let file { posix_fadvise(file.descriptor.number, 0, 0, POSIX_FADV_WILLNEED) }
             files.append(Content(id: request.id, file: file?.descriptor.status?.isRegularFile == true ? file : nil))
         }
     }
 
-    /// A file whose content is being sent; nil when there is none to read.
+    /// A file that is being sent; it is nil if it could not be opened.
     private struct Content {
         let id: UInt32
         let file: OpenFile?
     }
 
-    /// The list of entries, as far as it has been sent.
+    /// The entries listed so far.
     private struct EntryList {
         var walk: TreeWalk
         let times: [String: Int64]
@@ -151,9 +152,9 @@ package struct DirectorySender: Sendable {
     }
 }
 
-/// Files that the receiver asked for and the sender has not begun yet, in order of asking.
+/// A FIFO queue of the files that the receiver requested and the sender has not started.
 ///
-/// Holds at most one request for each announced file, so the other side can't make it grow beyond the list.
+/// It holds at most one request per announced file, so the peer cannot grow it beyond the size of the list.
 final class RequestQueue: Sendable {
     struct Request: Sendable {
         let id: UInt32
@@ -176,12 +177,12 @@ final class RequestQueue: Sendable {
 
     private let state = Mutex(State())
 
-    /// Says that `id` may be asked for, once.
+    /// Allows one request for `id`.
     func announce(_ id: UInt32, path: String) {
         state.withLock { $0.announced[id] = path }
     }
 
-    /// Queues a request of the receiver; throws when that file may not be asked for (again).
+    /// Queues a request; throws if the file was not announced or was already requested.
     func request(_ id: UInt32) throws(FileSyncError) {
         let (isKnown, waiter) = state.withLock { state -> (Bool, CheckedContinuation<Void, Never>?) in
             guard let path = state.announced.removeValue(forKey: id) else { return (false, nil) }
@@ -208,7 +209,7 @@ final class RequestQueue: Sendable {
         waiter?.resume()
     }
 
-    /// The next item if there is one now.
+    /// Returns the next item without waiting.
     func poll() throws -> Item? {
         try state.withLock { state in
             if let failure = state.failure { throw failure }
@@ -216,7 +217,9 @@ final class RequestQueue: Sendable {
         }
     }
 
-    /// The next item, waiting for it; one caller at a time.
+    /// Waits for the next item.
+    ///
+    /// Supports one caller at a time.
     func next() async throws -> Item {
         while true {
             if let item = try poll() { return item }

@@ -3,17 +3,17 @@ internal import Foundation
 internal import Glibc
 internal import Protos
 
-/// Why a tree could not be sent or received.
+/// An error in sending or receiving a tree.
 package enum FileSyncError: Error, Hashable, CustomStringConvertible {
     /// A system call failed on a path relative to the root (or on the root itself).
     case system(call: String, path: String, code: Int32)
-    /// The other side broke the protocol; nothing of what it sent is trusted any more.
+    /// The peer violated the protocol, so nothing that it sent can be trusted.
     case protocolViolation(String)
-    /// The other side gave up, in its own words.
+    /// The peer aborted with this message.
     case remote(String)
-    /// The other side ended before the exchange was complete.
+    /// The peer closed the stream before the transfer was complete.
     case endedEarly
-    /// A file name that the protocol can't carry, as its text fields are UTF-8.
+    /// A file name that is not UTF-8, which the protocol's text fields cannot carry.
     case nameNotUTF8(String)
 
     package var description: String {
@@ -27,17 +27,17 @@ package enum FileSyncError: Error, Hashable, CustomStringConvertible {
         }
     }
 
-    /// The failure of a system call on a path of the tree.
+    /// Wraps the error of a system call on a path in the tree.
     init(_ error: SystemError) { self = .system(call: error.call, path: error.path, code: error.code) }
 
-    /// The failure of the system call that just returned.
+    /// Returns the error in `errno` for the system call that just failed.
     static func last(_ call: String, _ path: String) -> FileSyncError {
         .system(call: call, path: path, code: errno)
     }
 }
 
 extension Fsutil_Types_Packet {
-    /// Bytes of an error text that are believed.
+    /// The length at which a peer's error message is truncated.
     private static let failureBytesMax = 4_096
 
     private init(_ type: PacketType, id: UInt32 = 0, data: Data = Data()) {
@@ -62,7 +62,7 @@ extension Fsutil_Types_Packet {
 }
 
 extension FileSyncError {
-    /// Whether the other side knows already, or is gone.
+    /// Whether the peer already knows of the error or has disconnected.
     var isRemote: Bool {
         switch self {
         case .remote, .endedEarly: true

@@ -1,6 +1,6 @@
 internal import Glibc
 
-/// Go's `os.FileMode` bits, which fsutil puts on the wire, and the kernel's `st_mode`.
+/// Converts between Go's `os.FileMode`, which fsutil transmits, and the kernel's `st_mode`.
 package enum GoFileMode {
     package static let directory: UInt32 = 1 << 31
     package static let symlink: UInt32 = 1 << 27

@@ -3,31 +3,33 @@ internal import Glibc
 internal import PathPatterns
 internal import SwiftProtobuf
 
-/// Parts a sender's list into entries that are wanted whole and others that are only noted.
+/// Splits a sender's list into entries to receive in full and entries to record as metadata only.
 ///
-/// The notes say all that the list said, as BuildKit's clients read them: each entry as a protobuf message behind its
-/// length, which is four bytes, the lowest first.
+/// The metadata covers the whole list, in the format that BuildKit's clients read: one protobuf message per entry, each
+/// preceded by its length as a 32-bit little-endian integer.
 struct MetadataOnlyFilter {
-    /// Where the notes are, in the root; a sender's own file of that name counts for nothing.
+    /// The metadata file in the root.
+    ///
+    /// A sender's file of the same name is ignored.
     static let fileName = ".fsutil-metadata"
-    /// Bytes of notes, which are in memory until the end: some two million entries.
+    /// Limits the metadata, which stays in memory until the end, to about two million entries.
     private static let metadataBytesMax = 256 << 20
 
     private let wanted: PatternMatcher
-    /// The directories that lead to the last entry and were only noted.
+    /// The ancestors of the last entry that have not been created.
     private var parents: [Fsutil_Types_Stat] = []
-    /// Regular files that are wanted: what a hard link may lead to.
+    /// The selected regular files, which hard links may refer to.
     private var files: Set<String> = []
     private(set) var metadata: [UInt8] = []
-    /// When the newest entry was changed, in nanoseconds since 1970.
+    /// The latest modification time of any entry, in Unix nanoseconds.
     private(set) var newest: Int64 = 0
 
-    /// Wants what the patterns match, with the directories that lead there.
+    /// Selects the entries that match the patterns, and their ancestors.
     init(wanting patterns: [String]) throws(PatternError) { wanted = try PatternMatcher(patterns) }
 
-    /// Takes the next entry.
+    /// Records the next entry.
     ///
-    /// - Returns: what is to be made because of it: nothing, or the entry, last, behind directories that lead to it.
+    /// - Returns: The entries to create: none, or the missing ancestors followed by the entry.
     mutating func take(_ entry: Fsutil_Types_Stat) throws -> [Fsutil_Types_Stat] {
         try SyncPath.validate(entry.path)
         guard entry.path != Self.fileName else { return [] }
@@ -41,7 +43,7 @@ struct MetadataOnlyFilter {
         }
         var entry = entry
         if type == S_IFREG {
-            // Another name of a file that is only noted: its content comes under this one.
+            // A hard link to an unselected file receives the content itself.
             if !files.contains(entry.linkname) { entry.linkname = "" }
             files.insert(entry.path)
         }

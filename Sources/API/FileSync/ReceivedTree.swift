@@ -2,26 +2,30 @@ internal import Files
 internal import Glibc
 internal import Protos
 
-/// The directory that a receiver changes, entry by entry in the order of the sender's list.
+/// The directory that a receiver updates, entry by entry in the order of the sender's list.
 ///
-/// Used by one task. Content may arrive long after its entry; hard links and directories' own metadata come last.
+/// Used by a single task. Content may arrive long after its entry. Hard links and directory metadata are applied last.
 final class ReceivedTree {
-    /// Entries of one tree; each costs memory until the end.
+    /// Limits the entries of a tree, since each uses memory until the end.
     static let entriesMax = 10_000_000
-    /// Files whose content arrives interleaved; senders read four at a time.
+    /// Limits the files whose content is interleaved.
+    ///
+    /// Senders read four at a time.
     static let filesAtOnceMax = 64
 
     private struct Frame {
         let path: String
-        /// Names that were here before and have not been listed; removed when the list leaves the directory.
+        /// Existing names that have not been listed yet.
+        ///
+        /// They are removed when the list leaves the directory.
         var unlisted: Set<[UInt8]>
-        /// This sync has made the directory, and it holds only entries that were listed.
+        /// Whether this sync created the directory, so that it holds only listed entries.
         var isNew = false
     }
 
     private struct Awaited {
         let entry: Fsutil_Types_Stat
-        /// Nothing has the name, and nobody looks at the tree before a sync has ended: no temporary name is needed.
+        /// Whether no temporary name is needed, because the name is unused and the tree is private during the sync.
         let isWrittenInPlace: Bool
     }
 
@@ -46,13 +50,15 @@ final class ReceivedTree {
     private var arriving: [UInt32: Arriving] = [:]
     private var links: [Fsutil_Types_Stat] = []
     private var directories: [Fsutil_Types_Stat] = []
-    /// Regular files of the list, kept only where the directory holds others too.
+    /// The listed regular files.
+    ///
+    /// Tracked only if the directory also holds unlisted ones.
     private var linkTargets: Set<String> = []
     private var seenInodes: Set<InodeID> = []
-    /// Nil when metadata is taken at its word.
+    /// Nil if metadata is trusted.
     private var check: ContentSampler?
     private var verifier: SampleVerifier?
-    /// The directory of the file that began to arrive last.
+    /// The directory of the most recently started file.
     private var receiving: DirectoryHandle
 
     init(
@@ -69,13 +75,13 @@ final class ReceivedTree {
         parent = root
     }
 
-    /// Whether the list is complete and all that was asked for has arrived.
+    /// Whether the list is complete and all requested content has arrived.
     var isComplete: Bool { isListed && awaited.isEmpty && verifier?.isComplete != false }
 
-    /// The number of a file that is to be asked for now: one that is wanted, or one that only looks unchanged.
+    /// Returns the id of the next file to request: a changed file, or an unchanged one to verify.
     func nextRequest() throws -> UInt32? { try window.next() ?? verifier?.next() }
 
-    /// The number of the next entry of the list, by which its content is asked for.
+    /// Allocates the id of the next entry, by which its content is requested.
     func nextID() throws -> UInt32 {
         guard !isListed else { throw FileSyncError.protocolViolation("an entry follows the end of the list") }
         guard outcome.listed < Self.entriesMax else {
@@ -85,7 +91,7 @@ final class ReceivedTree {
         return UInt32(outcome.listed)
     }
 
-    /// Makes the next entry, or notes that its content is wanted.
+    /// Creates the next entry, or queues a request for its content.
     func add(_ entry: Fsutil_Types_Stat, _ id: UInt32) throws {
         if frames.isEmpty { frames.append(Frame(path: "", unlisted: try unlisted(in: root))) }
         let (directory, name) = try enterParent(of: entry)
@@ -101,7 +107,7 @@ final class ReceivedTree {
         }
     }
 
-    /// Checks path and order, leaves the directories that are done and opens the entry's parent.
+    /// Validates the entry's path and order, closes finished directories, and opens its parent.
     private func enterParent(of entry: Fsutil_Types_Stat) throws -> (DirectoryHandle, String) {
         try SyncPath.validate(entry.path)
         guard lastPath.isEmpty || SyncPath.precedes(lastPath, entry.path) else {
@@ -140,7 +146,7 @@ final class ReceivedTree {
             try directory.makeDirectory(name)
             outcome.entries += 1
         } else if let found, geteuid() != 0, found.st_mode & 0o700 != 0o700 {
-            // Its final mode is set at the end; until then we have to write in it.
+            // Keep it writable until its final mode is set at the end.
             try directory.setMode(name, found.st_mode | 0o700)
         }
         let opened = try directory.openDirectory(name)
@@ -155,7 +161,7 @@ final class ReceivedTree {
         guard entry.size >= 0 else { throw FileSyncError.protocolViolation("\(entry.path) has \(entry.size) bytes") }
         if isMerging { linkTargets.insert(entry.path) }
         let found = frames.last?.isNew == true && !isMerging ? nil : try directory.stat(name)
-        // A second name of a file that is listed as two files must become a file of its own.
+        // Two hard links that the sender lists as separate files must become separate files.
         if let found, isFirstName(of: found), isUnchanged(entry, found) {
             check?.recordUnchanged(.init(id: id, path: entry.path, size: entry.size, modified: entry.modTime))
             return
@@ -208,7 +214,7 @@ final class ReceivedTree {
 
     // MARK: Content
 
-    /// Takes a piece of a file's content; an empty piece ends the file.
+    /// Writes a chunk of a file's content; an empty chunk ends the file.
     func receive(_ bytes: UnsafeRawBufferPointer, for id: UInt32) throws {
         if try verifier?.receive(bytes, for: id) == true {
             outcome.isDifferentDirectory = verifier?.hasFailed == true
@@ -222,7 +228,7 @@ final class ReceivedTree {
             outcome.bytes += Int64(bytes.count)
             return try target.file.write(bytes)
         }
-        // The time comes last: a file that a killed process left half written never looks unchanged.
+        // Set the time last, so that a file left half written by a killed process never looks unchanged.
         try target.directory.setMetadata(target.name, of: file.entry, owner: owner(of: file.entry), open: target.file)
         if !file.isWrittenInPlace { try target.directory.rename(target.name, to: SyncPath.split(file.entry.path).name) }
         window.recordEnd(of: id)
@@ -242,7 +248,7 @@ final class ReceivedTree {
         return target
     }
 
-    // MARK: The end
+    // MARK: Completion
 
     func endList() throws {
         guard !isListed else { throw FileSyncError.protocolViolation("the list ends twice") }
@@ -252,7 +258,7 @@ final class ReceivedTree {
         verifier = check.take().map { SampleVerifier($0.chosen, in: root) }
     }
 
-    /// Makes hard links and gives directories their metadata, deepest first.
+    /// Creates hard links and sets the metadata of directories, deepest first.
     func finish() throws {
         for link in links { try makeLink(link) }
         for entry in directories.reversed() {
@@ -261,7 +267,7 @@ final class ReceivedTree {
         }
     }
 
-    /// Writes down what the sender listed, beside what was made of it.
+    /// Writes the metadata file that describes the sender's whole list.
     func write(_ list: MetadataOnlyFilter) throws {
         let temporaryName = Self.temporaryName()
         let file = try root.createFile(temporaryName)
@@ -269,7 +275,7 @@ final class ReceivedTree {
             try list.metadata.withUnsafeBytes { try file.write($0) }
             var entry = Fsutil_Types_Stat()
             entry.mode = 0o644
-            // Equal lists make equal files.
+            // Equal lists must produce identical files.
             entry.modTime = list.newest
             try root.setMetadata(temporaryName, of: entry, owner: owner(of: entry))
             try root.rename(temporaryName, to: MetadataOnlyFilter.fileName)
@@ -300,7 +306,7 @@ final class ReceivedTree {
         outcome.entries += 1
     }
 
-    /// Removes files whose content has not arrived whole.
+    /// Removes files whose content is incomplete.
     func removeUnfinished() {
         for target in arriving.values { try? target.directory.unlink(target.name) }
         arriving = [:]
@@ -323,7 +329,7 @@ final class ReceivedTree {
             entry.modTime == found.st_mtim.nanoseconds
         else { return false }
         if check?.isKeyless == true, !entry.xattrs.isEmpty { return false }
-        // The kernel gives every symbolic link mode 0777; other systems send what they have.
+        // Linux gives every symbolic link mode 0777, but other systems send other modes.
         if type != S_IFLNK, mode & 0o7777 != found.st_mode & 0o7777 { return false }
         if type == S_IFREG, entry.size != Int64(found.st_size) { return false }
         guard type == S_IFCHR || type == S_IFBLK else { return true }
@@ -331,7 +337,7 @@ final class ReceivedTree {
         return Int64(device.major) == entry.devmajor && Int64(device.minor) == entry.devminor
     }
 
-    /// A name that a sender can't guess, so that it can't list it.
+    /// Returns a name that a sender cannot guess, and so cannot collide with.
     private static func temporaryName() -> String {
         ".peerbuild-\(String(UInt64.random(in: .min ... .max), radix: 36))"
     }

@@ -1,16 +1,16 @@
 internal import Glibc
 internal import PathPatterns
 
-/// Finds every path that is touched when paths are followed through symbolic links, all inside one root.
+/// Finds every path visited when resolving paths through symbolic links, confined to one root.
 struct SymlinkFollower {
-    /// Links that are followed before a set of paths counts as hostile.
+    /// The number of links after which a set of paths is rejected as malicious.
     private static let linksMax = 10_000
 
     private let root: DirectoryHandle
     private var resolved: Set<String> = []
     private var visited: Set<String> = []
 
-    /// The paths themselves (as patterns, if they have wildcards), each link on the way and each target; sorted.
+    /// Returns the paths (as patterns, if they have wildcards) and all links and targets on the way, sorted.
     static func resolve(_ paths: [String], below root: DirectoryHandle) throws -> [String] {
         var follower = SymlinkFollower(root: root)
         for path in paths { try follower.follow(path) }
@@ -22,7 +22,7 @@ struct SymlinkFollower {
     private mutating func follow(_ first: String) throws {
         var waiting = [SyncPath.confined(first)]
         while let path = waiting.popLast() {
-            // A link into itself makes ever longer paths, others come back to where they were.
+            // A cycle either makes the path grow without bound or revisits a path.
             guard path.utf8.count <= SyncPath.bytesMax, visited.insert(path).inserted else { continue }
             guard visited.count < Self.linksMax else {
                 throw FileSyncError.protocolViolation("more than \(Self.linksMax) links to follow")
@@ -35,7 +35,7 @@ struct SymlinkFollower {
         }
     }
 
-    /// Goes down one path up to the first link; what is still to follow after it.
+    /// Descends a path to its first link, and returns the paths that remain to be followed.
     private mutating func step(_ components: [String]) throws -> [String] {
         var current = ""
         for (index, component) in components.enumerated() {
@@ -52,7 +52,7 @@ struct SymlinkFollower {
         return []
     }
 
-    /// Where a link leads, or the links among what a wildcard in the last component matches; empty without links.
+    /// Returns a link's target, or the targets of the links that a final wildcard matches; empty if there is no link.
     private func targets(of path: String) throws -> [String] {
         let (parent, name) = SyncPath.split(path)
         guard let directory = try? root.openDirectory(parent) else { return [] }

@@ -34,9 +34,9 @@ package enum SyncPath {
         parent.isEmpty ? name : parent + "/" + name
     }
 
-    /// The path without `.`, empty and `..` components; empty for the root.
+    /// Returns the path without `.`, `..` and empty components; empty for the root.
     ///
-    /// What would leave the root stays in it.
+    /// A `..` at the root has no effect.
     package static func confined(_ path: String) -> String {
         var components: [Substring] = []
         for component in path.split(separator: "/") where component != "." {

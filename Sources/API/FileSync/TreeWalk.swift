@@ -6,13 +6,15 @@ internal import Protos
 
 /// Walks a tree in component order and describes each entry that a filter allows.
 ///
-/// Parents come before their children; the root itself is not an entry. Entries that vanish on the way are left out.
+/// Parents precede their children, and the root itself is not an entry. Entries deleted during the walk are skipped.
 struct TreeWalk {
     private struct Frame {
         let path: String
-        /// Names still to visit, last one next.
+        /// The names still to visit, in reverse order.
         var names: [String]
-        /// The directory's own entry while it was not allowed itself: sent before its first allowed child.
+        /// The entry of a directory that is not allowed itself.
+        ///
+        /// It is sent before its first allowed child.
         var heldBack: Fsutil_Types_Stat?
     }
 
@@ -22,7 +24,7 @@ struct TreeWalk {
     private var frames: [Frame] = []
     private var ready: ArraySlice<Fsutil_Types_Stat> = []
     private var directory: DirectoryHandle
-    /// First path seen of each inode with several names.
+    /// The first path seen for each inode with several hard links.
     private var linked: [InodeID: String] = [:]
 
     init(root: DirectoryHandle, filter: PathFilter, resetsOwner: Bool) throws {
@@ -73,7 +75,7 @@ struct TreeWalk {
         frames.append(Frame(path: path, names: names, heldBack: isAllowed ? nil : entry))
     }
 
-    /// Opens a directory; nil where it has vanished, or can't be read and was not asked for itself.
+    /// Opens a directory; nil if it was deleted, or if it is unreadable and not itself allowed.
     private func openForListing(_ name: String, isAllowed: Bool) throws -> DirectoryHandle? {
         do {
             return try directory.openDirectory(name)
@@ -85,9 +87,9 @@ struct TreeWalk {
         }
     }
 
-    /// The names in reverse byte order.
+    /// Returns the names in reverse byte order.
     ///
-    /// A name that is not UTF-8 is an error only where it would be sent.
+    /// A name that is not UTF-8 is an error only if it would be sent.
     private static func sortedNames(_ directory: DirectoryHandle, filter: PathFilter) throws -> [String] {
         let names = try directory.names().compactMap { bytes throws -> String? in
             if let name = String(validating: bytes, as: UTF8.self) { return name }
@@ -103,7 +105,7 @@ struct TreeWalk {
     ) throws -> Fsutil_Types_Stat? {
         var entry = Fsutil_Types_Stat()
         entry.path = path
-        // A socket has no content to carry; it travels as an empty file.
+        // A socket is sent as an empty file.
         entry.mode = GoFileMode.fromStat(found.st_mode) & ~GoFileMode.socket
         entry.uid = resetsOwner ? 0 : found.st_uid
         entry.gid = resetsOwner ? 0 : found.st_gid
@@ -138,13 +140,15 @@ struct InodeID: Hashable {
     init(_ file: Glibc.stat) { (device, number) = (UInt64(file.st_dev), UInt64(file.st_ino)) }
 }
 
-/// Which entries of a tree are sent: include and exclude patterns, with links followed into more includes.
+/// Selects the entries to send by include and exclude patterns.
+///
+/// Followed links add includes.
 struct PathFilter: Sendable {
     /// Nil includes everything.
     private let includes: PatternMatcher?
     private let excludes: PatternMatcher?
 
-    /// Paths in `follow` are included with every symbolic link on their way, and what those lead to.
+    /// Paths in `follow` are included together with every symbolic link on their way and its target.
     init(includes: [String], excludes: [String], follow: [String], root: DirectoryHandle) throws {
         var patterns = includes
         if !follow.isEmpty { patterns += try SymlinkFollower.resolve(follow, below: root) }

@@ -6,23 +6,27 @@ package import Logging
 internal import Tasks
 package import Telemetry
 
-/// Carries spans from a queue to a collector. No build waits for it.
+/// Sends queued spans to a collector in the background, so that no build waits for it.
 package actor SpanExporter {
-    /// Waits before the further attempts at a request: a collector that restarts loses nothing.
+    /// The delays between retries of a request, long enough to outlast a collector's restart.
     private static let backoffs: [Duration] = [.seconds(1), .seconds(4), .seconds(10)]
-    /// A process that ends waits so long for the collector.
+    /// The time an exiting process waits for the collector.
     package static let flushTimeout = Duration.seconds(1)
 
-    /// Takes the spans that are to be sent.
+    /// The spans to send.
     package nonisolated let queue: SpanQueue
     private let collector: TraceSettings.Collector
     private let delay: Duration
     private let logger: Logger
-    /// Taken from the queue, so no more than it holds.
+    /// Encoded requests.
+    ///
+    /// Their size is bounded by the queue's.
     private var requests: [[UInt8]] = []
     private var isFailing = false
 
-    /// Nil when the settings name no collector; `resource` describes this process.
+    /// Fails if the settings name no collector.
+    ///
+    /// `resource` describes this process.
     package init?(_ settings: TraceSettings, resource: [String: String], logger: Logger) {
         guard let collector = settings.collector else { return nil }
         self.collector = collector
@@ -31,7 +35,7 @@ package actor SpanExporter {
         delay = settings.delay
     }
 
-    /// Sends spans as they come, until the task is cancelled.
+    /// Sends spans as they arrive, until the task is cancelled.
     package func run() async {
         for await _ in queue.arrivals {
             guard (try? await Task.sleep(for: delay)) != nil else { return }
@@ -39,7 +43,9 @@ package actor SpanExporter {
         }
     }
 
-    /// Tries once to send all that waits, within `flushLimit`; `run` has to be over.
+    /// Makes one attempt to send all pending spans within `flushTimeout`.
+    ///
+    /// Call it after `run` has returned.
     package func flush() async {
         _ = try? await withTimeout(Self.flushTimeout) { await self.sendAll(backoffs: []) }
     }
@@ -68,7 +74,7 @@ package actor SpanExporter {
         }
     }
 
-    /// Says it once, however long the collector is away.
+    /// Warns once per outage of the collector.
     private func warn(_ error: any Error) {
         guard !isFailing else { return }
         isFailing = true
@@ -80,7 +86,7 @@ package actor SpanExporter {
     }
 }
 
-/// Why a collector did not take spans.
+/// A collector's refusal of spans.
 struct CollectorError: Error, CustomStringConvertible {
     let description: String
     /// Whether the same request would fail again.
@@ -88,7 +94,7 @@ struct CollectorError: Error, CustomStringConvertible {
 }
 
 extension TraceSettings.Collector {
-    /// Sends one `ExportTraceServiceRequest`, on a connection of its own: between builds a node keeps nothing open.
+    /// Sends one `ExportTraceServiceRequest` on a new connection, so that an idle node keeps none open.
     func send(_ request: [UInt8]) async throws {
         try await withTimeout(timeout, orThrow: CollectorError(description: "no response within \(timeout)")) {
             if isGRPC { try await call(request) } else { try await post(request) }

@@ -1,38 +1,37 @@
 internal import Foundation
 package import Telemetry
 
-/// Says where spans go, from OpenTelemetry's environment variables.
+/// The trace export settings from OpenTelemetry's environment variables.
 ///
-/// A value that cannot be used is a warning and no error, as the standard has it: the variables may be meant for another
-/// program.
+/// As the standard requires, an invalid value is only a warning: the variables may be meant for another program.
 package struct TraceSettings: Sendable {
     /// The receiver of spans.
     package struct Collector: Sendable {
-        /// With the path, for HTTP.
+        /// Includes the path for HTTP.
         var url: URL
         var isGRPC: Bool
         var headers: [String: String] = [:]
-        /// For one request.
+        /// The timeout of one request.
         var timeout = Duration.seconds(10)
         /// Paths of PEM files.
         var authority: String?
         var certificate: String?
         var key: String?
 
-        /// Its address without a login.
+        /// The address without credentials.
         package var name: String { "\(url.scheme ?? "")://\(url.host() ?? "")\(url.port.map { ":\($0)" } ?? "")" }
     }
 
     /// Nil when no spans are to be sent.
     package private(set) var collector: Collector?
     package private(set) var sampler = Sampler()
-    /// For so long spans gather before they are sent.
+    /// The time for which spans are batched before they are sent.
     package private(set) var delay = Duration.seconds(1)
-    /// Each names a variable that has no effect, and the values that would have one.
+    /// One warning per ignored variable, naming its valid values.
     package private(set) var warnings: [String] = []
     private let environment: [String: String]
 
-    /// Reads the variables; an empty one counts as not set.
+    /// Reads the variables; an empty one counts as unset.
     package init(environment: [String: String]) {
         self.environment = environment.filter { $0.key.hasPrefix("OTEL_") && !$0.value.isEmpty }
         guard self.environment["OTEL_SDK_DISABLED"]?.lowercased() != "true" else { return }
@@ -45,14 +44,16 @@ package struct TraceSettings: Sendable {
         delay = milliseconds("OTEL_BSP_SCHEDULE_DELAY") ?? delay
     }
 
-    /// An empty queue for the spans of this process; `OTEL_RESOURCE_ATTRIBUTES` and `OTEL_SERVICE_NAME` override `resource`.
+    /// Creates the span queue of this process.
+    ///
+    /// `OTEL_RESOURCE_ATTRIBUTES` and `OTEL_SERVICE_NAME` override `resource`.
     package func queue(resource: [String: String]) -> SpanQueue {
         var resource = resource.merging(Self.pairs(environment["OTEL_RESOURCE_ATTRIBUTES"])) { $1 }
         resource["service.name"] = environment["OTEL_SERVICE_NAME"] ?? resource["service.name"]
         return SpanQueue(resource: resource, sampler: sampler)
     }
 
-    /// The variable for traces if it is set, else the one for all signals.
+    /// Prefers the variable for traces over the one for all signals.
     private func name(_ suffix: String) -> String {
         let own = "OTEL_EXPORTER_OTLP_TRACES_" + suffix
         return environment[own] == nil ? "OTEL_EXPORTER_OTLP_" + suffix : own
@@ -116,7 +117,7 @@ package struct TraceSettings: Sendable {
         return nil
     }
 
-    /// `KEY=VALUE,KEY=VALUE`, with percent escapes in the values.
+    /// Parses `KEY=VALUE,KEY=VALUE`, with percent escapes in the values.
     private static func pairs(_ text: String?) -> [String: String] {
         var pairs: [String: String] = [:]
         for pair in text?.split(separator: ",") ?? [] {

@@ -1,26 +1,28 @@
 package import GRPCCore
 
-/// A client's call of very many messages, which one task sends and receives in batches.
+/// A client call for large numbers of messages, which one task sends and receives in batches.
 ///
-/// GRPCCore hands each message through a chain of generic sequences and tasks. For the 60,000 messages of a context with
-/// 20,000 files, that took longer than HTTP/2 itself.
+/// GRPCCore passes each message through a chain of generic sequences and tasks. For the 60,000 messages of a context
+/// with 20,000 files, that took longer than HTTP/2 itself.
 package struct BulkCall: Sendable {
-    /// A batch ends with the message that reaches so many bytes; the other side may send more while its reader works on it.
+    /// The size at which a batch ends.
+    ///
+    /// The peer can send more while the reader processes the batch.
     static let batchBytesMax = 256 << 10
 
     let connection: HTTP2Connection
     let state: CallState
 
-    /// Sends messages together, after waiting until less than `HTTP2Limits.unsentBytesMax` waits.
+    /// Sends a batch once fewer than `HTTP2Limits.unsentBytesMax` bytes are queued.
     ///
-    /// Messages to a call that has ended go nowhere: `receive` says why it ended.
+    /// Messages for a call that has ended are dropped; `receive` reports why it ended.
     package func send(_ messages: [[UInt8]]) async {
         if !messages.isEmpty { try? await connection.send(messages, on: state) }
     }
 
-    /// The messages that have arrived, at least one; nil when the other side has ended the call in order.
+    /// Returns at least one received message, or nil if the peer ended the call successfully.
     ///
-    /// - Throws: The other side's status, or the reason why the call broke.
+    /// - Throws: The peer's status, or the transport error.
     package func receive() async throws(RPCError) -> [[UInt8]]? {
         while let part = try await connection.next(on: state) {
             switch part {
@@ -35,7 +37,7 @@ package struct BulkCall: Sendable {
         return nil
     }
 
-    /// Ends the request and waits for the end of the call, whatever its status; drops the messages that still come.
+    /// Ends the request and waits for the call to end, ignoring its status and any remaining messages.
     package func finish() async {
         connection.finish(state)
         while (try? await receive()) != nil {}

@@ -1,47 +1,49 @@
 internal import DequeModule
 internal import GRPCCore
 
-/// What arrived on a call, in order.
+/// A part received on a call.
 enum ReceivedPart {
     case head(Metadata)
-    /// A client's message may still be compressed until it is read.
+    /// A client's message stays compressed until it is read.
     case message([UInt8], MessageEncoding)
     case status(Status, Metadata)
 }
 
-/// One call, from the first header to the last; its connection's lock guards every member.
-// @unchecked: see above; `id` is written once, under that lock, before anybody else knows the call.
+/// The state of one call.
+///
+/// Its connection's lock guards every member.
+// @unchecked: see above; `id` is written once, under that lock, before the call is shared.
 final class CallState: @unchecked Sendable {
-    /// 0 until a client's call was opened.
+    /// 0 until a client call is opened.
     var id: Int32 = 0
 
-    // What comes in.
+    // Inbound state.
     let messageBytesMax: Int
     var reader: MessageReader
     var received: Deque<ReceivedPart> = []
-    /// Bytes that came and for which the stream's window was not opened again.
+    /// Received bytes that have not been returned to the stream's flow-control window.
     var unacknowledgedBytes = 0
-    /// Bytes that came and were not read.
+    /// Received bytes that have not been read.
     var unreadBytes = 0
-    /// Nothing more comes: all is well, or why not.
+    /// The outcome, set once nothing more will arrive.
     var end: Result<Void, RPCError>?
     var hasHead = false
     var readers = WaitList()
 
-    // What goes out.
+    // Outbound state.
     var unsent = UnsentBytes()
-    /// Nothing more is written.
+    /// Whether the writer has finished.
     var isFinished = false
     var trailers: [HeaderField]?
-    /// The session has taken the last byte.
+    /// Whether the session has consumed the last byte.
     var hasSentAll = false
-    /// The session asked for bytes when there were none.
+    /// Whether the session asked for bytes while none were queued.
     var isDeferred = false
     var writers = WaitList()
 
-    /// The stream is gone: what is written goes nowhere.
+    /// Whether the stream is closed, so that writes are dropped.
     var isClosed = false
-    /// Called once, outside the lock, when the client has gone before the answer was complete.
+    /// Called once, outside the lock, if the client cancels or disconnects before the response is complete.
     var onCancel: (@Sendable () -> Void)?
     var isCancelled = false
 
@@ -50,7 +52,7 @@ final class CallState: @unchecked Sendable {
         reader = MessageReader(bytesMax: messageBytesMax, encoding: encoding)
     }
 
-    /// The next part, or what there is instead.
+    /// Removes the next part, or reports why there is none.
     func take() -> Taken {
         guard let part = received.popFirst() else {
             switch end {
@@ -70,9 +72,9 @@ final class CallState: @unchecked Sendable {
     }
 }
 
-/// Messages that wait to be sent, as one run of bytes.
+/// A byte queue of the messages waiting to be sent.
 struct UnsentBytes {
-    /// Up to this size a message is copied behind its prefix, which saves a piece.
+    /// Messages up to this size are copied into one chunk with their prefix.
     private static let joinedBytesMax = 16 << 10
 
     private var pieces: Deque<[UInt8]> = []
@@ -92,7 +94,7 @@ struct UnsentBytes {
         }
     }
 
-    /// Moves as much as fits into `room` and says how much that was.
+    /// Moves as many bytes as fit into `room`, and returns their number.
     mutating func move(into room: UnsafeMutableRawBufferPointer) -> Int {
         var filled = 0
         while filled < room.count, let piece = pieces.first {
@@ -115,7 +117,9 @@ struct UnsentBytes {
     mutating func removeAll() { self = UnsentBytes() }
 }
 
-/// Tasks that wait for one thing; whoever brings it about wakes them all, by `HTTP2Connection.wake`.
+/// Tasks that wait for one condition.
+///
+/// `HTTP2Connection.wake` resumes them all.
 struct WaitList {
     private var waiting: [(id: UInt64, continuation: CheckedContinuation<Void, Never>)] = []
     private var lastID: UInt64 = 0
@@ -131,14 +135,16 @@ struct WaitList {
         return lastID
     }
 
-    /// Takes out one task, whose wait was cancelled.
+    /// Removes a task whose wait was cancelled.
     mutating func remove(_ id: UInt64) -> CheckedContinuation<Void, Never>? {
         guard let index = waiting.firstIndex(where: { $0.id == id }) else { return nil }
         return waiting.remove(at: index).continuation
     }
 
-    /// Takes out all, to be resumed once no lock is held: a cancellation holds a lock of the runtime while it waits for the
-    /// connection's, and whoever resumes the cancelled task needs that one.
+    /// Removes all tasks.
+    ///
+    /// Resume them only after releasing the connection's lock: a cancellation holds a runtime lock while it waits for
+    /// the connection's, and resuming the cancelled task needs that runtime lock.
     mutating func takeAll() -> [CheckedContinuation<Void, Never>] {
         defer { waiting = [] }
         return waiting.map(\.continuation)

@@ -1,6 +1,6 @@
 internal import GRPCCore
 
-/// Sends a server's answer.
+/// Writes a server's response.
 struct ResponseWriter: ClosableRPCWriterProtocol {
     let connection: HTTP2Connection
     let state: CallState
@@ -18,7 +18,7 @@ struct ResponseWriter: ClosableRPCWriterProtocol {
         for part in parts { try await write(part) }
     }
 
-    /// Only what had no status is still open, and that is a fault of its handler.
+    /// The call is still open here only if its handler failed to send a status.
     func finish() async {
         connection.finish(state, Status(code: .unknown, message: "the handler returned no status"), [:])
     }
@@ -28,7 +28,7 @@ struct ResponseWriter: ClosableRPCWriterProtocol {
     }
 }
 
-/// Sends a client's request.
+/// Writes a client's request.
 struct RequestWriter: ClosableRPCWriterProtocol {
     let connection: HTTP2Connection
     let state: CallState
@@ -61,7 +61,7 @@ struct RequestWriter: ClosableRPCWriterProtocol {
     }
 }
 
-/// What arrives on a call, as GRPCCore wants it.
+/// Adapts the parts received on a call to GRPCCore.
 struct ReceivedParts<Element: Sendable>: AsyncSequence, Sendable {
     let connection: HTTP2Connection
     let state: CallState

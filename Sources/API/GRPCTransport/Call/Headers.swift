@@ -10,7 +10,7 @@ struct HeaderField: Hashable, Sendable {
         self.value = value
     }
 
-    /// What the field counts towards the limit of a list (RFC 9113, section 6.5.2).
+    /// The overhead that each field adds to the size of a header list (RFC 9113, section 6.5.2).
     static let overheadBytes = 32
 }
 
@@ -18,7 +18,7 @@ extension [HeaderField] {
     /// The first value of that name.
     subscript(_ name: String) -> String? { first { $0.name == name }?.value }
 
-    /// The fields that are the application's, as metadata.
+    /// The application's fields, as metadata.
     var metadata: Metadata {
         var metadata = Metadata()
         metadata.reserveCapacity(count)
@@ -36,9 +36,9 @@ extension [HeaderField] {
         return metadata
     }
 
-    /// Adds metadata, without the names that the transport gives itself.
+    /// Appends metadata, except for names that the transport reserves.
     ///
-    /// - Throws: an `RPCError` for a value that no header can carry.
+    /// - Throws: An `RPCError` for a value that is invalid in a header.
     mutating func append(_ metadata: Metadata) throws(RPCError) {
         for (key, value) in metadata {
             let name = key.lowercased()
@@ -54,7 +54,7 @@ extension [HeaderField] {
 }
 
 enum HeaderNames {
-    /// Whether a field speaks to the transport and not to the application.
+    /// Whether a field belongs to the transport rather than the application.
     static func isReserved(_ name: String) -> Bool {
         switch name {
         case "content-type", "te", "grpc-status", "grpc-message", "grpc-encoding", "grpc-accept-encoding", "trailer",
@@ -79,13 +79,13 @@ enum HeaderNames {
 
 /// The headers that begin a call.
 enum RequestHead {
-    /// A call to a method, or the headers that end it at once.
+    /// A valid call, or the response headers that reject it.
     enum Reading {
         case call(MethodDescriptor, Metadata, MessageEncoding)
         case refused([HeaderField])
     }
 
-    /// Reads what a client sent.
+    /// Parses a client's request headers.
     static func read(_ fields: [HeaderField]) -> Reading {
         guard fields[":method"] == "POST" else {
             return .refused([HeaderField(":status", "405"), HeaderField("allow", "POST")])
@@ -110,7 +110,7 @@ enum RequestHead {
             encoding)
     }
 
-    /// What this process sends as a client.
+    /// Returns the request headers for an outgoing call.
     static func fields(
         for method: MethodDescriptor, scheme: String, authority: String, _ metadata: Metadata
     ) throws(RPCError) -> [HeaderField] {
@@ -133,34 +133,34 @@ enum RequestHead {
     }
 }
 
-/// The headers and trailers of an answer.
+/// The headers and trailers of a response.
 enum ResponseHead {
-    /// What comes before messages.
+    /// Returns the headers that precede the messages.
     static func fields(_ metadata: Metadata) throws(RPCError) -> [HeaderField] {
         var fields = [HeaderField(":status", "200"), HeaderField("content-type", "application/grpc")]
         try fields.append(metadata)
         return fields
     }
 
-    /// What comes after them.
+    /// Returns the trailers that follow the messages.
     static func trailers(_ status: Status, _ metadata: Metadata) -> [HeaderField] {
         var fields = [HeaderField("grpc-status", String(status.code.rawValue))]
         if !status.message.isEmpty { fields.append(HeaderField("grpc-message", GRPCMessageEncoding.encoded(status.message))) }
-        // A status must not be lost for a detail that can't be said.
+        // Send the status even if its metadata is invalid.
         try? fields.append(metadata)
         return fields
     }
 
-    /// An answer without messages.
+    /// Returns a trailers-only response.
     static func onlyTrailers(_ status: Status, _ metadata: Metadata = [:]) -> [HeaderField] {
         [HeaderField(":status", "200"), HeaderField("content-type", "application/grpc")] + trailers(status, metadata)
     }
 
-    /// Why headers are no answer of a gRPC server; nil when they are.
+    /// Returns an error if the headers are not a gRPC response.
     static func error(in fields: [HeaderField]) -> RPCError? {
         let status = fields[":status"] ?? ""
         guard status == "200" else {
-            // As gRPC's table of HTTP status codes has it.
+            // Follows gRPC's mapping of HTTP status codes.
             let code: RPCError.Code =
                 switch status {
                 case "400": .internalError
@@ -179,7 +179,7 @@ enum ResponseHead {
         return nil
     }
 
-    /// The status in trailers, as a server sent them.
+    /// Parses the status in a server's trailers.
     static func status(in fields: [HeaderField]) -> Status {
         guard let text = fields["grpc-status"] else {
             return Status(code: .unknown, message: "the server ended the call without a status")
@@ -189,7 +189,7 @@ enum ResponseHead {
     }
 }
 
-/// `grpc-message` as headers carry it: UTF-8 with percent signs for all but printable ASCII.
+/// The percent-encoding of `grpc-message`, which escapes all UTF-8 bytes except printable ASCII.
 enum GRPCMessageEncoding {
     static func encoded(_ text: String) -> String {
         var bytes: [UInt8] = []
@@ -203,7 +203,7 @@ enum GRPCMessageEncoding {
         return String(decoding: bytes, as: UTF8.self)
     }
 
-    /// The text; what is no proper escape stays as it is.
+    /// Decodes the text, leaving invalid escapes unchanged.
     static func decoded(_ text: String) -> String {
         guard text.utf8.contains(UInt8(ascii: "%")) else { return text }
         var bytes: [UInt8] = []

@@ -11,10 +11,10 @@ struct IncomingCall: Sendable {
     let state: CallState
     let connection: HTTP2Connection
 
-    /// Runs the handler until it has answered.
+    /// Runs the handler until it has responded.
     ///
-    /// When the client cancels the call or goes away, the handler is told by its context, and its task is cancelled a little
-    /// later: who knows why it ends can end in order.
+    /// If the client cancels or disconnects, the handler's context is cancelled first and its task after a grace
+    /// period, so that the handler can shut down cleanly.
     func run(_ handler: @escaping Handler, peer: String, handles: CancellationHandles) async {
         let (gone, leave) = AsyncStream<Never>.makeStream()
         await withServerContextRPCCancellationHandle { handle in
@@ -41,12 +41,12 @@ struct IncomingCall: Sendable {
                 group.cancelAll()
             }
         }
-        // What has its status already stays as it is.
+        // No effect if the call already has a status.
         connection.finish(state, Status(code: .unknown, message: "the handler returned no status"), [:])
     }
 }
 
-/// The handles of a server's calls under way, to tell them that it shuts down.
+/// The cancellation handles of a server's active calls, used to notify them of shutdown.
 final class CancellationHandles: Sendable {
     private struct State {
         var handles: [UInt64: ServerContext.RPCCancellationHandle] = [:]
@@ -77,19 +77,23 @@ final class CancellationHandles: Sendable {
     }
 }
 
-/// The connection on which a call came; a server's handlers find it in `ServerContext.transportSpecific`.
+/// The connection on which a call arrived.
+///
+/// Handlers find it in `ServerContext.transportSpecific`.
 package struct CallerConnection: ServerContext.TransportSpecific {
     let connection: HTTP2Connection
 
-    /// Equal for all calls of one connection, and no other connection's while this value lives.
+    /// Identifies the connection for as long as this value lives.
     package var id: ObjectIdentifier { ObjectIdentifier(connection) }
 
     /// The user and process behind a Unix socket, or the name in the certificate and the address; nil for plain TCP.
     package var caller: String? { connection.locked { connection.caller } }
 
-    /// Whether more calls may come.
+    /// Whether the connection still accepts calls.
     package var isOpen: Bool { connection.locked { connection.closing == nil } }
 
-    /// Tells the client to make its next calls on a new connection; those under way go on.
+    /// Tells the client to use a new connection for further calls.
+    ///
+    /// Active calls continue.
     package func sendGoAway() { connection.beginShutdown() }
 }

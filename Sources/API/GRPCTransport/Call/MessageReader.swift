@@ -1,9 +1,9 @@
 internal import CZlib
 
-/// Finds gRPC's messages in a stream of bytes: each has a flag, its length in four bytes, and its content.
+/// Splits a byte stream into gRPC messages, each a flag byte, a four-byte length and the content.
 struct MessageReader {
     enum Failure: Error, Hashable {
-        /// The flag says so, though the call's headers name no compression.
+        /// A message is flagged as compressed, but the call's headers name no encoding.
         case compressed
         /// A flag that gRPC does not know.
         case unknownFlag(UInt8)
@@ -11,7 +11,7 @@ struct MessageReader {
     }
 
     static let prefixBytes = 5
-    /// Memory taken ahead for a message that has only been announced.
+    /// Limits the memory reserved for a message before its content arrives.
     private static let reservedBytesMax = 256 << 10
 
     private let bytesMax: Int
@@ -26,10 +26,10 @@ struct MessageReader {
         self.encoding = encoding
     }
 
-    /// Whether the bytes so far end within a message.
+    /// Whether the bytes so far end in the middle of a message.
     var isWithinMessage: Bool { prefixCount > 0 }
 
-    /// Takes the next bytes and gives each message that they complete, compressed as it came.
+    /// Consumes bytes and delivers each completed message, without decompressing it.
     mutating func take(
         _ bytes: UnsafeRawBufferPointer, _ found: (_ message: [UInt8], _ encoding: MessageEncoding) -> Void
     ) throws(Failure) {
@@ -60,7 +60,7 @@ struct MessageReader {
         message.reserveCapacity(min(length, Self.reservedBytesMax))
     }
 
-    /// What stands before a message of `count` bytes.
+    /// Returns the prefix for a message of `count` bytes.
     static func prefix(count: Int) -> [UInt8] {
         [
             0, UInt8(truncatingIfNeeded: count >> 24), UInt8(truncatingIfNeeded: count >> 16),
@@ -69,7 +69,9 @@ struct MessageReader {
     }
 }
 
-/// How a client's messages may be compressed; answers go out as they are.
+/// The supported encodings of request messages.
+///
+/// Responses are never compressed.
 enum MessageEncoding: String, CaseIterable, Sendable {
     case identity
     case gzip
@@ -78,27 +80,27 @@ enum MessageEncoding: String, CaseIterable, Sendable {
     static let accepted = allCases.map(\.rawValue).joined(separator: ",")
 }
 
-/// Messages that gzip has made smaller.
+/// Decompresses gzip-encoded messages.
 enum GzipMessage {
     enum Failure: Error, Hashable {
-        /// The message itself has more bytes than allowed.
+        /// The decompressed message exceeds the size limit.
         case tooLarge(max: Int)
-        /// The reason is zlib's.
+        /// Carries zlib's error message.
         case damaged(String)
     }
 
     private static let pieceBytes = 64 << 10
 
-    /// The message as it was; memory is taken as it grows, so that a few bytes cannot ask for gigabytes.
+    /// Decompresses a message, allocating incrementally so that a tiny input cannot reserve gigabytes.
     static func inflated(_ bytes: [UInt8], bytesMax: Int) throws(Failure) -> [UInt8] {
-        // zlib remembers where it lies.
+        // zlib requires a stable address.
         let stream = UnsafeMutablePointer<z_stream>.allocate(capacity: 1)
         stream.initialize(to: z_stream())
         defer {
             inflateEnd(stream)
             stream.deallocate()
         }
-        // 15 bits of window and 16 for the gzip wrapper, as zlib.h has it.
+        // 15 window bits, plus 16 to select the gzip wrapper (see zlib.h).
         var code = inflateInit2_(stream, 15 + 16, ZLIB_VERSION, Int32(MemoryLayout<z_stream>.size))
         var message: [UInt8] = []
         bytes.withUnsafeBufferPointer { input in
@@ -121,7 +123,7 @@ enum GzipMessage {
             stream.pointee.avail_out = UInt32(room.count)
             let code = inflate(stream, Z_NO_FLUSH)
             message.append(contentsOf: UnsafeRawBufferPointer(rebasing: room.dropLast(Int(stream.pointee.avail_out))))
-            // Members that follow each other are one stream.
+            // Concatenated gzip members form one stream.
             return code == Z_STREAM_END && stream.pointee.avail_in > 0 ? inflateReset(stream) : code
         }
     }

@@ -1,8 +1,7 @@
 package import GRPCCore
 
-/// Passes the messages of a call as bytes, for code that only carries them.
+/// Passes messages through as bytes, for code that only relays them.
 package struct RawMessages: MessageSerializer, MessageDeserializer {
-    /// It has no state.
     package init() {}
 
     package func serialize<Bytes: GRPCContiguousBytes>(_ message: [UInt8]) -> Bytes { Bytes(message) }
@@ -13,7 +12,7 @@ package struct RawMessages: MessageSerializer, MessageDeserializer {
 }
 
 extension GRPCClient where Transport == HTTP2ClientTransport {
-    /// Sends one message and waits for the end of the call; the answer's content is dropped.
+    /// Sends one message and waits for the call to end, discarding the response.
     package func send(_ message: [UInt8], to method: MethodDescriptor, metadata: Metadata = [:]) async throws {
         try await unary(
             request: ClientRequest(message: message, metadata: metadata), descriptor: method, serializer: RawMessages(),

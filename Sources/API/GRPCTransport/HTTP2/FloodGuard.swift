@@ -1,8 +1,8 @@
-/// Tells floods of cheap frames from what honest clients send.
+/// Detects floods of cheap frames.
 ///
-/// Go's gRPC answers data with a PING whenever none is under way, and with window updates: so frames without content are
-/// allowed in proportion to those with content, in either direction, beside a rate for keepalives. Resets are counted only
-/// where the call had no answer yet, because that is how a client makes work for nothing (CVE-2023-44487).
+/// Go's gRPC responds to data with window updates, and with a PING whenever none is outstanding. Frames without content
+/// are therefore allowed in proportion to frames with content in either direction, plus a fixed rate for keepalives.
+/// Only resets of unanswered calls count, since those make the server do useless work (CVE-2023-44487).
 struct FloodGuard {
     static let idleFramesMax = 10_000.0
     static let idleFramesPerSecond = 100.0
@@ -18,20 +18,20 @@ struct FloodGuard {
         resets = FrameBudget(max: Self.resetsMax, perSecond: Self.resetsPerSecond, now: now)
     }
 
-    /// A frame with content came or went.
+    /// Records a frame with content, sent or received.
     mutating func usefulFrame() { idleFrames.add(Self.idleFramesPerUsefulOne) }
 
-    /// A frame without content came; false when it is one too many.
+    /// Records a received frame without content; returns false if it exceeds the budget.
     mutating func idleFrame(now: ContinuousClock.Instant) -> Bool { idleFrames.spend(now: now) }
 
-    /// A call ended in order.
+    /// Records a call that ended normally.
     mutating func callAnswered() { resets.add(1) }
 
-    /// The client reset a call that had no answer yet; false when it is one too many.
+    /// Records the reset of an unanswered call; returns false if it exceeds the budget.
     mutating func unansweredReset(now: ContinuousClock.Instant) -> Bool { resets.spend(now: now) }
 }
 
-/// A number of things that may be done at once, which grows again with time.
+/// A token bucket that refills over time.
 struct FrameBudget {
     private let max: Double
     private let perSecond: Double

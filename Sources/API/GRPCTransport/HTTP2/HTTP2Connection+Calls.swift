@@ -1,9 +1,11 @@
 internal import CNGHTTP2
 internal import GRPCCore
 
-/// What calls ask of their connection, from any task.
+/// Operations on calls.
+///
+/// Safe to use from any task.
 extension HTTP2Connection {
-    /// Begins a client's call.
+    /// Starts a client call.
     func open(_ state: CallState, _ fields: [HeaderField]) throws(RPCError) {
         let failure = locked { () -> RPCError? in
             if let closing { return closing }
@@ -19,7 +21,7 @@ extension HTTP2Connection {
         if let failure { throw failure }
     }
 
-    /// Begins a server's answer.
+    /// Starts a server's response.
     func respond(_ state: CallState, _ fields: [HeaderField]) {
         locked {
             guard !state.isClosed, !state.isFinished, !state.hasHead else { return }
@@ -29,7 +31,7 @@ extension HTTP2Connection {
         }
     }
 
-    /// Sends messages, after waiting for room.
+    /// Sends messages once the send buffer has room.
     func send(_ messages: some Sequence<[UInt8]>, on state: CallState) async throws(RPCError) {
         while true {
             let outcome = locked { () -> Result<Bool, RPCError> in
@@ -61,7 +63,7 @@ extension HTTP2Connection {
         }
     }
 
-    /// Ends a server's answer with a status.
+    /// Ends a server's response with a status.
     func finish(_ state: CallState, _ status: Status, _ metadata: Metadata) {
         locked {
             guard !state.isClosed, !state.isFinished else { return }
@@ -84,7 +86,7 @@ extension HTTP2Connection {
         session?.resume(state.id)
     }
 
-    /// Ends a call at once, unless it has ended.
+    /// Aborts a call, unless it has already ended.
     func abandon(_ state: CallState, _ error: RPCError) {
         locked {
             guard !state.isClosed else { return }
@@ -96,7 +98,7 @@ extension HTTP2Connection {
         }
     }
 
-    /// Lets go of a client's call: what has not ended in both directions is cancelled.
+    /// Releases a client call, and cancels it unless it has ended in both directions.
     func leave(_ state: CallState) {
         let isEnding = locked { state.hasSentAll && state.end != nil }
         if !isEnding { abandon(state, RPCError(code: .cancelled, message: "the call was cancelled")) }
@@ -113,13 +115,13 @@ extension HTTP2Connection {
             case .end: return nil
             case .failed(let error): throw error
             case .nothingYet:
-                // Bytes that arrived since `take` may have used up the window: the next `take` opens it.
+                // Bytes received since `take` may have exhausted the window; the next `take` reopens it.
                 await wait(on: state, \.readers) { state.received.isEmpty && state.end == nil && state.unacknowledgedBytes == 0 }
             }
         }
     }
 
-    /// The uncompressed messages that are next and have arrived, until `bytesMax` is reached.
+    /// Removes the leading uncompressed messages that have arrived, until `bytesMax` is reached.
     func waitingMessages(on state: CallState, bytesMax: Int) -> [[UInt8]] {
         locked {
             var (messages, bytes) = ([[UInt8]](), 0)
@@ -133,7 +135,9 @@ extension HTTP2Connection {
         }
     }
 
-    /// A compressed message as it was: made only for its reader, so that what waits stays as small as it came.
+    /// Decompresses a message.
+    ///
+    /// This happens on reading, so that queued messages stay small.
     private func inflated(_ message: [UInt8], on state: CallState) throws(RPCError) -> [UInt8] {
         let failure: RPCError
         do throws(GzipMessage.Failure) {
@@ -160,7 +164,7 @@ extension HTTP2Connection {
         let taken = state.take()
         switch taken {
         case .part(.message(let message, _)): wasRead(message.count + MessageReader.prefixBytes, on: state)
-        // A reader that waits wants the rest of a message that may be larger than the window.
+        // The waiting reader needs the rest of a message, which may be larger than the window.
         case .nothingYet: openWindow(of: state, by: state.unacknowledgedBytes)
         default: break
         }
@@ -169,7 +173,7 @@ extension HTTP2Connection {
 
     private func wasRead(_ bytes: Int, on state: CallState) {
         openWindow(of: state, by: min(bytes, state.unacknowledgedBytes))
-        guard !state.isClosed else { return }  // Already taken off.
+        guard !state.isClosed else { return }  // Already subtracted.
         state.unreadBytes -= bytes
         unreadBytes -= bytes
         openWindow()
@@ -183,8 +187,8 @@ extension HTTP2Connection {
         session?.openWindow(of: state.id, by: bytes)
     }
 
-    /// The connection's window does not wait for the readers of one stream, or a slow one would stop all others; only all of
-    /// them together can.
+    /// Reopens the connection's window unless all streams together hold too many unread bytes, so that one slow reader
+    /// cannot stall the others.
     func openWindow() {
         guard unacknowledgedBytes > 0, unreadBytes <= limits.unreadBytesMax else { return }
         mayHaveOutput = true
@@ -192,7 +196,7 @@ extension HTTP2Connection {
         unacknowledgedBytes = 0
     }
 
-    /// Has `action` called when the client cancels the call or goes away before it was answered.
+    /// Registers `action` to run if the client cancels or disconnects before the response is complete.
     func onCancel(of state: CallState, _ action: @escaping @Sendable () -> Void) {
         let isCancelled = locked {
             if !state.isCancelled { state.onCancel = action }

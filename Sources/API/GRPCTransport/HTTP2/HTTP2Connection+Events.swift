@@ -1,7 +1,9 @@
 internal import CNGHTTP2
 internal import GRPCCore
 
-/// What arrives; the session calls it within `receive` and `nextOutput`, under the lock.
+/// Inbound events.
+///
+/// The session delivers them under the lock, within `receive` and `nextOutput`.
 extension HTTP2Connection: SessionEvents {
     func received(_ fields: [HeaderField], on stream: Int32) {
         if let state = states[stream] { return receivedMore(fields, on: state) }
@@ -18,12 +20,14 @@ extension HTTP2Connection: SessionEvents {
         }
     }
 
-    /// A client's call gets its answer's headers, or its trailers; a server needs nothing of a request's trailers.
+    /// Handles a response's headers or trailers.
+    ///
+    /// A server ignores request trailers.
     private func receivedMore(_ fields: [HeaderField], on state: CallState) {
         guard role == .client, state.end == nil else { return }
         defer { wake(&state.readers) }
         if !state.hasHead {
-            // An interim answer.
+            // An informational response.
             if fields[":status"]?.hasPrefix("1") == true { return }
             if let fault = ResponseHead.error(in: fields) {
                 state.end = .failure(fault)
@@ -43,7 +47,7 @@ extension HTTP2Connection: SessionEvents {
         unacknowledgedBytes += bytes.count
         defer { openWindow() }
         guard let state = states[stream], state.end == nil else {
-            // Nobody reads it.
+            // The data has no reader.
             session?.openWindow(of: stream, by: bytes.count)
             return
         }
@@ -71,7 +75,7 @@ extension HTTP2Connection: SessionEvents {
         }
     }
 
-    /// Ends a call for what came on it, and tells the other side why.
+    /// Aborts a call because of invalid input, and reports the reason to the peer.
     func refuse(_ state: CallState, _ error: RPCError) {
         if role == .server {
             let status = Status(code: Status.Code(error.code), message: error.message)
@@ -115,7 +119,7 @@ extension HTTP2Connection: SessionEvents {
         if phase == .draining, states.isEmpty, role == .client { session?.refuseStreams() }
     }
 
-    /// As gRPC's table of HTTP/2 error codes has it.
+    /// Follows gRPC's mapping of HTTP/2 error codes.
     private static func error(_ code: UInt32) -> RPCError {
         let name = String(cString: nghttp2_http2_strerror(code))
         let meaning: RPCError.Code =

@@ -1,28 +1,28 @@
 internal import GRPCCore
 internal import Glibc
 
-/// The gRPC calls of one HTTP/2 connection, whatever carries its bytes: a socket, TLS, or the messages of another call.
+/// The gRPC calls of one HTTP/2 connection, independent of its carrier: a socket, TLS, or the messages of another call.
 ///
-/// Whoever carries them calls `receive` with what came and sends what `nextOutput` gives, one task each.
-// @unchecked: everything mutable is touched under `lock` only, by `locked`.
+/// The carrier passes inbound bytes to `receive` from one task, and sends the result of `nextOutput` from another.
+// @unchecked: all mutable state is accessed under `lock`, through `locked`.
 final class HTTP2Connection: @unchecked Sendable {
     let limits: HTTP2Limits
     let role: HTTP2Session.Role
-    /// Calls that clients open, for a server.
+    /// The incoming calls, on a server.
     let calls: AsyncStream<IncomingCall>
 
     private let lock = ConnectionLock()
     let arriving: AsyncStream<IncomingCall>.Continuation
     var session: HTTP2Session?
-    /// The client in words for the log, where a socket or a certificate tells more than an address.
+    /// A description of the client for the log, if its socket or certificate says more than an address.
     var caller: String?
     var states: [Int32: CallState] = [:]
-    /// What is to be done once the lock is free.
+    /// Actions to run after the lock is released.
     var deferredActions: [@Sendable () -> Void] = []
-    /// Tasks that go on once the lock is free.
+    /// Tasks to resume after the lock is released.
     private var readyWaiters: [CheckedContinuation<Void, Never>] = []
 
-    /// Whether the peer has said anything.
+    /// Whether the peer has sent anything.
     var hasReceivedBytes: Bool { receivedBytes > 0 }
     /// The bytes of HTTP/2 that the peer has sent.
     var receivedBytes: Int { locked { byteCount } }
@@ -31,21 +31,21 @@ final class HTTP2Connection: @unchecked Sendable {
     private var senders = WaitList()
     private var observers = WaitList()
     var mayHaveOutput = true
-    /// Bytes of all streams that wait for readers, and those for which the connection's window was not opened again.
+    /// Unread bytes of all streams, and bytes not yet returned to the connection's flow-control window.
     var unreadBytes = 0
     var unacknowledgedBytes = 0
 
-    /// Why the connection takes no calls any more.
+    /// The reason why the connection no longer accepts calls.
     var closing: RPCError?
     var phase = Phase.open
 
     enum Phase {
         case open
-        /// The peer was told that the end is near.
+        /// The shutdown has been announced to the peer.
         case announced
-        /// No new streams; over when the last one has ended.
+        /// New streams are refused; the connection closes when the last one ends.
         case draining
-        /// Over when what is to be sent has been sent.
+        /// The connection closes when the remaining output has been sent.
         case flushing
         case closed
     }
@@ -53,12 +53,12 @@ final class HTTP2Connection: @unchecked Sendable {
     init(_ role: HTTP2Session.Role, limits: HTTP2Limits) {
         self.role = role
         self.limits = limits
-        // Bounded by `callsMax` and by the guard against resets.
+        // Bounded by `callsMax` and by `FloodGuard`.
         (calls, arriving) = AsyncStream.makeStream()
         session = HTTP2Session(role, limits: limits, events: self)
     }
 
-    /// Runs `body` under the lock, and then what it left to do outside.
+    /// Runs `body` under the lock, and then the actions that it deferred.
     func locked<Value>(_ body: () throws -> Value) rethrows -> Value {
         lock.lock()
         defer {
@@ -73,7 +73,7 @@ final class HTTP2Connection: @unchecked Sendable {
         return try body()
     }
 
-    /// Lets all tasks of a list go on, once the lock is free.
+    /// Resumes all tasks in a list after the lock is released.
     func wake(_ list: inout WaitList) {
         guard !list.isEmpty else { return }
         readyWaiters += list.takeAll()
@@ -81,9 +81,9 @@ final class HTTP2Connection: @unchecked Sendable {
 
     // MARK: Bytes
 
-    /// Takes bytes of the peer.
+    /// Processes bytes from the peer.
     ///
-    /// - Returns: false when the connection is over, but for what `nextOutput` still gives.
+    /// - Returns: False if the connection has ended. `nextOutput` may still have final bytes to send.
     func receive(_ bytes: UnsafeRawBufferPointer) -> Bool {
         locked {
             guard phase != .closed, let session else { return false }
@@ -95,7 +95,7 @@ final class HTTP2Connection: @unchecked Sendable {
         }
     }
 
-    /// The next bytes for the peer, after waiting for some; nil when the connection is over or the task cancelled.
+    /// Waits for the next bytes to send; nil if the connection has ended or the task is cancelled.
     func nextOutput() async -> [UInt8]? {
         while true {
             let (bytes, isOver) = locked { takeOutput() }
@@ -114,12 +114,12 @@ final class HTTP2Connection: @unchecked Sendable {
         if bytes.count >= HTTP2Limits.writeBytes { mayHaveOutput = true }
         guard bytes.isEmpty else { return (bytes, false) }
         if phase == .draining, states.isEmpty { phase = .flushing }
-        // What the library itself could not accept, it has answered by now.
+        // By now the library has responded to any input that it rejected.
         if session.isOver { beginFlushing(RPCError(code: .unavailable, message: "the connection ended: \(HTTP2Session.over)")) }
         return (nil, phase == .flushing)
     }
 
-    /// Suspends while `mustWait` holds, until somebody wakes the list or the task is cancelled.
+    /// Suspends while `mustWait` holds, until the list is woken or the task is cancelled.
     func wait(
         in list: ReferenceWritableKeyPath<HTTP2Connection, WaitList>, while mustWait: () -> Bool
     ) async {
@@ -145,19 +145,19 @@ final class HTTP2Connection: @unchecked Sendable {
         }
     }
 
-    /// Where a task waits.
+    /// Locates a wait list in its owner.
     // @unchecked: key paths without captured values can be shared; the owner is Sendable.
     private struct Place<Owner: AnyObject & Sendable>: @unchecked Sendable {
         let owner: Owner
         let list: ReferenceWritableKeyPath<Owner, WaitList>
     }
 
-    // MARK: The end
+    // MARK: Shutdown
 
-    /// Returns when the connection was closed, or the task cancelled.
+    /// Returns when the connection is closed or the task is cancelled.
     func waitUntilClosed() async { await wait(in: \.observers) { self.phase != .closed } }
 
-    /// Ends everything at once; calls under way fail with `error`.
+    /// Closes the connection immediately; active calls fail with `error`.
     func close(_ error: RPCError) {
         locked {
             guard phase != .closed else { return }
@@ -169,7 +169,7 @@ final class HTTP2Connection: @unchecked Sendable {
         }
     }
 
-    /// Takes no new calls; ends when those there are have ended.
+    /// Refuses new calls, and closes the connection when the active ones have ended.
     func beginShutdown() {
         locked {
             guard phase == .open else { return }
@@ -187,7 +187,7 @@ final class HTTP2Connection: @unchecked Sendable {
         }
     }
 
-    /// All calls fail; what the session still says is sent.
+    /// Fails all calls, but still sends the session's remaining output.
     private func beginFlushing(_ error: RPCError) {
         guard phase != .flushing else { return }
         phase = .flushing
@@ -201,7 +201,7 @@ final class HTTP2Connection: @unchecked Sendable {
         deferredActions.append { [arriving] in arriving.finish() }
     }
 
-    /// A call is over, in both directions.
+    /// Records that a call has ended in both directions.
     func ended(_ state: CallState, _ end: Result<Void, RPCError>) {
         guard !state.isClosed else { return }
         state.isClosed = true
@@ -219,10 +219,10 @@ final class HTTP2Connection: @unchecked Sendable {
     }
 }
 
-/// A plain lock for state that libnghttp2 calls back into, so that no value can be borrowed over the calls.
+/// A plain lock for state that libnghttp2 calls back into, where `Mutex` cannot be used because it borrows the value.
 ///
-/// A pthread mutex: thread sanitizer sees it.
-// @unchecked: the mutex is made for threads.
+/// It is a pthread mutex, which Thread Sanitizer understands.
+// @unchecked: a pthread mutex is thread-safe.
 final class ConnectionLock: @unchecked Sendable {
     private let mutex = UnsafeMutablePointer<pthread_mutex_t>.allocate(capacity: 1)
 

@@ -1,41 +1,43 @@
 internal import CNGHTTP2
 
-/// What a session tells its connection, in the order of the frames.
+/// The events that a session delivers to its connection, in frame order.
 protocol SessionEvents: AnyObject {
-    /// A whole list of headers came: the first of a stream, or its trailers.
+    /// A complete header list arrived: the initial headers or the trailers.
     func received(_ fields: [HeaderField], on stream: Int32)
     func received(_ bytes: UnsafeRawBufferPointer, on stream: Int32)
-    /// The peer has said all that it says on the stream.
+    /// The peer has finished sending on the stream.
     func receivedEnd(of stream: Int32)
-    /// The stream is over; `code` is why, 0 if all is well.
+    /// The stream is closed; `code` is the HTTP/2 error code, or 0.
     func closed(_ stream: Int32, code: UInt32)
-    /// The peer has answered the PING of `probe`.
+    /// The peer acknowledged the PING from `announceShutdown`.
     func pingAcknowledged()
-    /// The peer takes no new streams.
+    /// The peer accepts no new streams.
     func receivedGoAway()
-    /// Fills `room` with what waits to be sent.
+    /// Fills `room` with the stream's queued bytes.
     func fill(_ room: UnsafeMutableRawBufferPointer, for stream: Int32) -> OutgoingPart
 }
 
-/// What there is to send on a stream.
+/// The result of asking a stream for bytes to send.
 enum OutgoingPart {
-    /// So many bytes, and more may come.
+    /// This many bytes, and more may follow.
     case some(Int)
-    /// Nothing now; `HTTP2Session.resume` says when.
+    /// No bytes until `HTTP2Session.resume` is called.
     case later
-    /// So many bytes, the last; trailers follow if they are given.
+    /// The final bytes, optionally followed by trailers.
     case last(Int, trailers: [HeaderField]?)
-    /// The stream is gone.
+    /// The stream no longer exists.
     case none
 }
 
-/// One side of an HTTP/2 connection as libnghttp2 has it: bytes in, bytes out, no socket and no lock.
+/// One side of an HTTP/2 connection, wrapping libnghttp2.
 ///
-/// The library checks frames, keeps the windows, answers PING and SETTINGS, and itself limits what a peer can pile up:
-/// answers to PING and SETTINGS that wait (1,000), entries in one SETTINGS frame (32), and CONTINUATION frames of one list.
-/// Header lists by size and floods of frames that leave nothing behind are limited here.
+/// It consumes and produces bytes, without a socket or a lock.
 ///
-/// Every call must come from one thread at a time; events arrive within `receive` and `output`.
+/// The library validates frames, tracks windows, and acknowledges PING and SETTINGS. It also limits queued
+/// acknowledgements (1,000), entries per SETTINGS frame (32), and CONTINUATION frames per header list. This class adds
+/// limits on the size of header lists and on floods of frames without content.
+///
+/// Not thread-safe. Events are delivered within `receive` and `output`.
 final class HTTP2Session {
     enum Role {
         case client
@@ -50,7 +52,9 @@ final class HTTP2Session {
     private var now: ContinuousClock.Instant
     private var isFlooded = false
 
-    /// The list of headers that is arriving; there is only ever one.
+    /// The header list being received.
+    ///
+    /// HTTP/2 allows only one at a time.
     private var fields: [HeaderField] = []
     private var fieldBytes = 0
 
@@ -74,7 +78,7 @@ final class HTTP2Session {
         nghttp2_option_set_no_closed_streams(option, 1)
         nghttp2_option_set_max_continuations(option, HTTP2Limits.continuationsMax)
         nghttp2_option_set_max_send_header_block_length(option, limits.headerBytesMax)
-        // `FloodGuard` counts resets: the library's own limit knows no difference between a cancelled build and an attack.
+        // `FloodGuard` limits resets instead, because the library cannot tell a cancelled build from an attack.
         nghttp2_option_set_stream_reset_rate_limit(option, 1 << 40, 1 << 20)
         let context = Unmanaged.passUnretained(self).toOpaque()
         let status =
@@ -103,9 +107,9 @@ final class HTTP2Session {
 
     // MARK: Bytes
 
-    /// Takes what the peer sent.
+    /// Processes bytes from the peer.
     ///
-    /// - Returns: why the connection must end, once `output` is empty; nil while all is well.
+    /// - Returns: The reason to close the connection once `output` is empty, or nil if it can continue.
     func receive(_ bytes: UnsafeRawBufferPointer) -> String? {
         now = .now
         let taken = nghttp2_session_mem_recv(
@@ -121,10 +125,10 @@ final class HTTP2Session {
 
     static let over = "the peer violated the protocol or disconnected"
 
-    /// Whether there is nothing more to read or to send: the last GOAWAY has gone.
+    /// Whether there is nothing left to read or send, because the final GOAWAY has been sent.
     var isOver: Bool { nghttp2_session_want_read(session) == 0 && nghttp2_session_want_write(session) == 0 }
 
-    /// What is to be sent now, at most a little more than `HTTP2Limits.writeBytes`; empty when there is nothing.
+    /// Returns the pending output, up to slightly more than `HTTP2Limits.writeBytes`; empty if there is none.
     func output() -> [UInt8] {
         var output: [UInt8] = []
         while output.count < HTTP2Limits.writeBytes {
@@ -138,16 +142,16 @@ final class HTTP2Session {
 
     // MARK: Streams
 
-    /// Opens a stream; its body comes from `fill`.
+    /// Opens a stream whose body comes from `fill`.
     ///
-    /// - Returns: its id; nil when the connection takes no more.
+    /// - Returns: The stream id, or nil if the connection accepts no more streams.
     func open(_ fields: [HeaderField]) -> Int32? {
         var source = Self.source
         let id = Self.withFields(fields) { nghttp2_submit_request(session, nil, $0, $1, &source, nil) }
         return id > 0 ? id : nil
     }
 
-    /// Answers a request: with headers alone, or with headers and what `fill` gives.
+    /// Responds to a request with headers, and optionally a body from `fill`.
     func respond(_ stream: Int32, _ fields: [HeaderField], hasBody: Bool) {
         var source = Self.source
         _ = Self.withFields(fields) { list, count in
@@ -157,32 +161,32 @@ final class HTTP2Session {
         }
     }
 
-    /// Asks `fill` again after it said `later`.
+    /// Polls `fill` again after it returned `later`.
     func resume(_ stream: Int32) { nghttp2_session_resume_data(session, stream) }
 
     func reset(_ stream: Int32, code: nghttp2_error_code) {
         nghttp2_submit_rst_stream(session, UInt8(NGHTTP2_FLAG_NONE.rawValue), stream, code.rawValue)
     }
 
-    /// Lets the peer send so many more bytes on a stream.
+    /// Allows the peer to send `bytes` more on a stream.
     func openWindow(of stream: Int32, by bytes: Int) {
         if bytes > 0 { nghttp2_session_consume_stream(session, stream, bytes) }
     }
 
-    /// The same for all streams together.
+    /// Allows the peer to send `bytes` more on the connection.
     func openWindow(by bytes: Int) {
         if bytes > 0 { nghttp2_session_consume_connection(session, bytes) }
     }
 
-    // MARK: The end
+    // MARK: Shutdown
 
-    /// Says that the connection will end, and asks for a sign that the peer has read it.
+    /// Announces the shutdown, and sends a PING to learn when the peer has read it.
     func announceShutdown() {
         nghttp2_submit_shutdown_notice(session)
         nghttp2_submit_ping(session, UInt8(NGHTTP2_FLAG_NONE.rawValue), nil)
     }
 
-    /// Takes no streams from now on; those there are may end.
+    /// Refuses new streams; existing ones may finish.
     func refuseStreams() {
         nghttp2_submit_goaway(
             session, UInt8(NGHTTP2_FLAG_NONE.rawValue), nghttp2_session_get_last_proc_stream_id(session),
@@ -215,7 +219,9 @@ final class HTTP2Session {
         }
     }
 
-    /// Lends the library's form of a list; it copies what it keeps.
+    /// Calls `body` with the fields in the library's format.
+    ///
+    /// The library copies what it keeps.
     private static func withFields<Result>(
         _ fields: [HeaderField], _ body: (UnsafePointer<nghttp2_nv>?, Int) -> Result
     ) -> Result {
@@ -236,7 +242,7 @@ final class HTTP2Session {
 
 /// The library's callbacks.
 extension HTTP2Session {
-    /// Returns false for one frame too many.
+    /// Returns false if the frame exceeds the flood budget.
     func frameBegins(_ head: nghttp2_frame_hd) -> Bool {
         let hasContent =
             head.type == NGHTTP2_HEADERS.rawValue || head.type == NGHTTP2_DATA.rawValue && head.length > 0
@@ -278,7 +284,7 @@ extension HTTP2Session {
 
     func frameSent(_ head: nghttp2_frame_hd) {
         if head.type == NGHTTP2_DATA.rawValue || head.type == NGHTTP2_HEADERS.rawValue { floodGuard.usefulFrame() }
-        // An answer that ends before its request does: the client is told to stop sending (RFC 9113, section 8.1).
+        // If the response ends before the request, tell the client to stop sending (RFC 9113, section 8.1).
         guard role == .server, UInt32(head.flags) & NGHTTP2_FLAG_END_STREAM.rawValue != 0,
             nghttp2_session_get_stream_remote_close(session, head.stream_id) == 0
         else { return }
@@ -297,7 +303,7 @@ extension HTTP2Session {
     }
 }
 
-/// The C functions that libnghttp2 calls, each of which finds its session and passes on.
+/// The C callbacks for libnghttp2, each of which forwards to its session.
 enum SessionCallbacks {
     /// The session that the library was given as its context.
     static func session(_ context: UnsafeMutableRawPointer?) -> HTTP2Session? {
@@ -320,7 +326,7 @@ enum SessionCallbacks {
             let isTaken = SessionCallbacks.session(context)?.header(
                 UnsafeBufferPointer(start: name, count: nameCount), UnsafeBufferPointer(start: value, count: valueCount)
             )
-            // Resets this stream; the connection goes on.
+            // A failure resets only this stream.
             return isTaken == true ? 0 : NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE.rawValue
         }
         nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks) { _, frame, context in

@@ -1,15 +1,15 @@
 internal import GRPCCore
 internal import Synchronization
 
-/// A connection as bytes in both directions: one task reads, another one writes.
+/// A bidirectional byte stream, which one task reads and another writes.
 ///
-/// Both give up when their task is cancelled.
+/// Both operations support cancellation.
 protocol ByteChannel: Sendable {
-    /// The next bytes; nil at the end.
+    /// Returns the next bytes, or nil at the end of the stream.
     func read() async throws -> [UInt8]?
-    /// Writes everything, waiting while the other side takes nothing.
+    /// Writes all bytes, waiting while the peer is not reading.
     func write(_ bytes: [UInt8]) async throws
-    /// Ends both directions at once.
+    /// Closes both directions immediately.
     func close()
 }
 
@@ -20,7 +20,7 @@ extension HTTP2Connection {
         case watching
     }
 
-    /// Carries the connection over a channel until either side ends it.
+    /// Runs the connection over a channel until either side closes it.
     func run(over channel: some ByteChannel) async {
         let reason = await withTaskGroup(of: Finished.self) { group in
             let failure = FirstFailure()
@@ -28,7 +28,7 @@ extension HTTP2Connection {
                 do {
                     while let bytes = try await channel.read() {
                         guard bytes.withUnsafeBytes({ self.receive($0) }) else {
-                            // Time to send and read the reason.
+                            // Allow time for the peer to receive the reason.
                             try await Task.sleep(for: HTTP2Limits.shutdownTimeout)
                             break
                         }
@@ -60,7 +60,7 @@ extension HTTP2Connection {
     }
 }
 
-/// Why a connection broke: of its two directions the first one to fail knows.
+/// Keeps the error of the direction that failed first, which explains why a connection broke.
 final class FirstFailure: Sendable {
     private let first = Mutex<String?>(nil)
 

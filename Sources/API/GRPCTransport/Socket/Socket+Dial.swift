@@ -3,21 +3,21 @@ internal import Glibc
 internal import Tasks
 
 extension Socket {
-    /// How long an address may be silent before the next one of the same name is tried beside it (RFC 8305).
+    /// The delay before the next address of a host is tried in parallel (RFC 8305).
     private static let nextAddressDelay = Duration.milliseconds(250)
-    /// How long to wait before a Unix socket whose queue is full is tried again.
+    /// The delay before retrying a Unix socket whose backlog is full.
     private static let fullQueueBackoff = Duration.milliseconds(20)
 
     /// Connects to a Unix socket.
     ///
-    /// Throws a `SocketError`, with `ETIMEDOUT` after `limit`.
+    /// Throws a `SocketError`, with `ETIMEDOUT` after `timeout`.
     package static func connect(path: String, within timeout: Duration, on poller: SocketPoller) async throws -> Socket {
         try await withTimeout(timeout, orThrow: timedOut) { try await connect(path: path, on: poller) }
     }
 
     /// Connects to the first address of `host` that accepts.
     ///
-    /// Throws a `SocketError`, with `ETIMEDOUT` after `limit`, or a `NameError`.
+    /// Throws a `NameResolutionError`, or a `SocketError` (with `ETIMEDOUT` after `timeout`).
     package static func connect(
         host: String, port: UInt16, within timeout: Duration, on poller: SocketPoller
     ) async throws -> Socket {
@@ -70,7 +70,7 @@ extension Socket {
         let bytes: [UInt8]
     }
 
-    /// Asks the system's resolver, which blocks, on a thread of its own.
+    /// Resolves a host name on a separate thread, because the system's resolver blocks.
     private static func addresses(of host: String, port: UInt16) async throws -> [Address] {
         try await withCheckedThrowingContinuation { continuation in
             Thread.detachNewThread { continuation.resume(with: Result { try resolve(host, port) }) }
@@ -92,7 +92,7 @@ extension Socket {
         }
     }
 
-    /// Has the kernel notice within two minutes that the machine at the other end is gone; for TCP.
+    /// Enables TCP keepalives, which detect a dead peer within two minutes.
     func enableKeepalive() {
         for (level, option, value) in [
             (SOL_SOCKET, SO_KEEPALIVE, 1), (Int32(IPPROTO_TCP), TCP_KEEPIDLE, 60),
@@ -100,12 +100,12 @@ extension Socket {
             (Int32(IPPROTO_TCP), TCP_KEEPCNT, 4), (Int32(IPPROTO_TCP), TCP_NODELAY, 1),
         ] {
             var value = Int32(value)
-            // A Unix socket has none of these, and needs none.
+            // Fails harmlessly on a Unix socket.
             setsockopt(descriptor, level, option, &value, socklen_t(MemoryLayout<Int32>.size))
         }
     }
 
-    /// The other end, as gRPC names peers.
+    /// The remote address in gRPC's format.
     var peerName: String {
         var storage = sockaddr_storage()
         var length = socklen_t(MemoryLayout<sockaddr_storage>.size)
@@ -136,14 +136,14 @@ extension Socket {
     }
 }
 
-/// A name that stands for no address, in the resolver's words.
+/// A failure to resolve a host name, with the resolver's message.
 package struct NameResolutionError: Error, Hashable, Sendable, CustomStringConvertible {
     package let reason: String
     package var description: String { reason }
 }
 
 extension [UInt8] {
-    /// Connects to the address whose kernel form the bytes are.
+    /// Connects to the `sockaddr` that these bytes contain.
     fileprivate func connected(_ family: Int32, on poller: SocketPoller) async throws -> Socket {
         let descriptor = socket(
             family, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue | SOCK_NONBLOCK.rawValue), 0)

@@ -3,9 +3,9 @@ internal import Glibc
 internal import Sockets
 internal import Synchronization
 
-/// A socket whose reader and writer wait without a thread.
+/// A non-blocking socket with asynchronous reads and writes.
 ///
-/// The descriptor is closed when nobody uses the socket any more, so that no task can meet another one's number.
+/// The descriptor is closed only when the last reference goes away, so that no task can use a recycled number.
 package final class Socket: ByteChannel {
     private static let readBytes = 64 << 10
 
@@ -26,9 +26,9 @@ package final class Socket: ByteChannel {
     private let isShared: Bool
     private let state = Mutex(State())
 
-    /// Takes over a descriptor; it is closed also if this throws.
+    /// Takes ownership of a descriptor, and closes it if this throws.
     ///
-    /// A socket that `isShared` with another process goes on working there after `close`.
+    /// A socket that `isShared` with another process keeps working there after `close`.
     package init(_ descriptor: Int32, on poller: SocketPoller, isShared: Bool = false) throws(SocketError) {
         self.descriptor = descriptor
         self.poller = poller
@@ -44,7 +44,7 @@ package final class Socket: ByteChannel {
         _ = Glibc.close(descriptor)
     }
 
-    /// Ends both directions; those who wait are woken.
+    /// Shuts down both directions and wakes all waiting tasks.
     package func close() {
         let (id, waiting) = state.withLock { state in
             state.reading.isClosed = true
@@ -56,7 +56,7 @@ package final class Socket: ByteChannel {
         for continuation in waiting { continuation?.resume() }
     }
 
-    /// The next bytes; nil at the end.
+    /// Returns the next bytes, or nil at the end of the stream.
     package func read() async throws -> [UInt8]? {
         while true {
             var count = 0
@@ -70,7 +70,7 @@ package final class Socket: ByteChannel {
         }
     }
 
-    /// Writes everything, waiting while the other side takes nothing.
+    /// Writes all bytes, waiting while the peer is not reading.
     package func write(_ bytes: [UInt8]) async throws {
         var sent = 0
         while sent < bytes.count {
@@ -85,7 +85,7 @@ package final class Socket: ByteChannel {
     /// The next connection of a listening socket; nil once it was closed.
     func accept() async throws -> Int32? {
         while true {
-            // Clients that wait at a shared socket are for the next process.
+            // Leave the clients queued on a shared socket to the next process.
             if isShared, state.withLock({ $0.reading.isClosed }) { return nil }
             do { return try acceptSocket(on: descriptor) } catch {
                 if state.withLock({ $0.reading.isClosed }) { return nil }
@@ -96,7 +96,7 @@ package final class Socket: ByteChannel {
         }
     }
 
-    /// Waits until a connection that is being made stands.
+    /// Waits until a pending connection is established.
     func connected() async throws {
         try await wait(\.writing)
         var number: Int32 = 0
@@ -137,7 +137,7 @@ package final class Socket: ByteChannel {
         try Task.checkCancellation()
     }
 
-    /// What the watch reports.
+    /// Called by the poller when the socket becomes readable or writable.
     func changed(canRead: Bool, canWrite: Bool) {
         let waiting = state.withLock { state in
             [
@@ -157,7 +157,7 @@ package final class Socket: ByteChannel {
     }
 }
 
-/// A system call on a socket that failed.
+/// A failed system call on a socket.
 package struct SocketError: Error, Hashable, Sendable, CustomStringConvertible {
     package let call: String
     package let number: Int32
@@ -168,7 +168,7 @@ package struct SocketError: Error, Hashable, Sendable, CustomStringConvertible {
     }
 
     package var isTimeout: Bool { number == ETIMEDOUT }
-    /// The system's words, such as "Connection refused".
+    /// The system's message, such as "Connection refused".
     package var reason: String { String(cString: strerror(number)) }
     package var description: String { "\(call): \(reason)" }
 }

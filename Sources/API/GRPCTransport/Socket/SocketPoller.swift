@@ -3,12 +3,14 @@ internal import Glibc
 internal import Sockets
 internal import Synchronization
 
-/// One thread that tells many sockets when the kernel has bytes or room for them; it does no work itself.
+/// A thread that notifies sockets when they become readable or writable.
 ///
-/// The kernel reports changes (`EPOLLET`), and a socket remembers that there was one: so a task tries first and waits only
-/// after `EAGAIN`. The thread ends when its owner lets go of the watch.
+/// It does no I/O itself.
+///
+/// Events are edge-triggered (`EPOLLET`) and remembered by the socket, so a task tries the operation first and waits
+/// only after `EAGAIN`. The thread ends when the poller is released.
 package final class SocketPoller: Sendable {
-    /// What the thread shares with its owner.
+    /// The state shared between the thread and the poller.
     final class Table: Sendable {
         private struct Entry {
             weak var socket: Socket?
@@ -35,7 +37,7 @@ package final class SocketPoller: Sendable {
             epoll.remove(descriptor)
         }
 
-        /// Passes events to their sockets until the watch is released.
+        /// Dispatches events to their sockets until the poller is released.
         func run() {
             epoll.run { id, canRead, canWrite in
                 sockets.withLock { $0[id]?.socket }?.changed(canRead: canRead, canWrite: canWrite)
@@ -53,7 +55,7 @@ package final class SocketPoller: Sendable {
         let status = pthread_create(
             &thread, nil,
             { context in
-                // Signals are for the main thread.
+                // Leave signals to the main thread.
                 var all = sigset_t()
                 sigfillset(&all)
                 pthread_sigmask(SIG_SETMASK, &all, nil)
@@ -67,6 +69,8 @@ package final class SocketPoller: Sendable {
         pthread_detach(thread)
     }
 
-    /// The table closes the descriptors after the thread has ended: closed now, the event would be lost.
+    /// The table closes the descriptors after the thread ends.
+    ///
+    /// Closing them here would lose the stop event.
     deinit { table.epoll.stop() }
 }

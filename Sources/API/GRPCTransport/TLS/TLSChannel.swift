@@ -1,8 +1,10 @@
 internal import COpenSSL
 
-/// TLS over another channel: OpenSSL works on memory, and this moves the bytes.
+/// TLS over another channel.
 ///
-/// What OpenSSL wants to say while it reads goes out with the next write, which TLS allows.
+/// OpenSSL works on memory buffers, and this class moves the bytes.
+///
+/// Output that OpenSSL produces while reading is sent with the next write, which TLS allows.
 // @unchecked: `ssl` and its buffers are touched under `lock` only.
 final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
     private static var readBytes: Int { 64 << 10 }
@@ -14,7 +16,9 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
     private let incoming: OpaquePointer?
     private let outgoing: OpaquePointer?
 
-    /// Nothing is sent yet; `name` is the DNS name or address in the server's certificate, nil on the server's side.
+    /// Sends nothing yet.
+    ///
+    /// `name` is the DNS name or address expected in the server's certificate; nil on a server.
     init(_ lower: Lower, _ context: TLSContext, name: String?) {
         guard let ssl = SSL_new(context.pointer) else { preconditionFailure("SSL_new: \(OpenSSLError.text)") }
         self.lower = lower
@@ -37,11 +41,11 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
 
     deinit { SSL_free(ssl) }
 
-    /// Agrees on keys and checks certificates.
+    /// Negotiates keys and verifies certificates.
     func performHandshake() async throws {
         while true {
             let (status, output) = locked { (outcome(of: SSL_do_handshake(ssl)), takeOutput()) }
-            // An alert tells the other side why it fails.
+            // On failure, the output is an alert that tells the peer why.
             if !output.isEmpty { try await lower.write(output) }
             switch status {
             case .done: break
@@ -85,7 +89,7 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
             let (bytes, status) = locked { () -> ([UInt8], Status) in
                 var status = Status.done
                 let bytes = [UInt8](unsafeUninitializedCapacity: Self.readBytes) { buffer, filled in
-                    // One record at a time, as long as there are any.
+                    // Read all available records, one at a time.
                     while filled < buffer.count, let start = buffer.baseAddress {
                         let count = SSL_read(ssl, start + filled, Int32(buffer.count - filled))
                         status = outcome(of: count)
@@ -106,7 +110,7 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
 
     func write(_ bytes: [UInt8]) async throws {
         let (status, output) = locked { () -> (Status, [UInt8]) in
-            // Memory takes everything at once.
+            // A memory BIO accepts all bytes at once.
             let count = bytes.withUnsafeBytes { SSL_write(ssl, $0.baseAddress, Int32($0.count)) }
             return (outcome(of: count), takeOutput())
         }
@@ -146,7 +150,7 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
         }
     }
 
-    /// Reads more for OpenSSL; false at the end.
+    /// Feeds more input to OpenSSL; returns false at the end of the stream.
     private func feed() async throws -> Bool {
         guard let bytes = try await lower.read() else { return false }
         locked { _ = bytes.withUnsafeBytes { BIO_write(incoming, $0.baseAddress, Int32($0.count)) } }
@@ -160,13 +164,13 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
     private func locked<Value>(_ body: () -> Value) -> Value {
         lock.lock()
         defer { lock.unlock() }
-        // Errors are kept by thread, and this one may have served others.
+        // The error queue is per thread, and may hold errors of other connections.
         ERR_clear_error()
         return body()
     }
 }
 
-/// A TLS connection that failed, in OpenSSL's words.
+/// A TLS failure, with OpenSSL's message.
 package struct TLSError: Error, Hashable, Sendable, CustomStringConvertible {
     package let reason: String
     package var description: String { "TLS: \(reason)" }

@@ -1,14 +1,16 @@
 internal import COpenSSL
 internal import Glibc
 
-/// Certificates and rules for TLS connections, for either side; TLS 1.2 and newer, HTTP/2 only.
+/// The certificates and settings of a TLS client or server.
+///
+/// Requires TLS 1.2 or later, and HTTP/2.
 // @unchecked: OpenSSL shares a context between threads; nothing changes it after `init`.
 package final class TLSContext: @unchecked Sendable {
     /// PEM files.
     package struct Files: Sendable, Hashable {
-        /// Who may sign the other side's certificate; nil means the system's authorities.
+        /// The CA that must have signed the peer's certificate; nil for the system's CAs.
         package var authority: String?
-        /// The own chain and its key.
+        /// This side's certificate chain and key.
         package var certificate: String?
         package var key: String?
 
@@ -19,7 +21,7 @@ package final class TLSContext: @unchecked Sendable {
         }
     }
 
-    /// Which file can't be used.
+    /// Identifies a file that cannot be used.
     package struct FileError: Error, Hashable, Sendable {
         package enum Part: String, Sendable {
             case authority
@@ -35,12 +37,14 @@ package final class TLSContext: @unchecked Sendable {
     let pointer: OpaquePointer
     let isServer: Bool
 
-    /// A server's: clients must show a certificate that the authority signed; without an authority, none is asked for.
+    /// Creates a server context.
+    ///
+    /// If a CA is given, clients must present a certificate that it signed.
     package static func server(_ files: Files) throws(FileError) -> TLSContext {
         try TLSContext(files, isServer: true)
     }
 
-    /// A client's: the server's certificate must carry the name that is connected to.
+    /// Creates a client context, which verifies the host name in the server's certificate.
     package static func client(_ files: Files) throws(FileError) -> TLSContext {
         try TLSContext(files, isServer: false)
     }
@@ -56,7 +60,7 @@ package final class TLSContext: @unchecked Sendable {
             SSL_CTX_set_verify(context, SSL_VERIFY_PEER | (isServer ? SSL_VERIFY_FAIL_IF_NO_PEER_CERT : 0), nil)
         }
         if isServer {
-            // A client is who it is at each connection: none are resumed.
+            // Disable session resumption, so that every connection authenticates its client.
             SSL_CTX_ctrl(context, SSL_CTRL_SET_SESS_CACHE_MODE, Int(SSL_SESS_CACHE_OFF), nil)
             SSL_CTX_set_num_tickets(context, 0)
             SSL_CTX_set_alpn_select_cb(context, Self.chooseHTTP2, nil)
@@ -68,7 +72,7 @@ package final class TLSContext: @unchecked Sendable {
 
     deinit { SSL_CTX_free(pointer) }
 
-    /// The Unix time at which the own certificate expires; nil without one.
+    /// The Unix time at which this side's certificate expires; nil without one.
     package var expiry: Int? {
         var time = tm()
         guard let certificate = SSL_CTX_get0_certificate(pointer),
@@ -77,7 +81,7 @@ package final class TLSContext: @unchecked Sendable {
         return timegm(&time)
     }
 
-    /// `h2` as ALPN lists it.
+    /// `h2` in ALPN's wire format.
     static let http2: [UInt8] = [2, UInt8(ascii: "h"), UInt8(ascii: "2")]
 
     private static let chooseHTTP2:
@@ -109,7 +113,7 @@ package final class TLSContext: @unchecked Sendable {
             try check(.certificate, path) { SSL_CTX_use_certificate_chain_file(pointer, path) }
         }
         if let path = files.key {
-            // Also fails when the key is not the certificate's.
+            // Also fails if the key does not match the certificate.
             try check(.key, path) { SSL_CTX_use_PrivateKey_file(pointer, path, SSL_FILETYPE_PEM) }
             // A key of another algorithm than the certificate's passes the call above.
             if files.certificate != nil { try check(.key, path) { SSL_CTX_check_private_key(pointer) } }
@@ -125,7 +129,7 @@ package final class TLSContext: @unchecked Sendable {
     }
 }
 
-/// What OpenSSL says about its last failure on this thread.
+/// Reads OpenSSL's last error on this thread.
 enum OpenSSLError {
     static var text: String {
         let code = ERR_peek_last_error()

@@ -48,7 +48,7 @@ final class ConnectionTable: Sendable {
         return entry
     }
 
-    /// Closes the first victim among the pending connections and returns it.
+    /// Closes and returns the next pending connection in eviction order.
     @discardableResult
     func evictPending() -> EvictionQueue.Entry? {
         let evicted = state.withLock { state -> (entry: EvictionQueue.Entry, socket: Socket?)? in

@@ -1,6 +1,6 @@
 package import GRPCCore
 
-/// Makes gRPC calls over one HTTP/2 connection, which is not replaced when it ends.
+/// Makes gRPC calls over one HTTP/2 connection, without reconnecting.
 package final class HTTP2ClientTransport: ClientTransport {
     package typealias Bytes = [UInt8]
 
@@ -15,7 +15,9 @@ package final class HTTP2ClientTransport: ClientTransport {
     private let source: Source
     private let authority: String
 
-    /// Calls over a connected socket; with TLS the server's certificate must be for `authority`.
+    /// Uses a connected socket.
+    ///
+    /// With TLS, the server's certificate must match `authority`.
     package init(
         _ socket: Socket, tls: TLSContext?, authority: String, limits: HTTP2Limits = HTTP2Limits()
     ) {
@@ -24,16 +26,16 @@ package final class HTTP2ClientTransport: ClientTransport {
         self.authority = authority
     }
 
-    /// Calls through a tunnel, which somebody else carries.
+    /// Uses a tunnel, whose bytes the caller relays.
     package init(_ tunnel: HTTP2Tunnel) {
         connection = tunnel.connection
         source = .tunnel
         authority = "localhost"
     }
 
-    /// Carries the connection until it ends.
+    /// Runs the connection until it ends.
     ///
-    /// Why it broke is what its calls fail with. Whoever carries a tunnel need not call this.
+    /// If it breaks, its calls fail with the cause. A transport over a tunnel does not need this.
     package func connect() async throws {
         guard case .socket(let socket, let tls) = source else { return await connection.waitUntilClosed() }
         defer { socket.close() }
@@ -68,9 +70,9 @@ package final class HTTP2ClientTransport: ClientTransport {
             stream, ClientContext(descriptor: descriptor, remotePeer: authority, localPeer: "peerbuild"))
     }
 
-    /// Opens a call with streams in both directions for `body`; a call that has not ended after it is cancelled.
+    /// Opens a bidirectional streaming call for `body`, and cancels it if it is still active afterwards.
     ///
-    /// - Throws: `RPCError` when the connection takes no calls, and the errors of `body`.
+    /// - Throws: `RPCError` if the connection accepts no calls, and the errors of `body`.
     package func withBulkCall<Value>(
         _ method: MethodDescriptor, metadata: Metadata, _ body: (BulkCall) async throws -> Value
     ) async throws -> Value {

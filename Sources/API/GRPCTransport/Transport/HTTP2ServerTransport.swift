@@ -40,12 +40,12 @@ package final class HTTP2ServerTransport: ServerTransport {
 
     /// Returns the context for a new connection, so that certificates can be replaced.
     package typealias TLSProvider = @Sendable () -> TLSContext
-    /// Gets what happened to a client's connection, the client's address, and the reason.
+    /// Receives a connection event, the client's address, and the reason.
     package typealias Observer = @Sendable (_ event: String, _ client: String, _ reason: String) -> Void
 
-    /// Serves a socket that listens already; it belongs to the transport from now on.
+    /// Takes ownership of a listening socket and serves it.
     ///
-    /// A socket that `isShared` with another process still listens there when the transport has stopped.
+    /// A socket that `isShared` with another process keeps listening there after the transport stops.
     package init(
         listening descriptor: Int32, isShared: Bool = false, tls: TLSProvider?, limits: HTTP2Limits = HTTP2Limits(),
         observer: @escaping Observer = { _, _, _ in }
@@ -103,13 +103,13 @@ package final class HTTP2ServerTransport: ServerTransport {
         handles.cancelAll()
     }
 
-    /// The next client; nil when no more are served.
+    /// Accepts the next client; nil after shutdown.
     private func accept(_ socket: Socket) async throws -> Int32? {
         while true {
             do {
                 return try await socket.accept()
             } catch let error as SocketError where Self.isTransientAcceptError(error.number) {
-                // Clients wait in the kernel's queue until others have left.
+                // Clients wait in the kernel's backlog until descriptors are free.
                 observer("cannot accept a connection", "-", error.reason)
                 table.evictPending()
                 try await Task.sleep(for: Self.acceptBackoff)
@@ -178,7 +178,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         }
     }
 
-    /// Runs the calls of a connection until it is over and they have ended.
+    /// Serves a connection until it is closed and all its calls have ended.
     private func serve(
         _ connection: HTTP2Connection, peer: String, _ handler: @escaping IncomingCall.Handler
     ) async {

@@ -2,8 +2,8 @@ internal import GRPCCore
 
 /// An HTTP/2 connection whose bytes travel as the messages of another call.
 ///
-/// One task sends what `nextOutput` gives, one passes on what arrives. Nothing has to wait for anything: what the connection
-/// takes is bounded by its own windows, and it makes bytes only as they are sent.
+/// One task sends the result of `nextOutput`, and another calls `receive`. No further backpressure is needed: HTTP/2's
+/// windows bound the input, and output is produced on demand.
 package struct HTTP2Tunnel: Sendable {
     package enum Side: Sendable {
         case client
@@ -16,14 +16,14 @@ package struct HTTP2Tunnel: Sendable {
         connection = HTTP2Connection(side == .client ? .client : .server, limits: limits)
     }
 
-    /// The next bytes to send; nil when the connection is over or the task cancelled.
+    /// Waits for the next bytes to send; nil if the connection has ended or the task is cancelled.
     package func nextOutput() async -> [UInt8]? { await connection.nextOutput() }
 
-    /// Takes bytes that arrived.
+    /// Processes received bytes.
     ///
-    /// - Returns: false when the connection is over.
+    /// - Returns: False if the connection has ended.
     package func receive(_ bytes: UnsafeRawBufferPointer) -> Bool { connection.receive(bytes) }
 
-    /// Ends the connection; calls under way fail with `reason`.
+    /// Closes the connection; active calls fail with `reason`.
     package func close(reason: String) { connection.close(RPCError(code: .unavailable, message: reason)) }
 }
