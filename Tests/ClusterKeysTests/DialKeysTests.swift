@@ -8,7 +8,7 @@ struct DialKeysTests {
     private static let keys = (1...3).map { KeyFingerprint(rawValue: UInt64($0)) }
     private let keys = Self.keys
 
-    @Test func `a peer that refuses is dialled with each key in turn`() {
+    @Test func `a peer that refuses a handshake is dialed with each key in turn`() {
         var dial = DialKeys(addressesMax: 2)
         var tried: [KeyFingerprint?] = []
         for _ in 0..<4 {
@@ -20,7 +20,7 @@ struct DialKeysTests {
         #expect(dial.key(for: Self.here, of: []) == nil)
     }
 
-    @Test func `the key that a peer was heard with is taken until it agrees, refuses, or the key is gone`() {
+    @Test func `a peer's observed key is used until the peer agrees or refuses, or the key expires`() {
         var dial = DialKeys(addressesMax: 2)
         dial.heard(keys[2], at: Self.here, sealing: keys[0])
         #expect(dial.key(for: Self.here, of: keys) == keys[2])
@@ -35,14 +35,14 @@ struct DialKeysTests {
         #expect(dial.key(for: Self.here, of: keys) == keys[0])
     }
 
-    @Test func `it keeps so many addresses and no more`() {
+    @Test func `the number of tracked addresses is bounded`() {
         var dial = DialKeys(addressesMax: 2)
         for port in UInt16(1)...3 { dial.heard(keys[2], at: PeerAddress(host: "h", port: port), sealing: keys[0]) }
         #expect(dial.key(for: PeerAddress(host: "h", port: 2), of: keys) == keys[2])
         #expect(dial.key(for: PeerAddress(host: "h", port: 3), of: keys) == keys[0])
     }
 
-    @Test func `a peer that is heard or agrees begins with the first key again`() {
+    @Test func `contact with a peer resets its dial key to the primary key`() {
         for agrees in [true, false] {
             var dial = DialKeys(addressesMax: 2)
             dial.failed(at: Self.here)
@@ -51,7 +51,7 @@ struct DialKeysTests {
         }
     }
 
-    @Test func `an address that is kept follows what is heard there, also when there is room for no more`() {
+    @Test func `a tracked address is still updated when the table is full`() {
         let addresses = (UInt16(1)...3).map { PeerAddress(host: "h", port: $0) }
         var dial = DialKeys(addressesMax: 2)
         for address in addresses {

@@ -5,7 +5,7 @@ import Testing
 
 private typealias Rotation = KeyRotation<NumberedKey>
 
-/// One node's exchanges and orders, step by step: whom it tells, how often, and when a step is done.
+/// Steps through one node's ring exchanges and key commands.
 struct KeyExchangeTests {
     private static func address(_ peer: UInt64) -> PeerAddress { PeerAddress(host: "h", port: UInt16(peer)) }
 
@@ -54,7 +54,7 @@ struct KeyExchangeTests {
 
     // MARK: Sweeps
 
-    @Test func `a sweep tells eight members that are up and show another key set, every two seconds`() {
+    @Test func `a sweep sends the ring to eight live members with another key set, every two seconds`() {
         var node = node()
         let same = peers(20...22, keySet: node.keySet)
         let others = peers(1...10) + same + peers(30...31, isUp: false)
@@ -65,11 +65,11 @@ struct KeyExchangeTests {
         #expect(asked(node.handle(.timer(others), at: Self.moment(2_999))).isEmpty)
         let second = node.handle(.timer(others), at: Self.moment(3_000))
         #expect(asked(second) == Array(1...8))
-        // Who is being spoken to is not asked again.
+        // A peer with an exchange in progress is skipped.
         #expect(asked(node.handle(.timer(others), at: Self.moment(5_000))).isEmpty)
     }
 
-    @Test func `of the members that are down four are dialled in a sweep, in turn, while there are two keys`() {
+    @Test func `a sweep dials four dead members in turn while the ring has two keys`() {
         var node = node(.of(2))
         let down = peers(1...6, isUp: false)
         var turns: [[UInt64]] = []
@@ -85,7 +85,7 @@ struct KeyExchangeTests {
 
     // MARK: Exchanges
 
-    @Test func `a handshake that fails is tried with each key and the first again, and a connection that fails is not`()
+    @Test func `a refused handshake is retried with each key, and a failed connection is not retried`()
     {
         for (event, isUp) in [(false, true), (true, true), (false, false)] {
             var node = node(.of(2))
@@ -108,7 +108,7 @@ struct KeyExchangeTests {
         #expect(node.exchangesFailed == 1)
     }
 
-    @Test func `who seals with another key is asked once in two seconds`() {
+    @Test func `a key mismatch starts at most one exchange in two seconds`() {
         var node = node()
         func ask(_ milliseconds: Int64) -> [UInt64] {
             let effects = node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(milliseconds))
@@ -121,7 +121,7 @@ struct KeyExchangeTests {
         #expect(asked(node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(19_000))).isEmpty)
     }
 
-    @Test func `peers that were asked are remembered up to a bound`() {
+    @Test func `the record of recently contacted peers is bounded`() {
         var node = node()
         for peer in UInt64(1)...20_000 {
             let effects = node.handle(.keyMismatch(PeerID(rawValue: peer), Self.address(1)), at: Self.moment(1_000))
@@ -130,7 +130,7 @@ struct KeyExchangeTests {
         #expect(node.lastRequestAt.count <= 16_384)
     }
 
-    @Test func `what a peer answers is learnt, and it agrees when it has what this node has`() throws {
+    @Test func `a peer's ring is merged, and the peer counts as agreed if the rings match`() throws {
         var other = Ring.of()
         try other.install(.init(5))
         var node = node()
@@ -138,19 +138,19 @@ struct KeyExchangeTests {
         var effects = node.handle(.exchangeAnswered(number: number, other), at: Self.moment(1_001))
         #expect(node.ring.serving == [1, 5] && adopts(effects) == 1 && node.exchangesDone == 1)
         #expect(effects.contains { if case .agreed(Self.address(7)) = $0 { true } else { false } })
-        // A ring that lacks something teaches nothing, and is not agreed with.
+        // An outdated ring changes nothing and does not count as agreement.
         number = numbers(node.handle(.timer(peers(7...7)), at: Self.moment(4_000)))[0]
         effects = node.handle(.exchangeAnswered(number: number, .of()), at: Self.moment(4_001))
         #expect(adopts(effects) == 0 && node.exchangesDone == 2)
         #expect(!effects.contains { if case .agreed = $0 { true } else { false } })
-        // An answer to nothing.
+        // An answer without a request.
         #expect(adopts(node.handle(.exchangeAnswered(number: number, .of(9)), at: Self.moment(4_002))) == 0)
-        // Who asks tells too.
+        // A peer's request is merged too.
         effects = node.handle(.exchangeRequested(token: 3, .of(6)), at: Self.moment(5_000))
         #expect(node.ring.serving.contains(6) && adopts(effects) == 1)
     }
 
-    @Test func `rings that would leave this node no key are counted, and answered with the ring that it keeps`() {
+    @Test func `a ring that would remove all keys is counted and answered with the unchanged ring`() {
         var node = node()
         let first = node.handle(
             .exchangeRequested(token: 1, .forged(1_000..<1_063, removesItself: true)), at: Self.moment(1_000))
@@ -165,7 +165,7 @@ struct KeyExchangeTests {
         #expect(node.ringsRefused == 2 && node.ring == kept)
     }
 
-    @Test func `a node without a key asks nobody and wakes for nothing`() {
+    @Test func `a node without a cluster key starts no exchange and sets no timer`() {
         var keyless = node(Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], hasClusterKey: false))
         let effects =
             keyless.handle(.timer(peers(1...3)), at: Self.moment(1_000))
@@ -173,9 +173,9 @@ struct KeyExchangeTests {
         #expect(asked(effects).isEmpty && wake(effects) == nil)
     }
 
-    // MARK: Orders
+    // MARK: Commands
 
-    @Test func `an order is told at once and looked at each 100 ms until all that are up show it or say so`() throws {
+    @Test func `a command is sent at once and polled every 100 ms until all live members have it`() throws {
         var node = node()
         _ = node.handle(.timer([]), at: Self.moment(1_000))
         let ordered = node.handle(.ordered(token: 4, .install(.init(2))), at: Self.moment(1_500))
@@ -189,14 +189,14 @@ struct KeyExchangeTests {
             }.first)
         fail(&node, effects.filter { if case .exchange(toTwo, _, _, _) = $0 { false } else { true } }, at: 1_550)
         #expect(asked(node.handle(.timer(waiting), at: Self.moment(1_600))) == [1])
-        // The word of 2 is enough; 1 shows it.
+        // Member 2 confirms by exchange, member 1 by its load record.
         effects = node.handle(.exchangeAnswered(number: toTwo, node.ring), at: Self.moment(1_610))
         #expect(finished(effects).isEmpty)
         let shown = peers(1...1, keySet: node.keySet) + peers(2...2) + peers(3...3, isUp: false)
         #expect(finished(node.handle(.timer(shown), at: Self.moment(1_700))) == [nil])
     }
 
-    @Test func `a word for an earlier ring counts no more when the ring has changed`() throws {
+    @Test func `a confirmation of an earlier ring is discarded when the ring changes`() throws {
         for isLearnt in [true, false] {
             var node = node()
             _ = node.handle(.ordered(token: 4, .rotate(fresh: .init(2))), at: Self.moment(1_000))
@@ -212,7 +212,7 @@ struct KeyExchangeTests {
         }
     }
 
-    @Test func `each step has 30 seconds of its own`() {
+    @Test func `each step of a command has its own 30 s timeout`() {
         var node = node()
         _ = node.handle(.ordered(token: 4, .rotate(fresh: .init(2))), at: Self.moment(1_000))
         #expect(finished(node.handle(.timer(peers(1...1)), at: Self.moment(30_999))).isEmpty)
@@ -224,14 +224,14 @@ struct KeyExchangeTests {
         #expect(finished(node.handle(.timer([]), at: Self.moment(61_100))).isEmpty && node.command == nil)
     }
 
-    @Test func `an order that changes nothing writes nothing down`() {
+    @Test func `a command that changes nothing persists nothing`() {
         var node = node(.of(2))
         let effects = node.handle(.ordered(token: 4, .install(.init(2))), at: Self.moment(1_000))
         #expect(adopts(effects) == 0 && finished(effects).isEmpty)
         #expect(finished(node.handle(.timer([]), at: Self.moment(1_100))) == [nil])
     }
 
-    @Test func `a rotation goes on with a key that never sealed, and with no other`() throws {
+    @Test func `a rotation resumes only with an installed key that was never primary`() throws {
         for (used, expected) in [(false, UInt64(2)), (true, 7)] {
             var ring = Ring.of(2)
             if used {
@@ -245,7 +245,7 @@ struct KeyExchangeTests {
         }
     }
 
-    @Test func `a grace that is over is noticed without any order`() throws {
+    @Test func `a retired key expires without a command`() throws {
         var ring = Ring.of(2)
         try ring.remove(KeyFingerprint(rawValue: 2), graceSeconds: 5, now: 1)
         var node = node(ring)
@@ -253,7 +253,7 @@ struct KeyExchangeTests {
         #expect(adopts(node.handle(.timer([]), at: Self.moment(6_000))) == 1 && node.ring.entries.count == 1)
     }
 
-    @Test func `a ring that could not be written down gives way to the last that was`() {
+    @Test func `a ring that cannot be persisted is rolled back`() {
         var node = node()
         _ = node.handle(.ordered(token: 4, .install(.init(2))), at: Self.moment(1_000))
         node.didPersist()

@@ -3,7 +3,7 @@ import Testing
 
 @testable import ClusterKeys
 
-/// What a ring takes, refuses and shows, at the edges.
+/// Boundary cases of a key ring.
 struct KeyRingBoundsTests {
     private static func print(_ number: UInt64) -> KeyFingerprint { KeyFingerprint(rawValue: number) }
 
@@ -11,12 +11,12 @@ struct KeyRingBoundsTests {
 
     // MARK: Names
 
-    @Test func `a fingerprint is 16 digits, and they are in the order of their numbers`() {
+    @Test func `fingerprints print as 16 digits and sort numerically`() {
         #expect("\(Self.print(0xAB))" == "00000000000000ab" && "\(Self.print(.max))" == "ffffffffffffffff")
         #expect([Self.print(3), Self.print(1), Self.print(2)].sorted().map(\.rawValue) == [1, 2, 3])
     }
 
-    @Test func `a key is named by the first digits of its fingerprint, if only one begins so`() throws {
+    @Test func `a unique prefix of its fingerprint selects a key`() throws {
         let ring = Ring.of(0xAB00_0000_0000_0000, 0xAC00_0000_0000_0001)
         #expect(try ring.key(named: "ab").rawValue == 0xAB00_0000_0000_0000)
         #expect(try ring.key(named: "AC").rawValue == 0xAC00_0000_0000_0001)
@@ -25,9 +25,9 @@ struct KeyRingBoundsTests {
         #expect(throws: KeyRingError.unknown("b")) { try ring.key(named: "b") }
     }
 
-    // MARK: Orders
+    // MARK: Commands
 
-    @Test func `a key that was removed is never installed or used again, and one that is there is not there twice`()
+    @Test func `a removed key cannot be installed or used again, and installing is idempotent`()
         throws
     {
         var ring = Ring.of(2, 3)
@@ -45,7 +45,7 @@ struct KeyRingBoundsTests {
         #expect(ring.serving == [1, 2])
     }
 
-    @Test func `four keys are in service, and those in their grace are not counted`() throws {
+    @Test func `at most four keys are installed, not counting retired ones`() throws {
         var ring = Ring.of(2, 3, 4)
         #expect(throws: KeyRingError.full(keysMax: 4)) { try ring.install(.init(5)) }
         try ring.remove(Self.print(4), graceSeconds: 100, now: 10)
@@ -53,7 +53,7 @@ struct KeyRingBoundsTests {
         #expect(ring.serving.count == 4 && ring.entries.count == 5)
     }
 
-    @Test func `to use the key that seals changes nothing, and another is of the next generation of all there were`()
+    @Test func `using the primary key changes nothing, and using another gives it the next generation`()
         throws
     {
         var ring = Ring.of(2, 3)
@@ -73,14 +73,14 @@ struct KeyRingBoundsTests {
         #expect(late.entries[0].generation == 8)
     }
 
-    @Test func `generations end, and there is always a key that can be used`() throws {
+    @Test func `a key can still become primary when the generations are exhausted`() throws {
         let last = UInt64.max >> 1 - 1
         var ring = Ring(entries: [.init(key: .init(1), generation: last), .init(key: .init(2))], mapKey: [7])
         try ring.use(Self.print(2))
         #expect(ring.entries[0].generation == last && ring.sealing == 2)
     }
 
-    @Test func `a grace of no time is over at once, and none is longer than a week`() throws {
+    @Test func `a grace period of zero ends at once, and none exceeds a week`() throws {
         var ring = Ring.of(2, 3)
         try ring.remove(Self.print(2), graceSeconds: 0, now: 10)
         #expect(ring.entries.count == 2)
@@ -88,7 +88,7 @@ struct KeyRingBoundsTests {
         #expect(ring.entries.last?.retiredUntil == 10 + 7 * 86_400)
         let until = try #require(ring.entries.last)
         #expect(until.opens(at: 10 + 7 * 86_400 - 1) && !until.opens(at: 10 + 7 * 86_400))
-        // A second order shortens it and never makes it longer.
+        // A second removal can shorten it but never extend it.
         try ring.remove(Self.print(3), graceSeconds: 50, now: 20)
         #expect(ring.entries.last?.retiredUntil == 70)
         try ring.remove(Self.print(3), graceSeconds: 50, now: 40)
@@ -99,7 +99,7 @@ struct KeyRingBoundsTests {
         #expect(!early && due && !again && ring.entries.count == 1)
     }
 
-    @Test func `a node without a key takes no order and no ring, and gives none`() {
+    @Test func `a ring without a cluster key refuses commands and merges`() {
         var ring = Self.keyless
         #expect(throws: KeyRingError.noKey) { try ring.install(.init(2)) }
         #expect(throws: KeyRingError.noKey) { try ring.use(Self.print(1)) }
@@ -110,9 +110,9 @@ struct KeyRingBoundsTests {
         #expect(!learnt && !taken && ring.serving == [1] && secret.mapKey == [7])
     }
 
-    // MARK: What shows
+    // MARK: Hash
 
-    @Test func `the hash of a ring shows its keys, generations, removals and map key, and no graces`() throws {
+    @Test func `the ring hash covers keys, generations, removals and map key, but not grace periods`() throws {
         func ring(
             _ entries: [(UInt64, UInt64)], removed: [(UInt64, UInt64)] = [], mapKey: [UInt8] = [7]
         ) -> Ring {
@@ -137,7 +137,7 @@ struct KeyRingBoundsTests {
 
     // MARK: Merging
 
-    @Test func `of two map keys the one of the older cluster stays, else the lower`() throws {
+    @Test func `a merge keeps the map key of the older cluster, or else the lower one`() throws {
         func ring(_ mapKey: UInt8, _ generation: UInt64) -> Ring {
             Ring(entries: [.init(key: .init(UInt64(mapKey)), generation: generation)], mapKey: [mapKey])
         }
@@ -148,7 +148,7 @@ struct KeyRingBoundsTests {
         }
     }
 
-    @Test func `a key is taken for as long as the other has it, at most for the own grace, and not once it is gone`()
+    @Test func `a peer's retired key is adopted for the shorter grace period, and not after it expired`()
         throws
     {
         var other = Ring.of(2)
@@ -158,14 +158,14 @@ struct KeyRingBoundsTests {
         #expect(joiner.merged(with: other, at: 20, graceSeconds: 5_000).entries.last?.retiredUntil == 1_010)
         #expect(joiner.merged(with: other, at: 1_009, graceSeconds: 100).entries.count == 2)
         #expect(joiner.merged(with: other, at: 1_010, graceSeconds: 100).entries.count == 1)
-        // Its own grace of a removed key ends with the next ring that comes, too.
+        // A merge also expires this ring's own retired keys.
         var own = Ring.of(2)
         try own.remove(Self.print(2), graceSeconds: 10, now: 10)
         #expect(own.merged(with: Ring.of(), at: 19).entries.count == 2)
         #expect(own.merged(with: Ring.of(), at: 20).entries.count == 1)
     }
 
-    @Test func `of a removed key the highest generation that anybody gave it is kept`() throws {
+    @Test func `a merge keeps the highest generation of a removed key`() throws {
         var used = Ring.of(2)
         try used.use(Self.print(2))
         try used.use(Self.print(1))
@@ -178,19 +178,19 @@ struct KeyRingBoundsTests {
         #expect(removed.merged(with: used).removed == used.merged(with: removed).removed)
     }
 
-    @Test func `16 keys are held and 64 removals remembered, the newest`() throws {
+    @Test func `a ring keeps the newest 16 keys and 64 removals`() throws {
         var ring = Ring.of()
         for number in UInt64(2)...100 { try ring.rotate(to: number, now: 10) }
         #expect(ring.entries.count == 16 && ring.removed.count == 64)
         #expect(ring.entries.map(\.fingerprint.rawValue) == (85...100).reversed())
-        // Whose removal is forgotten is not held in its place.
+        // A key whose removal is forgotten is dropped too.
         let kept = Ring(
             entries: [.init(key: .init(200), generation: 200), .init(key: .init(9), generation: 1, retiredUntil: 99)],
             removed: [KeyRank(fingerprint: Self.print(9), generation: 1)], mapKey: [7])
         #expect(kept.merged(with: ring, at: 20).entries.allSatisfy { $0.fingerprint.rawValue != 9 })
     }
 
-    @Test func `a ring that would leave no key changes nothing, and the node can still rotate`() throws {
+    @Test func `a ring that would remove all keys is ignored, and rotation still works`() throws {
         var ring = Ring.of()
         let first = ring.merge(.forged(1_000..<1_063, removesItself: true), at: 20, graceSeconds: 100)
         #expect(first && ring.serving == [1] && ring.removed.count == 64)
@@ -205,12 +205,12 @@ struct KeyRingBoundsTests {
         #expect(ring.sealing == 5 && ring.serving == [5])
     }
 
-    @Test func `a key whose grace is over is not taken from another, and does not seal where all others were removed`()
+    @Test func `an expired key is not adopted and does not become the fallback primary key`()
     {
         func rank(_ number: UInt64, _ generation: UInt64) -> KeyRank {
             KeyRank(fingerprint: Self.print(number), generation: generation)
         }
-        // Two halves removed each other's keys; a third half's key 3 is in its grace at one of them.
+        // Two partitions removed each other's keys; a third partition's key 3 is retired at one of them.
         let own = Ring(entries: [.init(key: .init(1), generation: 1)], removed: [rank(2, 0)], mapKey: [7])
         let other = Ring(
             entries: [

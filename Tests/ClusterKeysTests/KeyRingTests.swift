@@ -14,13 +14,12 @@ struct NumberedKey: RingKey, Hashable {
 typealias Ring = KeyRing<NumberedKey>
 
 extension Ring {
-    /// Of key 1, which seals, and keys that open.
+    /// A ring with the primary key 1 and further installed keys.
     static func of(_ others: UInt64...) -> Ring {
         Ring(entries: [.init(key: .init(1), generation: 1)] + others.map { .init(key: .init($0)) }, mapKey: [7])
     }
 
-    /// Of key 1, which calls keys removed that there never were, each of the generation of its number, and perhaps
-    /// itself.
+    /// A ring with key 1 that lists fictitious removed keys, each with its number as generation, and optionally key 1.
     static func forged(_ numbers: Range<UInt64>, removesItself: Bool = false) -> Ring {
         let own = KeyRank(fingerprint: KeyFingerprint(rawValue: 1), generation: 1)
         let fakes = numbers.map { KeyRank(fingerprint: KeyFingerprint(rawValue: $0), generation: $0) }
@@ -32,7 +31,7 @@ extension Ring {
     var serving: [UInt64] { installed.map(\.fingerprint.rawValue) }
     var inGrace: [UInt64] { entries.filter(\.isRetired).map(\.fingerprint.rawValue) }
 
-    /// What a finished rotation does to a ring.
+    /// Applies a complete rotation to the ring.
     mutating func rotate(to number: UInt64, graceSeconds: UInt64 = 100, now: UInt64) throws {
         let old = installed.map(\.fingerprint)
         try install(.init(number))
@@ -48,7 +47,7 @@ extension Ring {
 }
 
 struct KeyRingTests {
-    @Test func `two halves that both rotated agree, and open each other for the grace`() throws {
+    @Test func `two partitions that both rotated converge and accept each other's keys meanwhile`() throws {
         var (left, right) = (Ring.of(), Ring.of())
         try left.rotate(to: 2, now: 10)
         try right.rotate(to: 3, now: 15)
@@ -58,7 +57,7 @@ struct KeyRingTests {
         #expect(both.entries[2].opens(at: 109) && !both.entries[2].opens(at: 110))
     }
 
-    @Test func `a half that rotated more often gives the key that seals`() throws {
+    @Test func `the partition with more rotations provides the primary key`() throws {
         var (left, right) = (Ring.of(), Ring.of())
         for number in [UInt64(2), 3] { try left.rotate(to: number, now: 10) }
         try right.rotate(to: 9, now: 15)
@@ -66,7 +65,7 @@ struct KeyRingTests {
         #expect(right.merged(with: left).sealing == 3)
     }
 
-    @Test func `an older order cannot undo a newer one`() throws {
+    @Test func `an older command cannot undo a newer one`() throws {
         var newer = Ring.of(2, 3)
         let older = newer
         try newer.use(KeyFingerprint(rawValue: 3))
@@ -74,24 +73,24 @@ struct KeyRingTests {
         var contrary = older
         try contrary.use(KeyFingerprint(rawValue: 3))
         #expect(newer.merged(with: contrary).sealing == 2 && contrary.merged(with: newer).sealing == 2)
-        // A node that was given the sealing key in its file knows of no change before it; its next order is a newer one.
+        // A node that got the primary key from its file knows no earlier changes; its next command is still newer.
         var fresh = Ring(entries: [.init(key: .init(2), generation: 1)], mapKey: [9])
         #expect(fresh.setHash != newer.setHash)
         fresh.merge(newer, at: 1, graceSeconds: 9)
         #expect(fresh.agrees(with: newer) && fresh.mapKey == [7])
     }
 
-    @Test func `a removal outweighs a use, but never leaves nobody a key`() throws {
+    @Test func `a removal overrides a use, but never removes the last key`() throws {
         var (left, right) = (Ring.of(2), Ring.of(2))
         try left.remove(KeyFingerprint(rawValue: 2), graceSeconds: 100, now: 1)
         try right.use(KeyFingerprint(rawValue: 2))
         var merged = left.merged(with: right)
         #expect(merged.sealing == 1 && merged.inGrace == [2])
         try right.remove(KeyFingerprint(rawValue: 1), graceSeconds: 100, now: 1)
-        // Each half has removed the key that the other seals with: the newer one's goes on, everywhere.
+        // Each partition removed the other's primary key; the newer key stays primary everywhere.
         merged = left.merged(with: right)
         #expect(merged.serving == [2] && merged.inGrace == [1] && merged.agrees(with: right.merged(with: left)))
-        // Also where its grace is over.
+        // The same holds after its grace period.
         left.expire(at: 101)
         #expect(left.entries.count == 1)
         merged = left.merged(with: right, at: 102)
@@ -101,26 +100,26 @@ struct KeyRingTests {
         #expect(merged.serving == [5] && right.merged(with: merged).serving == [5])
     }
 
-    @Test func `a grace counts from when a node hears of the removal, and does not begin anew`() throws {
+    @Test func `a grace period starts when a node learns of the removal, and never restarts`() throws {
         var early = Ring.of()
         try early.rotate(to: 2, now: 10)
         let away = Ring.of()
-        // The remover's clock is an hour slow: what it says of its grace would be over here.
+        // The remover's clock is an hour slow, so its deadline has already passed here.
         let late = away.merged(with: early, at: 3_610)
         #expect(late.inGrace == [1] && late.entries[1].retiredUntil == 3_710)
         #expect(late.merged(with: early, at: 3_650).entries[1].retiredUntil == 3_710)
-        // Who never had the key takes it for as long as the other has it, and not once it is gone.
+        // A node that never had the key adopts it until the peer's deadline, and not afterwards.
         let joiner = Ring(entries: [.init(key: .init(2), generation: 2)], mapKey: [7])
         #expect(joiner.merged(with: early, at: 50).entries[1].retiredUntil == 110)
         #expect(joiner.merged(with: early, at: 120).inGrace.isEmpty)
         var over = early
         over.expire(at: 110)
         #expect(over.merged(with: late, at: 111).inGrace.isEmpty)
-        // Nor does it come back into service by somebody who has not heard.
+        // A peer that missed the removal does not reinstall the key.
         #expect(over.merged(with: away, at: 111).agrees(with: over))
     }
 
-    @Test func `more keys and removals than fit leave the newest`() throws {
+    @Test func `excess keys and removals are dropped oldest first`() throws {
         var ring = Ring.of()
         for number in UInt64(2)...100 { try ring.rotate(to: number, now: 10) }
         #expect(ring.serving == [100] && ring.entries.count == Ring.heldMax && ring.removed.count == Ring.removedMax)
@@ -131,7 +130,7 @@ struct KeyRingTests {
 
     // MARK: Properties
 
-    /// Rings of members that each obeyed orders of their own, from one ring on.
+    /// Returns rings that diverged from one ring through random commands.
     private func diverged(_ random: inout SplitMix64, _ count: Int) -> [Ring] {
         var rings = [Ring](repeating: .of(2), count: count)
         for _ in 0..<Int.random(in: 1...20, using: &random) {
@@ -160,8 +159,8 @@ struct KeyRingTests {
         #expect(ab.serving.count >= 1)
     }
 
-    /// Graces end meanwhile, at each node at another time.
-    @Test(arguments: UInt64(0)..<300) func `members that tell each other end with one ring`(_ seed: UInt64) {
+    /// Grace periods end meanwhile, at a different time on each node.
+    @Test(arguments: UInt64(0)..<300) func `members that exchange rings converge`(_ seed: UInt64) {
         var random = SplitMix64(seed: seed &+ 1_000)
         var rings = diverged(&random, 4)
         var now = UInt64(20)

@@ -5,7 +5,7 @@ import Testing
 
 private typealias Rotation = KeyRotation<NumberedKey>
 
-/// Machines whose exchanges arrive at once, unless one is away.
+/// State machines whose exchanges arrive at once unless a node is offline.
 private struct Machines {
     var nodes: [Rotation]
     var away: Set<Int> = []
@@ -54,7 +54,7 @@ private struct Machines {
         }
     }
 
-    /// So many seconds, with a look of every node that is not away at each poll.
+    /// Runs for `seconds`, and fires the timer of every online node at each poll.
     mutating func run(_ seconds: Int) {
         let end = now + .seconds(seconds)
         while now < end {
@@ -65,7 +65,7 @@ private struct Machines {
 }
 
 struct KeyRotationTests {
-    @Test func `a rotation installs, uses and removes, each step once all have the one before`() throws {
+    @Test func `a rotation installs, uses and removes, each after all members have the previous step`() throws {
         var machines = Machines(4)
         machines.handle(.ordered(token: 1, .rotate(fresh: .init(5))), by: 2)
         #expect(machines.nodes[2].ring.serving == [1, 5] && machines.nodes[0].ring.serving == [1])
@@ -77,7 +77,7 @@ struct KeyRotationTests {
         #expect(machines.nodes.allSatisfy { $0.keySet == machines.nodes[0].keySet })
     }
 
-    @Test func `a step that not all take ends with their names, and a repeated order goes on with the same key`() throws
+    @Test func `a step that times out names the lagging members, and a retry resumes with the same key`() throws
     {
         var machines = Machines(3)
         let old = machines.nodes[0].keySet
@@ -103,7 +103,7 @@ struct KeyRotationTests {
         #expect(machines.nodes.allSatisfy { $0.ring.serving == [5] })
     }
 
-    @Test func `a member that comes back is told by whoever sees another key set, or is sealed to with another key`() {
+    @Test func `a returning member gets the ring when a peer sees its key set or its old key`() {
         var machines = Machines(3)
         machines.away = [2]
         machines.handle(.ordered(token: 1, .rotate(fresh: .init(5))), by: 0)
@@ -112,13 +112,13 @@ struct KeyRotationTests {
         machines.away = []
         machines.handle(.keyMismatch(PeerID(rawValue: 2), Machines.address(2)), by: 1)
         #expect(machines.nodes[2].ring.serving == [5])
-        // Once a sweep, whatever is heard.
+        // At most once per sweep, however many mismatches are seen.
         let before = machines.exchanges
         for _ in 0..<9 { machines.handle(.keyMismatch(PeerID(rawValue: 2), Machines.address(2)), by: 1) }
         #expect(machines.exchanges == before)
     }
 
-    @Test func `members that are down are dialled while older keys exist, with every key`() throws {
+    @Test func `dead members are dialed with every key while older keys exist`() throws {
         var node = Rotation(ring: .of(), settings: .init(graceSeconds: 100))
         let down = (1...9).map {
             Rotation.Peer(
@@ -148,7 +148,7 @@ struct KeyRotationTests {
         #expect(exchanges(node.handle(.timer(down), at: moment(200))).isEmpty, "the old key is gone")
     }
 
-    @Test func `one order at a time, and none without a key`() {
+    @Test func `a command is refused while another runs, or without a cluster key`() {
         var machines = Machines(2)
         machines.handle(.ordered(token: 1, .rotate(fresh: .init(5))), by: 0)
         machines.handle(.ordered(token: 2, .install(.init(6))), by: 0)
@@ -166,7 +166,7 @@ struct KeyRotationTests {
         else { return #expect(Bool(false), "an order without a key") }
     }
 
-    @Test func `a newer order for a key that is being replaced stops the removal`() throws {
+    @Test func `a rotation removes nothing if a newer command made a replaced key primary`() throws {
         var machines = Machines(2)
         machines.handle(.ordered(token: 1, .rotate(fresh: .init(5))), by: 0)
         machines.now = machines.now + .seconds(1)
@@ -181,7 +181,7 @@ struct KeyRotationTests {
         #expect(machines.nodes.allSatisfy { $0.ring.serving == [1, 5] })
     }
 
-    @Test func `a ring that cannot be written down is not used, and the operator hears of it`() {
+    @Test func `a ring that cannot be persisted is not used, and the command fails`() {
         var node = Rotation(ring: .of(), settings: .init(graceSeconds: 1))
         let moment = Rotation.Moment(now: .zero, unixSeconds: 1)
         _ = node.handle(.ordered(token: 4, .install(.init(2))), at: moment)

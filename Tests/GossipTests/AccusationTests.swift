@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// Accusers, confirmers and bystanders: who asks whom, what counts, and when.
+/// The roles in an accusation: accuser, confirmers and bystanders.
 struct AccusationTests {
     private static let two = PeerID(rawValue: 2)
 
@@ -39,7 +39,7 @@ struct AccusationTests {
 
     // MARK: The confirmer
 
-    @Test func `a confirmer clears whom it heard within 0.4 periods, else it looks, with a connection at once`() throws
+    @Test func `a confirmer clears a member seen within 0.4 periods, and otherwise probes it at once`() throws
     {
         for (milliseconds, isCleared) in [(399, true), (400, false)] {
             var bench = try Bench(peers: [2, 3, 4])
@@ -55,7 +55,7 @@ struct AccusationTests {
         }
     }
 
-    @Test func `a confirmer says what it knows that the accuser does not, and nothing of another boot`() throws {
+    @Test func `a confirmer reports a newer incarnation and ignores another boot`() throws {
         var bench = try Bench(peers: [2, 3, 4])
         _ = bench.receive([.refute(Self.two, bootID: 10, incarnation: 1)], from: 4)
         var said = try records(bench.receive([.accuse(Self.accuse(2))], from: 3), to: 3)
@@ -68,7 +68,7 @@ struct AccusationTests {
         #expect(said.isEmpty && looks(bench).count == 1)
     }
 
-    @Test func `who is dead here is confirmed, unless the accuser knows an older incarnation`() throws {
+    @Test func `a confirmer confirms a dead member unless the accusation has an older incarnation`() throws {
         var bench = try Bench(peers: [2, 3, 4])
         _ = bench.receive([.refute(Self.two, bootID: 10, incarnation: 1)], from: 4)
         bench.markDown(
@@ -81,7 +81,7 @@ struct AccusationTests {
         }
     }
 
-    @Test func `an accuser confirms what it saw itself at once, and looks for what it has only heard of`() throws {
+    @Test func `a confirmer answers at once from its own evidence, and probes on second-hand evidence`() throws {
         var bench = try Bench(peers: [2, 3, 4])
         Self.accused(&bench)
         var said = try records(bench.receive([.accuse(Self.accuse(2))], from: 3), to: 3)
@@ -95,7 +95,7 @@ struct AccusationTests {
     }
 
     @Test(arguments: [nil, .accepted, .refused] as [Membership.ConnectOutcome?])
-    func `all who asked hear what the look showed, and the confirmer accuses nobody`(
+    func `a failed confirmation probe is reported to all requesters without a new accusation`(
         outcome: Membership.ConnectOutcome?
     ) throws {
         var bench = try Bench(peers: [2, 3, 4, 5])
@@ -119,7 +119,7 @@ struct AccusationTests {
         #expect(suspicion(bench) == nil)
     }
 
-    @Test func `all who asked hear that the accused answered, and no more than eight are remembered`() throws {
+    @Test func `a successful confirmation probe clears the member at up to eight requesters`() throws {
         var bench = try Bench(peers: Array(2...12))
         for peer in UInt64(3)...12 { _ = bench.receive([.accuse(Self.accuse(2))], from: peer) }
         let look = try #require(looks(bench).first)
@@ -132,7 +132,7 @@ struct AccusationTests {
 
     // MARK: Confirmations
 
-    @Test func `only a word about this boot and incarnation counts, and only for the accuser`() throws {
+    @Test func `a confirmation counts only at the accuser, for the same boot and incarnation`() throws {
         var bench = try Bench(peers: Array(2...8))
         Self.accused(&bench)
         for accusation in [Self.accuse(2, boot: 9), Self.accuse(2, incarnation: 1), Self.accuse(3)] {
@@ -150,7 +150,7 @@ struct AccusationTests {
         #expect(suspicion(bench)?.accusers == [PeerID(rawValue: 3)])
     }
 
-    @Test func `two refused connections are a death at once, which all hear with its evidence`() throws {
+    @Test func `two refused connections cause an immediate verdict that is broadcast with its evidence`() throws {
         var bench = try Bench(peers: Array(2...8))
         Self.accused(&bench, evidence: .refused)
         _ = bench.receive([.confirm(Self.accuse(2, evidence: .refused))], from: 4)
@@ -162,7 +162,7 @@ struct AccusationTests {
             }
         }
         #expect(told == [.refused])
-        // Whoever hears it takes it at once.
+        // A receiver accepts it at once.
         var other = try Bench(peers: Array(2...8))
         var claim = MemberClaim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
         claim.evidence = .refused
@@ -170,7 +170,7 @@ struct AccusationTests {
         #expect(other.state(of: 2) == .dead)
     }
 
-    @Test func `five are asked, never the accused, and others again after 0.7 periods`() throws {
+    @Test func `an accuser asks five confirmers other than the accused, and five more after 0.7 periods`() throws {
         var bench = try Bench(peers: Array(2...20))
         var asked: [(at: MonotonicInstant, peer: PeerAddress)] = []
         var subject: PeerID?
@@ -191,7 +191,7 @@ struct AccusationTests {
 
     // MARK: Signs of life
 
-    @Test func `a private accusation ends with any sign of life of that boot`() throws {
+    @Test func `any sign of life from the accused boot ends a private accusation`() throws {
         var bench = try Bench(peers: Array(2...8))
         Self.accused(&bench)
         _ = bench.receive([.clear(subject: Self.two, bootID: 9, incarnation: 5)], from: 4)
@@ -205,7 +205,7 @@ struct AccusationTests {
         #expect(suspicion(bench) == nil && bench.node.counters.accusationsCleared == 2)
     }
 
-    @Test func `a suspect that shows life has a period more for its refutation, and no less than it had`() throws {
+    @Test func `a sign of life leaves a suspect at least one period to refute`() throws {
         let configuration = GossipConfiguration()
         for (accusers, expected) in [(UInt64(3), 2.5), (1, 10.0)] {
             var bench = try Bench(peers: Array(2...8))
@@ -229,7 +229,7 @@ struct AccusationTests {
     // MARK: Bystanders
 
     @Test(arguments: [(.silence, 3_500), (.accepted, 31_500)] as [(Suspicion.Evidence, Int64)])
-    func `a bystander looks for itself when a verdict is 1.5 periods late`(
+    func `a bystander probes the suspect when the verdict is 1.5 periods late`(
         evidence: Suspicion.Evidence, milliseconds: Int64
     ) throws {
         var bench = try Bench(peers: Array(2...8))
@@ -251,7 +251,7 @@ struct AccusationTests {
         #expect(looked == (evidence == .silence ? began + .milliseconds(milliseconds) : nil))
     }
 
-    @Test func `a bystander takes an accusation over once its verdict is due, and not before`() throws {
+    @Test func `a bystander takes over an accusation only once its verdict is due`() throws {
         for (seconds, evidence, isOwn) in [
             (1.9, Suspicion.Evidence.silence, false), (2.0, .silence, true), (9, .accepted, false),
         ] {
@@ -268,7 +268,7 @@ struct AccusationTests {
         }
     }
 
-    @Test func `a new accusation of another incarnation has nothing of the one before`() throws {
+    @Test func `an accusation of another incarnation starts from scratch`() throws {
         var bench = try Bench(peers: Array(2...8))
         Self.accused(&bench, by: PeerID(rawValue: 3))
         var entry = try #require(bench.node.local.table[Self.two])
@@ -279,7 +279,7 @@ struct AccusationTests {
         #expect(bench.node.counters.accusations == 1)
     }
 
-    @Test func `a member that came back from the dead is damped, one that restarted is not`() throws {
+    @Test func `flap damping applies to a member that returned from the dead, not to a restarted one`() throws {
         for restarts in [false, true] {
             var bench = try Bench(peers: Array(2...8))
             bench.markDown(

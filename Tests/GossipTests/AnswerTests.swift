@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// What a datagram is answered with, by where it came from, and what it says of its sender.
+/// Replies to datagrams by source address, and what a datagram reveals about its sender.
 struct AnswerTests {
     private static let two = PeerID(rawValue: 2)
     private static let elsewhere = Bench.address(99)
@@ -25,7 +25,7 @@ struct AnswerTests {
 
     // MARK: Signs of life
 
-    @Test func `a datagram shows where a member is reached, if it advertises that, and of which boot it is`() throws {
+    @Test func `a datagram selects the member's address if it is advertised and the boot matches`() throws {
         var bench = try Bench(peers: [3])
         var alive = Bench.alive(2)
         alive.metadata.alternatives = [Bench.address(22)]
@@ -39,7 +39,7 @@ struct AnswerTests {
         #expect(address() == Bench.address(22))
         _ = bench.receive([.nack(number: 1)], from: 2)
         #expect(address() == Bench.address(2))
-        // Pings go to where it was reached last.
+        // Pings go to the address that answered last.
         _ = bench.receive([.nack(number: 1)], from: 2, source: Bench.address(22))
         bench.node.local.outbox.effects.removeAll()
         bench.startProbe(of: Self.two, for: .challenge, at: bench.now)
@@ -48,7 +48,7 @@ struct AnswerTests {
         )
     }
 
-    @Test func `a public suspicion does not end with a datagram`() throws {
+    @Test func `a datagram does not end a public suspicion`() throws {
         var bench = try Bench(peers: [2, 3])
         _ = bench.receive([Bench.claim(.suspect, 2, by: 3)], from: 3)
         _ = bench.receive([.nack(number: 1)], from: 2)
@@ -56,13 +56,13 @@ struct AnswerTests {
         #expect(bench.node.counters.accusationsCleared == 0)
     }
 
-    @Test func `what no member writes is counted`() throws {
+    @Test func `a malformed datagram is counted`() throws {
         var bench = try Bench(peers: [2])
         _ = bench.handle(.datagram([1, 2, 3], from: Bench.address(2), sender: Self.two, bootID: 10))
         #expect(bench.node.counters.dropped.malformed == 1)
     }
 
-    @Test func `a datagram under this node's identity is no member's, and one of its boot or a later one is told once`()
+    @Test func `a datagram with this node's identity is dropped, and reported once unless its boot is older`()
         throws
     {
         var bench = try Bench(peers: [2])
@@ -76,10 +76,10 @@ struct AnswerTests {
         #expect(conflicts(11))
     }
 
-    // MARK: Questions
+    // MARK: Requests
 
     @Test(arguments: [(2, 8), (99, 1)] as [(UInt64, Int)])
-    func `so many questions of one datagram are answered, by where it came from`(source: UInt64, count: Int) throws {
+    func `the number of answered requests per datagram depends on its source address`(source: UInt64, count: Int) throws {
         var bench = try Bench(peers: [2, 3])
         let flood = Array(repeating: Self.ping(bench), count: 20)
         let effects = bench.receive(flood, from: 2, source: Bench.address(source))
@@ -87,7 +87,7 @@ struct AnswerTests {
         #expect(answers == count && bench.node.counters.dropped.questions == UInt64(20 - count))
     }
 
-    @Test func `a boot that is not known yet asks as one from elsewhere, wherever it is`() throws {
+    @Test func `a sender with an unknown boot ID is treated as an unadvertised source`() throws {
         var bench = try Bench(peers: [2, 3])
         let relay = GossipRecord.indirectProbe(number: 7, subject: PeerID(rawValue: 3))
         _ = bench.receive(Array(repeating: Self.ping(bench), count: 20), from: 2, boot: 11)
@@ -98,9 +98,9 @@ struct AnswerTests {
         #expect(bench.node.counters.dropped.relays == 1 && !bench.node.detector.prober.relayed.active.isEmpty)
     }
 
-    /// Bytes of the datagram that asks for a relay from elsewhere.
+    /// The size of the datagram that requests an indirect probe from an unadvertised address.
     @Test(arguments: [(17, false), (18, true)])
-    func `a relay from elsewhere answers no more than it was asked with`(bytes: Int, isRelayed: Bool) throws {
+    func `an indirect probe from an unadvertised address needs a request as long as the reply`(bytes: Int, isRelayed: Bool) throws {
         for source in [Self.elsewhere, Bench.address(3)] {
             var bench = try Bench(peers: [2, 3])
             var datagram = GossipCodec.encode([.indirectProbe(number: 7, subject: Self.two)])
@@ -111,8 +111,8 @@ struct AnswerTests {
         }
     }
 
-    /// What a ping of 32 bytes and so many more from elsewhere is answered with.
-    @Test func `the answer to elsewhere is as long as the question allows`() throws {
+    /// Checks the reply to a ping of 32 bytes plus padding from an unadvertised address.
+    @Test func `the reply to an unadvertised address is no longer than the request`() throws {
         var bench = try Bench(peers: [2, 3])
         func answer(_ more: Int, boot: UInt64 = 10, sender: UInt64 = 2) throws -> GossipRecord? {
             var datagram = GossipCodec.encode([Self.ping(bench)])
@@ -128,10 +128,10 @@ struct AnswerTests {
         let length = GossipCodec.encode(ack).count
         let echo = GossipRecord.echo(number: 7, incarnation: 0, seenAt: Self.elsewhere)
         #expect(try answer(length - 32) == ack && answer(length - 33) == echo && answer(0) == echo)
-        // A stranger is not told where it was seen.
+        // An unknown sender is not told its source address.
         #expect(try answer(40, sender: 77) == .ack(incarnation: 0, payload, seenAt: nil))
         #expect(try answer(40, boot: 11) == .ack(incarnation: 0, payload, seenAt: nil))
-        // Nor is who knows.
+        // Neither is a sender that already knows of the mismatch.
         var load = LoadRecord()
         load.flags = .addressMismatch
         load.sequence = 3
@@ -140,7 +140,7 @@ struct AnswerTests {
         #expect(try answer(3) == .echo(number: 7, incarnation: 0, seenAt: nil))
     }
 
-    @Test func `an echo is no longer than a datagram of a few bytes`() throws {
+    @Test func `an echo is no longer than a very short request`() throws {
         var bench = try Bench(peers: [2, 3])
         let long = PeerAddress(host: "fd00:1111:2222:3333:4444:5555:6666:7777", port: 65_535)
         let effects = bench.handle(
@@ -152,9 +152,9 @@ struct AnswerTests {
         #expect(said == [.echo(number: 7, incarnation: 0, seenAt: nil)])
     }
 
-    // MARK: Answers to members
+    // MARK: Replies to members
 
-    @Test func `a member hears what it is held for, whether it asks or is asked`() throws {
+    @Test func `a suspect or dead member receives its status in both pings and acks`() throws {
         for (state, kind) in [(Member.State.alive, nil), (.suspect, .suspect), (.dead, .dead), (.left, nil)]
             as [(Member.State, MemberClaim.Kind?)]
         {
@@ -175,7 +175,7 @@ struct AnswerTests {
         }
     }
 
-    @Test func `an answer shows this node's own incarnation where the tables differ, and its good-bye while it leaves`()
+    @Test func `an ack carries a refutation if the tables differ, and the leave claim while leaving`()
         throws
     {
         var bench = try Bench(peers: [2, 3])
@@ -195,7 +195,7 @@ struct AnswerTests {
             try records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.claim(bench.node.local.leaveClaim)))
     }
 
-    @Test func `each member is sent new holdings once, in an answer or a ping`() throws {
+    @Test func `each member receives a new cache summary once, in an ack or a ping`() throws {
         var bench = try Bench(peers: [2, 3])
         #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.cacheSummary(CacheSummary())))
         for isAnswer in [true, false] {
@@ -215,13 +215,13 @@ struct AnswerTests {
                     try records(bench.node.local.outbox.effects, to: peer).count { $0 == .cacheSummary(cacheSummary) })
             }
             #expect(counts == [1, 0, 1])
-            // The same again is nothing new.
+            // An unchanged summary is not sent again.
             _ = bench.handle(.cacheSummaryChanged(cacheSummary))
             #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.cacheSummary(cacheSummary)))
         }
     }
 
-    @Test func `who is told of a later boot of itself asks by stream, and not for its own`() throws {
+    @Test func `a node that learns of a higher boot ID of itself starts a state exchange`() throws {
         for (boot, isAsked) in [(UInt64(9), false), (10, false), (11, true)] {
             var bench = try Bench(peers: [2])
             let effects = bench.receive([.clear(subject: Bench.id, bootID: boot, incarnation: 0)], from: 2)
@@ -232,7 +232,7 @@ struct AnswerTests {
         #expect(!effects.contains { if case .exchange = $0 { true } else { false } }, "not a stranger's word")
     }
 
-    @Test func `a stranger's map root is not compared`() throws {
+    @Test func `the map root of an unknown sender is not compared`() throws {
         var bench = try Bench(peers: [2])
         bench.now = bench.now + .seconds(3)
         let strange = bench.receive([Self.ping(bench, mapRoot: 5)], from: 2, boot: 11)
@@ -243,7 +243,7 @@ struct AnswerTests {
 
     // MARK: Direct records
 
-    @Test func `direct records come from and go to members that are up, of the boot that is known`() throws {
+    @Test func `direct records are exchanged only with live members of the known boot`() throws {
         var bench = try Bench(peers: [2, 3])
         try down(&bench, 3)
         func delivers(_ peer: UInt64, _ boot: UInt64) -> Bool {
@@ -263,7 +263,7 @@ struct AnswerTests {
         #expect(!sends(2))
     }
 
-    @Test func `an address that this node advertises is no news, another makes it doubt its own`() throws {
+    @Test func `reports of an unadvertised source address set the address mismatch flag`() throws {
         var bench = try Bench(peers: [2, 3])
         for peer in [UInt64(2), 3] {
             _ = bench.receive([.echo(number: 1, incarnation: 0, seenAt: Bench.address)], from: peer)
@@ -273,12 +273,12 @@ struct AnswerTests {
             _ = bench.receive([.echo(number: 1, incarnation: 0, seenAt: Self.elsewhere)], from: peer)
         }
         #expect(bench.node.own.load.flags.contains(.addressMismatch))
-        // What its caller says of the load does not change that.
+        // The caller's load record does not clear the flag.
         var load = LoadRecord()
         load.flags = [.stalled, .udpBlocked]
         _ = bench.handle(.loadChanged(load))
         #expect(bench.node.own.load.flags == .addressMismatch)
-        // Questions leave room for answers.
+        // Requests are padded to leave room for replies.
         bench.node.local.outbox.effects.removeAll()
         bench.node.local.sendPing(to: try #require(bench.node.local.table[Self.two]), number: 5)
         #expect(
@@ -287,7 +287,7 @@ struct AnswerTests {
 
     // MARK: Counters
 
-    @Test func `what is sent is counted by what it is for, to the byte`() throws {
+    @Test func `sent bytes are counted exactly by traffic class`() throws {
         var bench = try Bench(peers: [2, 3])
         settle(&bench)
         func bytes(_ effects: [Membership.Effect]) -> UInt64 {

@@ -2,7 +2,7 @@ import ClusterModel
 
 @testable import Gossip
 
-/// Single rules of failure detection, without the events that lead to them.
+/// Applies single rules of failure detection without the events that lead to them.
 extension Bench {
     mutating func startProbe(of id: PeerID, for purpose: Probe.Purpose, at now: MonotonicInstant) {
         node.detector.prober.start(of: id, for: purpose, at: now, as: &node.local)
@@ -30,7 +30,7 @@ extension Bench {
         node.detector.markDown(entry, by: claim, to: state, at: now, as: &node.local)
     }
 
-    /// When an accusation needs attention next.
+    /// The time of an accusation's next action.
     func dueAt(_ suspicion: Suspicion) -> MonotonicInstant {
         suspicion.dueAt(node.local.configuration, membersUp: node.upCount)
     }

@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// What goes into the datagrams that leave, and what the token bucket holds back.
+/// The selection of broadcasts for outgoing datagrams, and the rate limit.
 struct DisseminationTests {
     private static let budget = 1_000
 
@@ -21,7 +21,7 @@ struct DisseminationTests {
     }
 
     @Test(arguments: [true, false])
-    func `a refutation does not wait behind news that is held back`(pushesOnly: Bool) {
+    func `a refutation does not wait behind throttled broadcasts`(pushesOnly: Bool) {
         var news = Dissemination(bytesPerSecond: 100, at: .zero)
         put(&news, 1, bytes: 150)
         #expect(marks(&news, pushesOnly: pushesOnly, at: .zero) == [1])
@@ -32,12 +32,12 @@ struct DisseminationTests {
         put(&news, 5, bytes: 20, isExempt: true)
         #expect(marks(&news, pushesOnly: pushesOnly, at: .zero) == [3, 5])
         #expect(news.heldBack > 0)
-        // What was held back is next, when there are bytes again.
+        // The throttled record is next once there are tokens again.
         let later = MonotonicInstant.zero + .seconds(2)
         #expect(marks(&news, pushesOnly: pushesOnly, at: later) == [2, 4, 3, 5])
     }
 
-    @Test func `what is shorter does not overtake news that is held back, unless it is a refutation`() {
+    @Test func `only a refutation overtakes a throttled broadcast`() {
         var news = Dissemination(bytesPerSecond: 100, at: .zero)
         put(&news, 1, bytes: 150)
         #expect(marks(&news, at: .zero) == [1])
@@ -48,7 +48,7 @@ struct DisseminationTests {
         #expect(marks(&news, at: .zero + .milliseconds(500)) == [2, 3])
     }
 
-    @Test func `a refutation that was told or replaced holds nobody up, and nothing is held back in vain`() {
+    @Test func `a sent or replaced refutation no longer affects throttling`() {
         var news = Dissemination(bytesPerSecond: 100, at: .zero)
         let limit = Dissemination.retransmitLimit(members: 9)
         for _ in 0..<3 {
@@ -60,7 +60,7 @@ struct DisseminationTests {
         #expect(news.counts == [0, 0, 0] && !news.wantsPush && news.heldBack == 0)
     }
 
-    @Test func `a push of something new does not end the pass before what was told more often`() {
+    @Test func `pushing a new record does not skip records with more transmissions`() {
         var queue = BroadcastQueue()
         var tokens = GossipBudget(perSecond: 64_000, at: .zero)
         func round() -> [[UInt8]] {
@@ -78,10 +78,10 @@ struct DisseminationTests {
         #expect(round() == [[2]])
     }
 
-    // MARK: How often
+    // MARK: Retransmissions
 
     @Test(arguments: [(true, 8), (false, 4)])
-    func `what is urgent is pushed to two members in four rounds, other records in two`(isUrgent: Bool, copies: Int) {
+    func `urgent records are pushed to two members in four rounds, others in two`(isUrgent: Bool, copies: Int) {
         var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
         _ = news.enqueue([1], as: .user(Self.id(1), 1), isHurried: isUrgent)
         var pushed = 0
@@ -90,9 +90,9 @@ struct DisseminationTests {
         #expect(news.counts[2] == (isUrgent ? 1 : 0))
     }
 
-    /// Members up, copies of each item.
+    /// The number of live members, and the expected transmissions per item.
     @Test(arguments: [(1, 11), (2, 12), (9, 13), (64, 14), (4_096, 17)])
-    func `an item is sent so many times and no more, ridden or pushed`(members: Int, copies: Int) {
+    func `a record is sent exactly up to the retransmit limit`(members: Int, copies: Int) {
         #expect(Dissemination.retransmitLimit(members: members) == copies)
         var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
         put(&news, 1, bytes: 20)
@@ -109,7 +109,7 @@ struct DisseminationTests {
         #expect(sent == 4)
     }
 
-    @Test func `a copy that rode on a probe is not one of the pushes, and what need not be pushed is not`() {
+    @Test func `a piggybacked copy does not count as a push, and unpushed records are only piggybacked`() {
         var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
         put(&news, 1, bytes: 20)
         _ = news.enqueue([2], as: .load(Self.id(2)), pushing: false)
@@ -120,14 +120,14 @@ struct DisseminationTests {
         #expect(marks(&news, at: .zero) == [])
     }
 
-    @Test func `an item goes once into the datagrams of one round`() {
+    @Test func `a record is sent once per round`() {
         var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
         for mark in UInt8(1)...3 { put(&news, mark, bytes: 40) }
         let datagrams = news.take(datagrams: 8, budget: 100, members: 9, pushesOnly: true, at: .zero)
         #expect(datagrams.map { $0.map { $0[0] } } == [[1, 2], [3]])
     }
 
-    @Test func `the last word on a member takes the place of the one before, and of its suspicion`() {
+    @Test func `a member's new status replaces its previous status and suspicion`() {
         var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
         _ = news.enqueue([1], as: .suspect(Self.id(2)))
         _ = news.enqueue([2], as: .suspect(Self.id(3)))
@@ -136,7 +136,7 @@ struct DisseminationTests {
         #expect(marks(&news, at: .zero) == [2, 4])
     }
 
-    // MARK: What fits
+    // MARK: Packing
 
     @Test(arguments: [(500, 500, 2), (500, 501, 1), (1_000, 1, 1), (999, 1, 2), (1_001, 1, 1)])
     func `a datagram is filled to its last byte and no further`(first: Int, second: Int, count: Int) {
@@ -152,7 +152,7 @@ struct DisseminationTests {
 
     // MARK: Classes
 
-    /// So many bytes of each class in 50-byte records are there that no datagram empties one.
+    /// Queues enough 50-byte records of each class that no datagram empties a class.
     private func saturate(_ news: inout Dissemination, _ classes: [Int], from first: UInt64 = 100) {
         for number in first..<first + 400 {
             for index in classes {
@@ -173,7 +173,7 @@ struct DisseminationTests {
         return (0..<3).map { index in records.filter { $0[0] == UInt8(index) }.reduce(0) { $0 + $1.count } }
     }
 
-    @Test func `members, load and user records share a datagram 4 to 2 to 2, and one alone has it whole`() {
+    @Test func `the classes share a datagram 4 to 2 to 2, and a single class gets all of it`() {
         var news = Dissemination(bytesPerSecond: 640_000, at: .zero)
         saturate(&news, [0, 1, 2])
         for _ in 0..<6 { #expect(shares(&news) == [500, 250, 250]) }
@@ -185,7 +185,7 @@ struct DisseminationTests {
         }
     }
 
-    @Test func `a class with nothing to say saves nothing up`() {
+    @Test func `an empty class accumulates no credit`() {
         var news = Dissemination(bytesPerSecond: 640_000, at: .zero)
         saturate(&news, [0])
         for _ in 0..<9 { #expect(shares(&news) == [1_000, 0, 0]) }
@@ -193,7 +193,7 @@ struct DisseminationTests {
         for _ in 0..<3 { #expect(shares(&news)[2] <= 500) }
     }
 
-    @Test func `a class saves up for a record that is longer than its share`() {
+    @Test func `a class accumulates credit for a record that exceeds its share`() {
         var news = Dissemination(bytesPerSecond: 640_000, at: .zero)
         saturate(&news, [0, 1])
         _ = news.enqueue([UInt8](repeating: 2, count: 600), as: .user(Self.id(1), 1))
@@ -202,11 +202,11 @@ struct DisseminationTests {
         #expect(sent.prefix(2).allSatisfy { $0[2] == 0 })
     }
 
-    @Test func `what a class was held back from is saved up for two datagrams and no more`() {
+    @Test func `a throttled class accumulates credit for at most two datagrams`() {
         var news = Dissemination(bytesPerSecond: 20_000, at: .zero)
         saturate(&news, [1])
         while shares(&news) != [0, 0, 0] {}
-        // No bytes left: load is held back, refutations are not.
+        // With no tokens left, load records are throttled and refutations are not.
         for mark in UInt64(1)...400 {
             _ = news.enqueue([UInt8](repeating: 0, count: 50), as: .status(Self.id(mark)), isExempt: true)
         }
@@ -218,7 +218,7 @@ struct DisseminationTests {
 
     // MARK: Bounds
 
-    @Test func `with no bytes left only suspicions and refutations leave`() {
+    @Test func `an empty token bucket passes only suspicions and refutations`() {
         var news = Dissemination(bytesPerSecond: 100, at: .zero)
         put(&news, 1, bytes: 200)
         #expect(marks(&news, at: .zero) == [1])
@@ -232,7 +232,7 @@ struct DisseminationTests {
         #expect(marks(&news, at: .zero + .seconds(1)).sorted() == [1, 2, 3, 4, 5, 6].filter { $0 != 1 })
     }
 
-    @Test func `of more than 512 user records the oldest go`() {
+    @Test func `the oldest user records are dropped above 512`() {
         var news = Dissemination(bytesPerSecond: 640_000, at: .zero)
         var dropped = 0
         for number in UInt32(1)...515 {
@@ -244,7 +244,7 @@ struct DisseminationTests {
         #expect(sent.count == 512 && sent.first == [0, 4] && sent.last == [2, 3])
     }
 
-    @Test func `news that is replaced again and again takes no room, and is still told`() {
+    @Test func `a repeatedly replaced broadcast takes no extra memory and is still sent`() {
         var queue = BroadcastQueue()
         for number in 0..<10_000 {
             queue.put([UInt8(truncatingIfNeeded: number)], as: .load(Self.id(7)), pushes: 1, isExempt: false)

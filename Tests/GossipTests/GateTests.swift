@@ -2,9 +2,9 @@ import Testing
 
 @testable import Simulation
 
-/// What makes the simulations of `scripts/test` fail.
+/// The conditions that make the simulations of `scripts/test` fail.
 struct GateTests {
-    @Test func `a figure over its bound is named with its value and the bound`() throws {
+    @Test func `a metric above its bound is reported with its value and the bound`() throws {
         let bound = try #require(FigureBound("detectionPeriodsWorst=5"))
         #expect(bound.figure == .detectionPeriodsWorst && bound.most == 5)
         #expect(bound.failure(4.38) == nil && bound.failure(5) == nil)
@@ -13,7 +13,7 @@ struct GateTests {
         #expect(none.failure(0) == nil && none.failure(1) != nil)
     }
 
-    @Test func `a figure that was not measured keeps no bound`() throws {
+    @Test func `a bound on a metric that was not measured fails`() throws {
         let bound = try #require(FigureBound("healPeriods=4"))
         #expect(bound.failure(nil)?.hasPrefix("healPeriods was not measured, at most 4.0 is allowed") == true)
     }
@@ -22,11 +22,11 @@ struct GateTests {
         "", "detectionPeriodsMean", "detectionPeriodsMean=", "detectionPeriodsMean=x", "detectionPeriodsMean=-1",
         "detectionPeriodsMean=nan", "detectionPeriodsMean=inf", "suspicions=1", "=3",
     ])
-    func `what is no bound of a known figure is refused`(text: String) {
+    func `a malformed bound or an unknown metric is refused`(text: String) {
         #expect(FigureBound(text) == nil)
     }
 
-    @Test func `a golden run that breaks an invariant fails, though its trace is right`() throws {
+    @Test func `a golden run fails on a broken invariant even if its trace matches`() throws {
         let name = "cachemap 5"
         let value = try #require(GoldenTraces.expected[name])
         #expect(GoldenTraces.differences([.init(name: name, value: value)]).isEmpty)

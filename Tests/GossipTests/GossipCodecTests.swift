@@ -109,7 +109,7 @@ struct GossipCodecTests {
         }
     }
 
-    @Test func `a whole state survives its encoding and no truncation of it is read`() throws {
+    @Test func `a state message survives its encoding, and every truncation is refused`() throws {
         let bytes = Self.state.encoded()
         #expect(try StateMessage(decoding: bytes) == Self.state)
         for count in 0..<bytes.count {
@@ -118,7 +118,7 @@ struct GossipCodecTests {
         #expect(throws: CodecError.trailingBytes) { try StateMessage(decoding: bytes + [0]) }
     }
 
-    @Test func `a state that is too long for a stream message is cut at a member`() throws {
+    @Test func `an oversized state message is cut at a member boundary`() throws {
         let entry = Self.state.entries[0]
         let large = StateMessage(
             sender: PeerID(rawValue: 1), bootID: 2, entries: Array(repeating: entry, count: 12_000))
@@ -135,7 +135,7 @@ struct GossipCodecTests {
         #expect(GossipCodec.encode(.echo(number: 1, incarnation: 2, seenAt: longest)).count <= GossipCodec.pingBytes)
     }
 
-    @Test func `a count of one byte is exact up to 16 and within an eighth above`() {
+    @Test func `LogScale is exact up to 16 and within an eighth above`() {
         let values: [UInt64] = Array(0..<5_000) + (12..<60).map { (shift: UInt64) in (1 << shift) + 12_345 }
         for value in values {
             let read = LogScale.decode(LogScale.encode(value))
@@ -151,13 +151,13 @@ struct GossipCodecTests {
         #expect(try GossipCodec.decode([200, 2, 9, 9] + known + [201, 0]) == [.nack(number: 3)])
     }
 
-    @Test func `another version is refused`() {
+    @Test func `a state message of an unknown version is refused`() {
         var bytes = Self.state.encoded()
         bytes[0] = 2
         #expect(throws: CodecError.invalid(field: "version")) { try StateMessage(decoding: bytes) }
     }
 
-    @Test func `more records than a datagram may have are refused`() {
+    @Test func `a datagram with too many records is refused`() {
         let records = Array(repeating: GossipRecord.nack(number: 1), count: GossipCodec.recordsMax + 1)
         let bytes = GossipCodec.encode(records)
         #expect(throws: CodecError.outOfRange(field: "records")) { try GossipCodec.decode(bytes) }
@@ -179,7 +179,7 @@ struct GossipCodecTests {
     }
 
     @Test(arguments: [("", "name"), (String(repeating: "n", count: 65), "name"), ("a\nb", "name")])
-    func `a bad name is refused`(name: String, field: String) {
+    func `an invalid member name is refused`(name: String, field: String) {
         var metadata = Self.metadata
         metadata.name = name
         #expect(throws: GossipConfigurationError.metadataInvalid(field: field)) { try metadata.validate() }

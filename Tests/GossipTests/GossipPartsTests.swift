@@ -3,14 +3,14 @@ import Testing
 
 @testable import Gossip
 
-/// The small values that the membership is made of, at the edges of what they allow.
+/// Boundary cases of the small types that make up the membership protocol.
 struct GossipPartsTests {
     private static func id(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
     private static func after(_ milliseconds: Int64) -> MonotonicInstant { .zero + .milliseconds(milliseconds) }
 
-    // MARK: Where this node is seen
+    // MARK: Observed addresses
 
-    @Test func `an address is news when two members saw it, and then for ten minutes none is`() {
+    @Test func `an address mismatch is reported after two witnesses, at most every ten minutes`() {
         var seen = AddressObservations()
         let (one, other) = (Bench.address(8), Bench.address(9))
         var told: [Bool] = []
@@ -33,7 +33,7 @@ struct GossipPartsTests {
 
     // MARK: When to repair
 
-    @Test func `a difference is repaired when the table has been quiet for a quarter of a period, or is far off`() {
+    @Test func `a difference is repaired after a quarter period without changes, or at once if large`() {
         let period = Duration.seconds(1)
         func wants(_ quiet: Int64, isFar: Bool) -> Bool {
             var antiEntropy = AntiEntropy()
@@ -44,7 +44,7 @@ struct GossipPartsTests {
     }
 
     @Test(arguments: [false, true])
-    func `a node repairs once a period, and four times while the tables are far apart`(isFar: Bool) {
+    func `repairs run once per period, or four times while the tables differ widely`(isFar: Bool) {
         var antiEntropy = AntiEntropy()
         func wants(_ milliseconds: Int64) -> Bool {
             antiEntropy.wantsRepair(
@@ -61,7 +61,7 @@ struct GossipPartsTests {
         #expect(asked == [false, true] && ended == [.repair(Self.id(2)), nil])
     }
 
-    @Test func `an exchange without an answer has failed after ten periods, once`() {
+    @Test func `an unanswered exchange times out once, after ten periods`() {
         var antiEntropy = AntiEntropy()
         let id = antiEntropy.begin(.seed(Bench.address(2)), at: .zero, period: .seconds(1))
         let early = antiEntropy.expired(at: Self.after(9_999))
@@ -75,7 +75,7 @@ struct GossipPartsTests {
         (128, 1_156, 16), (129, 1_156, 32), (16_384, 65_000, 256), (16_384, 468, 64), (16_384, 515, 128),
         (16_384, 514, 64),
     ])
-    func `a table has so many buckets that each is a third of a packet, and their hashes fit one`(
+    func `the bucket count keeps a bucket to a third of a packet and all hashes in one packet`(
         members: Int, bytes: Int, count: Int
     ) {
         #expect(Buckets.count(members: members, datagramBytesMax: bytes) == count)
@@ -83,19 +83,19 @@ struct GossipPartsTests {
 
     // MARK: Map roots
 
-    @Test func `a map root that differs is told when it lasts for more than two periods, once a period`() {
+    @Test func `a map root that differs for over two periods is reported once per period`() {
         var roots = MapRootComparison(at: .zero)
         func differs(_ root: UInt32, _ milliseconds: Int64) -> Bool {
             roots.differs(root, at: Self.after(milliseconds), period: .seconds(1))
         }
         var told = [differs(7, 2_000), differs(7, 2_001), differs(7, 3_000), differs(7, 3_001)]
         #expect(told == [false, true, false, true])
-        // This node's own changes all the time: nobody has shown an equal one for as long.
+        // This node's root keeps changing, but no peer has shown an equal one for two periods.
         roots = MapRootComparison(at: .zero)
         for second in Int64(1)...2 { roots.change(to: UInt32(second), at: Self.after(second * 1_000)) }
         told = [differs(9, 2_000), differs(9, 2_001)]
         #expect(told == [false, true])
-        // Somebody has: the difference must last as long as this node's root.
+        // After a peer has shown an equal root, this node's root must be stable for two periods.
         roots.change(to: 5, at: Self.after(10_000))
         told = [differs(5, 10_500), differs(6, 11_999), differs(6, 12_000), differs(6, 12_001)]
         #expect(told == [false, false, false, true])
@@ -104,7 +104,7 @@ struct GossipPartsTests {
     // MARK: Local health
 
     @Test
-    func `each sign of an own fault lengthens the waits by one, up to eight times, and each answer shortens them`() {
+    func `local faults raise the timeout multiplier up to eight, and acks lower it`() {
         var health = LocalHealth()
         health.probeSucceeded()
         #expect(health.multiplier == 1)
@@ -126,7 +126,7 @@ struct GossipPartsTests {
 
     // MARK: Load
 
-    @Test func `a load record is newer by its number, also where the numbers begin again`() {
+    @Test func `load sequence numbers compare correctly across wraparound`() {
         func record(_ sequence: UInt16) -> LoadRecord {
             var load = LoadRecord()
             load.sequence = sequence
@@ -144,7 +144,7 @@ struct GossipPartsTests {
             (3, 4, 0, false, .full), (0, 0, 1_023, false, .diskLow), (0, 0, 1_024, false, .idle),
             (2, 0, 1, false, .diskLow), (0, 0, 1, true, .draining),
         ] as [(UInt16, UInt16, UInt64, Bool, LoadRecord.Class)])
-    func `a member of two slots is of the class that placement goes by`(
+    func `the load class follows from running and queued steps, free disk and draining`(
         running: UInt16, queued: UInt16, diskFree: UInt64, isDraining: Bool, expected: LoadRecord.Class
     ) {
         var load = LoadRecord()
@@ -164,7 +164,7 @@ struct GossipPartsTests {
             at: .zero)
     }
 
-    @Test func `the strongest evidence of all accusers counts, and no more than six accusers are kept`() {
+    @Test func `a suspicion keeps the strongest evidence and at most six accusers`() {
         var suspicion = suspicion()
         suspicion.confirm(by: Self.id(3), evidence: .refused)
         suspicion.confirm(by: Self.id(4), evidence: .silence)
@@ -175,7 +175,7 @@ struct GossipPartsTests {
         #expect(suspicion.accusers.count == 6)
     }
 
-    @Test func `time that a node missed is given back to a suspect, and its look begins anew`() {
+    @Test func `a pause extends a suspicion and restarts its final probe`() {
         var suspicion = suspicion()
         suspicion.finalProbeEndsAt = Self.after(10)
         suspicion.compensatePause(for: .seconds(3), at: Self.after(4_000))
@@ -187,7 +187,7 @@ struct GossipPartsTests {
         #expect(suspicion.publicSince == Self.after(9_000) && suspicion.startedAt == Self.after(4_000))
     }
 
-    @Test func `a member that flaps is damped until ten minutes after its last return`() {
+    @Test func `a flapping member is damped until ten minutes after its last return`() {
         var returns = FlapCounter()
         returns.countReturn(at: .zero)
         #expect(returns.factor(at: .zero + .seconds(599)) == 2)
@@ -200,7 +200,7 @@ struct GossipPartsTests {
 
     // MARK: Rounds
 
-    @Test func `the rounds of all nodes begin within a quarter of a period, and not at once`() {
+    @Test func `the rounds of all nodes start spread over a quarter of a period`() {
         let starts = (UInt64(1)...200).map { number in
             let schedule = ProbeSchedule(period: .seconds(1), wallClockOffset: .zero, id: Self.id(number))
             return (schedule.start(ofRound: 7) - .zero - .seconds(7)).nanoseconds / 1_000_000
@@ -210,7 +210,7 @@ struct GossipPartsTests {
 
     // MARK: User records
 
-    @Test func `each number is admitted once, in any order within the window`() {
+    @Test func `each sequence number is admitted once, in any order within the window`() {
         var window = DeduplicationWindow()
         var random = SplitMix64(seed: 4)
         var seen: Set<UInt32> = []
@@ -226,7 +226,7 @@ struct GossipPartsTests {
         #expect(isFarAdmitted)
     }
 
-    @Test func `the window of an origin's records is 256 wide`() {
+    @Test func `the deduplication window covers 256 sequence numbers`() {
         var window = DeduplicationWindow()
         var admitted = [300, 45, 44].map { window.admit($0) }
         #expect(admitted == [true, true, false])
@@ -238,7 +238,7 @@ struct GossipPartsTests {
 
     // MARK: Tokens
 
-    @Test func `tokens come with the time, a part of one is not lost, and nothing is overdrawn`() {
+    @Test func `the token bucket refills over time, keeps fractions and is never overdrawn`() {
         var bucket = GossipBudget(perSecond: 100, at: .zero)
         var taken = [bucket.take(201), bucket.take(200)]
         #expect(taken == [false, true])
@@ -247,7 +247,7 @@ struct GossipPartsTests {
         bucket.refill(at: Self.after(12))
         taken += [bucket.take(2), bucket.take(1)]
         #expect(taken == [false, false, true])
-        // The same instant gives nothing again.
+        // A refill at the same instant adds nothing.
         bucket.refill(at: Self.after(1_000))
         _ = bucket.take(98)
         bucket.refill(at: Self.after(1_000))

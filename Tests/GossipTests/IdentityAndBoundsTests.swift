@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// One node among peers that the test plays: boots, refutation, self-doubt, and what it may send.
+/// One node among scripted peers: boot IDs, refutation, local health and limits on its traffic.
 struct IdentityAndBoundsTests {
     private static let own = PeerID(rawValue: 1)
 
@@ -71,7 +71,7 @@ struct IdentityAndBoundsTests {
         }
     }
 
-    @Test func `a datagram of an earlier boot is told of the later one, and no more`() throws {
+    @Test func `a datagram from an earlier boot gets only the current boot ID as a reply`() throws {
         var peers = try Peers([2, 3])
         #expect(try !Self.sends(peers.receive([Self.ping(peers.node)], from: 2)).isEmpty)
         let answer = try Self.sends(peers.receive([Self.ping(peers.node)], from: 2, boot: 9))
@@ -79,7 +79,7 @@ struct IdentityAndBoundsTests {
         #expect(peers.node.counters.dropped.oldBoot == 1)
     }
 
-    @Test func `an accusation of an earlier boot of this node is answered with the boot it has, and no more`() throws {
+    @Test func `an accusation of this node's earlier boot only causes an alive announcement`() throws {
         var peers = try Peers([2, 3])
         _ = peers.receive([Self.claim(.dead, 1, boot: 9, incarnation: 4)], from: 2)
         #expect(peers.node.own.incarnation == 0 && peers.node.counters.ownRefutations == 0)
@@ -94,7 +94,7 @@ struct IdentityAndBoundsTests {
         #expect(peers.node.stateHash != before)
     }
 
-    @Test func `a ping is answered at its source, and at length only where its sender says it is`() throws {
+    @Test func `a ping is answered at its source, with a full ack only for an advertised address`() throws {
         var peers = try Peers([2, 3])
         let elsewhere = PeerAddress(host: "192.0.2.7", port: 9)
         let answer = try Self.sends(peers.receive([Self.ping(peers.node)], from: 2, source: elsewhere))
@@ -105,10 +105,10 @@ struct IdentityAndBoundsTests {
         #expect((expected.first?.records.count ?? 0) > 1)
     }
 
-    /// What datagrams of these plaintexts are on the wire, with headers and seals.
+    /// The size on the wire of datagrams with these plaintexts, including headers and envelopes.
     private static func wireBytes(_ datagrams: [[UInt8]]) -> Int { datagrams.reduce(0) { $0 + $1.count + 72 } }
 
-    @Test func `questions from an address that their sender does not advertise draw no more bytes than they have`()
+    @Test func `replies to an unadvertised address never exceed the size of the requests`()
         throws
     {
         var peers = try Peers([2, 3, 4])
@@ -117,7 +117,7 @@ struct IdentityAndBoundsTests {
         let subject = AliveRecord(try #require(peers.node.member(PeerID(rawValue: 3)))).bootID
         let accuse = GossipRecord.accuse(
             Accusation(subject: PeerID(rawValue: 1), bootID: subject, incarnation: 0, evidence: .silence))
-        // 99 is no member: whatever it says its address is, nobody knows.
+        // 99 is not a member, so none of its addresses is known.
         for sender: UInt64 in [2, 99] {
             for question in [Self.ping(peers.node), relay, accuse] {
                 for count in [1, 8, 20] {
@@ -125,7 +125,7 @@ struct IdentityAndBoundsTests {
                     var answers: [[UInt8]] = []
                     var effects = peers.handle(
                         .datagram(asked, from: elsewhere, sender: PeerID(rawValue: sender), bootID: 10))
-                    // Until relays have given up, too.
+                    // Run until the relays have timed out, too.
                     for _ in 0..<40 {
                         for case .send(let bytes, elsewhere) in effects { answers.append(bytes) }
                         effects = peers.wake()
@@ -139,7 +139,7 @@ struct IdentityAndBoundsTests {
         #expect(peers.node.counters.dropped.questions > 0)
     }
 
-    @Test func `an echo answers a probe and says where it was seen`() throws {
+    @Test func `an echo answers a probe and reports the ping's source address`() throws {
         var peers = try Peers([2])
         var number: UInt32?
         for _ in 0..<20 where number == nil {
@@ -152,7 +152,7 @@ struct IdentityAndBoundsTests {
         let seen = PeerAddress(host: "192.0.2.9", port: 5)
         _ = peers.receive([.echo(number: asked, incarnation: 0, seenAt: seen)], from: 2)
         #expect(peers.node.detector.prober.probes.isEmpty)
-        // A second witness makes it certain; from then on pings leave room for whole acks.
+        // A second witness confirms it; from then on, pings are padded for full acks.
         let third = peers.receive([.alive(Peers.alive(3))], from: 3)
         #expect(!third.contains(.notice(.advertisedAddressDiffers(seenAt: seen))))
         let doubt = peers.receive([.echo(number: 1, incarnation: 0, seenAt: seen)], from: 3)
@@ -169,9 +169,9 @@ struct IdentityAndBoundsTests {
         #expect(pings > 0)
     }
 
-    @Test func `a process that gave up its identity has left when it is told to`() throws {
+    @Test func `a process that relinquished its identity finishes a leave at once`() throws {
         var peers = try Peers([2])
-        // Others knew this identity at another address before, and it takes it back.
+        // Peers knew this identity at another address, and that process reclaims it.
         let before = AliveRecord(
             id: Self.own, bootID: 9, incarnation: 0, metadata: MemberMetadata(name: "own", address: Peers.address(9)))
         _ = peers.receive([.alive(before)], from: 2)
@@ -182,7 +182,7 @@ struct IdentityAndBoundsTests {
         #expect(peers.handle(.leave) == [.leaveFinished])
     }
 
-    @Test func `a node that doubts itself waits longer before it accuses`() throws {
+    @Test func `a node with poor local health waits longer before it accuses`() throws {
         func accusedAfter(doubting: Int) throws -> Duration {
             var peers = try Peers([2, 3, 4])
             for _ in 0..<doubting { peers.node.detector.prober.health.wasAccused() }
@@ -200,7 +200,7 @@ struct IdentityAndBoundsTests {
         #expect(try accusedAfter(doubting: 3) == .milliseconds(1_800))
     }
 
-    @Test func `an accused hears of it from the accuser before all others`() throws {
+    @Test func `the accuser notifies the accused before all other members`() throws {
         var peers = try Peers([2, 3, 4])
         _ = peers.node.handle(.timer, at: peers.now)
         var subject: UInt64?
@@ -218,7 +218,7 @@ struct IdentityAndBoundsTests {
         #expect(toAccused.contains { if case .claim(let claim) = $0 { claim.kind == .suspect } else { false } })
     }
 
-    @Test func `the queue of user records drops the oldest and says so`() throws {
+    @Test func `a full user record queue drops the oldest and reports that`() throws {
         var peers = try Peers([2])
         var dropped = 0
         for number in 0..<600 {
@@ -230,7 +230,7 @@ struct IdentityAndBoundsTests {
         #expect(peers.node.footprint.userBroadcasts == Dissemination.userItemsMax)
     }
 
-    @Test func `a token bucket gives no more than it has, and two seconds of savings`() {
+    @Test func `the token bucket holds at most two seconds' worth and is never overdrawn`() {
         var bucket = GossipBudget(perSecond: 100, at: .zero)
         let first = bucket.take(200)
         let tooMuch = bucket.take(1)
@@ -241,7 +241,7 @@ struct IdentityAndBoundsTests {
         #expect(saved && !more)
     }
 
-    @Test func `what is not urgent is told four times and then left to repair`() throws {
+    @Test func `a batched record is sent four times and then left to repair`() throws {
         var peers = try Peers([2, 3, 4, 5])
         for _ in 0..<40 { _ = peers.wake() }
         func copies(isUrgent: Bool) throws -> Int {

@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// When seeds and remembered members are asked.
+/// The timing of join attempts with seeds and remembered members.
 struct JoinScheduleTests {
     private static let peer = PeerID(rawValue: 9)
     private static func after(_ milliseconds: Int64) -> MonotonicInstant { .zero + .milliseconds(milliseconds) }
@@ -25,7 +25,7 @@ struct JoinScheduleTests {
 
     // MARK: Seeds
 
-    @Test mutating func `a seed that fails is asked after 1, 2, 4 … 60 seconds, each a tenth more or less`() {
+    @Test mutating func `a failing seed is retried after 1, 2, 4 … 60 seconds with 10 per cent jitter`() {
         var joining = schedule()
         var now = MonotonicInstant.zero
         var news: [Bool] = []
@@ -43,14 +43,14 @@ struct JoinScheduleTests {
         #expect(news == [true] + [Bool](repeating: false, count: 8), "told once")
         let differsSignificantly = joining.answered(Bench.address(2), by: Self.peer, at: now)
         #expect(differsSignificantly)
-        // It begins again, after a look every 5 seconds.
+        // The backoff restarts after the 5-second check.
         #expect(joining.dueSeeds(at: now + .milliseconds(4_999)).isEmpty)
         #expect(joining.dueSeeds(at: now + .seconds(5)).map(\.peer) == [Self.peer])
         let isFirst = joining.failed(Bench.address(2), at: now, random: &random)
         #expect(isFirst && joining.dueSeeds(at: now + .milliseconds(1_100)).count == 1)
     }
 
-    @Test mutating func `an answer is news from somebody new or after failures`() {
+    @Test mutating func `a seed's answer is reported if it comes from a new node or follows failures`() {
         var joining = schedule()
         var news = [
             joining.answered(Bench.address(2), by: Self.peer, at: .zero),
@@ -67,13 +67,13 @@ struct JoinScheduleTests {
         #expect(news == [true, false, false], "and an address that is no seed any more says nothing")
     }
 
-    @Test mutating func `a seed that is a member is looked at every 5 seconds`() {
+    @Test mutating func `a seed that is a member is rechecked every 5 seconds`() {
         var joining = schedule()
         joining.postpone(Bench.address(2), at: .zero)
         #expect(joining.dueSeeds(at: Self.after(4_999)).isEmpty && joining.dueSeeds(at: Self.after(5_000)).count == 1)
     }
 
-    @Test mutating func `seeds that stay keep their state, and 64 different ones are taken`() {
+    @Test mutating func `unchanged seeds keep their state, and at most 64 distinct seeds are used`() {
         var joining = schedule()
         _ = joining.failed(Bench.address(2), at: .zero, random: &random)
         joining.replaceSeeds([Bench.address(3), Bench.address(2), Bench.address(3)], at: Self.after(10))
@@ -86,7 +86,7 @@ struct JoinScheduleTests {
 
     // MARK: Names
 
-    @Test mutating func `names are looked up when a seed is due, one look at a time, which ends after 5 seconds`() {
+    @Test mutating func `seeds are resolved when one is due, one lookup at a time, with a 5 s timeout`() {
         var joining = schedule()
         var wants = [joining.wantsLookUp(at: .zero, hasDue: false, random: &random)]
         wants.append(joining.wantsLookUp(at: .zero, hasDue: true, random: &random))
@@ -101,7 +101,7 @@ struct JoinScheduleTests {
         #expect(wants == [true, false])
     }
 
-    @Test mutating func `names that mean seeds are looked up once a minute, those that mean none more often`() {
+    @Test mutating func `seeds that resolve are looked up once a minute, unresolved ones more often`() {
         func waits(_ joining: inout JoinSchedule) -> [Double] {
             var now = MonotonicInstant.zero
             return (0..<8).map { _ in
@@ -118,7 +118,7 @@ struct JoinScheduleTests {
         for (wait, expected) in zip(vain, [1.0, 2, 4, 8, 16, 32, 60, 60]) {
             #expect(wait >= expected * 0.9 && wait <= expected * 1.1 + 0.1)
         }
-        // Once they mean something, it begins again.
+        // Once they resolve, the backoff is reset.
         none.replaceSeeds([Bench.address(2)], at: .zero)
         none.lookedUp(at: .zero)
         none.replaceSeeds([], at: .zero)
@@ -132,7 +132,7 @@ struct JoinScheduleTests {
 
     // MARK: Remembered members
 
-    @Test mutating func `a node alone asks three remembered members at a time, in turn, and slower after a lap`() {
+    @Test mutating func `a lone node contacts three remembered members at a time and backs off after each pass`() {
         var joining = JoinSchedule(remembered: Self.snapshots(2...6), own: Bench.id)
         joining.replaceSeeds([], at: .zero)
         #expect(joining.nextAt == .zero)
@@ -151,7 +151,7 @@ struct JoinScheduleTests {
         }
         #expect(asked == [2, 3, 4, 5, 6, 2, 3, 4, 5, 6, 2, 3, 4, 5, 6, 2, 3, 4])
         for (wait, expected) in zip(waits, [1.0, 1, 2, 2, 4, 8]) { #expect(abs(wait - expected) <= expected * 0.11) }
-        // Company ends it; alone again, it begins anew.
+        // A live peer ends the attempts; they restart when the node is alone again.
         let inCompany = joining.dueRemembered(at: now, isAlone: false, random: &random)
         #expect(inCompany.isEmpty && joining.rememberedNextAt == now + .seconds(5))
         now = now + .seconds(5)
@@ -159,7 +159,7 @@ struct JoinScheduleTests {
         #expect(alone.count == 3 && joining.rememberedNextAt.map { $0 - now < .milliseconds(1_101) } == true)
     }
 
-    @Test mutating func `256 others are remembered, and this node never`() {
+    @Test mutating func `at most 256 members are remembered, never including this node`() {
         var joining = JoinSchedule(remembered: Self.snapshots(1...300), own: PeerID(rawValue: 3))
         joining.replaceSeeds([], at: .zero)
         var asked: [UInt16] = []

@@ -5,25 +5,25 @@ import Testing
 @testable import Gossip
 @testable import Simulation
 
-/// Keys that change under partitions, in whole clusters.
+/// Key rotation under partitions, in simulated clusters.
 struct KeyScriptTests {
     @Test(arguments: [
         // Both halves rotate; one of them three times.
         "50 split 0,1,2 for 300; 100 rotate 0; 120 rotate 5",
         "50 split 0,1,2 for 400; 80 rotate 1; 120 rotate 2; 160 rotate 0; 120 rotate 6",
-        // Three parts, each with a key of its own.
+        // Three partitions, each with its own key.
         "50 split 0,1 for 300; 50 split 2,3,4 for 300; 100 rotate 0; 110 rotate 2; 120 rotate 6",
         // A node is down, or cut off, through two rotations.
         "20 crash 3 host for 400 snapshot; 90 rotate 0; 200 rotate 5", "20 crash 3 for 400; 90 rotate 0; 200 rotate 5",
         "20 split 4 for 400; 90 rotate 0; 200 rotate 5; 300 rotate 4",
-        // The part that was away has lost what it knew of the others.
+        // The partition that was offline has lost its member table.
         "20 split 4 for 400; 90 rotate 0; 150 rotate 4; 250 crash 4 for 50",
-        // Who rotates is killed under way; two rotate at once.
+        // The rotating node is killed midway; two nodes rotate at once.
         "50 rotate 2; 51 crash 2 for 100 snapshot", "50 rotate 2; 52 crash 2 host", "50 rotate 2; 50 rotate 5",
-        // A member stands still, and datagrams are lost.
+        // A member is paused, and datagrams are lost.
         "40 stall 3 for 200; 60 rotate 1", "40 loss 30 2 for 200; 60 rotate 1; 150 rotate 6",
         "40 blocked 3 for 200; 60 rotate 1", "40 oneway 3 4 for 200; 60 rotate 3; 100 rotate 4",
-        // Clocks that are an hour wrong, on the side that rotates, on one that is away, and after it.
+        // Clocks that are an hour off: on the rotating side, on an offline side, and afterwards.
         "10 jump 1 -3600; 50 split 0,1,2 for 300; 100 rotate 1; 120 rotate 5",
         "10 jump 1 3600; 50 split 0,1,2 for 300; 100 rotate 1; 120 rotate 5",
         "50 split 5 for 300; 100 rotate 1; 150 jump 0 3600; 160 jump 2 -3600",
@@ -50,7 +50,7 @@ struct KeyScriptTests {
         Set(cluster.running.compactMap { cluster.sealingKey(of: $0) })
     }
 
-    @Test func `a quiet cluster rotates in a period, and the old key goes after its grace`() throws {
+    @Test func `a healthy cluster rotates within a period, and the old key expires after its grace period`() throws {
         var cluster = try formed(16)
         let before = sealing(cluster)
         cluster.rotateKeys(of: 7)
@@ -64,7 +64,7 @@ struct KeyScriptTests {
         #expect(cluster.keyChecker.violations(cluster, isLate: true).isEmpty && cluster.violations.isEmpty)
     }
 
-    @Test func `halves that both rotated are one cluster again 8 periods after the heal`() throws {
+    @Test func `partitions that both rotated are one cluster again 8 periods after healing`() throws {
         var cluster = try formed(8)
         for one in 0..<4 { for other in 4..<8 { cut(&cluster, one, other) } }
         cluster.run(for: .seconds(20))
@@ -84,7 +84,7 @@ struct KeyScriptTests {
         cluster.network.cut(from: other, to: one)
     }
 
-    @Test func `a random script has rotations for half of the seeds, which can be cut out`() throws {
+    @Test func `half of the random scripts contain rotations, which the shrinker can remove`() throws {
         let scripts = (UInt64(1)...100).map { FaultScript.random(seed: $0, nodes: 8) }
         #expect((35...65).contains(scripts.count { $0.rotates }))
         let script = try #require(FaultScript("10 leave 4; 20 rotate 3; 30 split 0,1 for 64; 44 rotate 5", nodes: 8))
@@ -97,7 +97,7 @@ struct KeyScriptTests {
 
     // MARK: The checker
 
-    @Test func `what a removed key sealed breaks its grace when it is taken later`() {
+    @Test func `the checker reports a packet that is accepted after its key's grace period`() {
         var checker = KeyChecker()
         checker.graceSeconds = 60
         let keys = (0...1).map { SimulatedKey(UInt64($0)) }
@@ -110,7 +110,7 @@ struct KeyScriptTests {
                 removed: [KeyRank(fingerprint: keys[0].fingerprint, generation: 1)], mapKey: [1]), at: 100,
             graceSeconds: 9_999)
         checker.ringChanged(ring, of: 3, at: 100)
-        // Hearing of it again does not begin the grace anew.
+        // Learning of the removal again does not restart the grace period.
         checker.ringChanged(ring, of: 3, at: 150)
         #expect(checker.accepted(keys[0].fingerprint, by: 3, at: 161) == nil)
         #expect(checker.accepted(keys[0].fingerprint, by: 3, at: 162)?.hasPrefix("key grace:") == true)
@@ -120,7 +120,7 @@ struct KeyScriptTests {
         #expect(checker.accepted(keys[0].fingerprint, by: 3, at: 261) == nil)
     }
 
-    @Test func `nodes with different rings, disks or graces break the agreement`() throws {
+    @Test func `the checker reports nodes whose rings, disks or grace periods disagree`() throws {
         var cluster = try formed(3)
         #expect(cluster.keyChecker.violations(cluster, isLate: true).isEmpty)
         let ring = try #require(cluster.nodes[1].keys?.rotation.ring)

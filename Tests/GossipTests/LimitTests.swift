@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// The last value that is taken and the first that is not, of what peers, operators and callers may say.
+/// The last accepted and the first refused value of each input from peers, operators and callers.
 struct LimitTests {
     private static func id(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
 
@@ -14,7 +14,7 @@ struct LimitTests {
         #expect(!isRead(Array(repeating: .nack(number: 1), count: 129)))
     }
 
-    @Test func `user records of 1 to 1000 bytes and direct ones of 1 to 1400 are read`() {
+    @Test func `user records of 1 to 1000 bytes and direct records of 1 to 1400 bytes are accepted`() {
         func user(_ count: Int) -> GossipRecord {
             .user(
                 UserRecord(
@@ -28,14 +28,14 @@ struct LimitTests {
         }
     }
 
-    @Test func `a bucket is one of at most 256, by its index`() {
+    @Test func `a bucket index must be below a count of at most 256`() {
         for (index, count, isTaken) in [(15, 16, true), (16, 16, false), (255, 256, true), (0, 257, false)] {
             #expect(
                 isRead([.bucket(index: UInt16(index), of: UInt16(count), [])]) == isTaken, "\(index) of \(count)")
         }
     }
 
-    @Test func `a load record of more than eleven minutes looks no younger than that`() throws {
+    @Test func `the age of a load record saturates at about eleven minutes`() throws {
         let record = GossipRecord.load(Self.id(1), bootID: 1, LoadRecord(), age: .seconds(700))
         let read = try GossipCodec.decode(GossipCodec.encode([record]))
         #expect(read == [.load(Self.id(1), bootID: 1, LoadRecord(), age: .milliseconds(655_350))])
@@ -47,7 +47,7 @@ struct LimitTests {
         #expect(entry.loadAgeDuration == .milliseconds(655_340))
     }
 
-    @Test func `a state message is read up to a million bytes`() {
+    @Test func `a state message of up to a million bytes is accepted`() {
         let entry = GossipCodecTests.state.entries[0]
         let large = StateMessage(sender: Self.id(1), bootID: 2, entries: Array(repeating: entry, count: 12_000))
         let bytes = large.encoded()
@@ -66,7 +66,7 @@ struct LimitTests {
         return true
     }
 
-    @Test func `metadata is taken up to its limits`() {
+    @Test func `metadata fields are accepted up to their limits`() {
         let elsewhere = PeerAddress(host: "h", port: 1)
         for (more, isTaken) in [(0, true), (1, false)] {
             #expect(isValid { $0.name = String(repeating: "n", count: 64 + more) } == isTaken)
@@ -78,7 +78,7 @@ struct LimitTests {
         }
     }
 
-    @Test func `metadata takes 320 bytes and no more`() {
+    @Test func `encoded metadata is limited to 320 bytes`() {
         var labels = ["a": String(repeating: "x", count: 200), "b": ""]
         var writer = ByteWriter()
         MemberMetadata(name: "n", address: Bench.address, labels: labels).encode(into: &writer)
@@ -88,7 +88,7 @@ struct LimitTests {
         #expect(!isValid { $0.labels = labels })
     }
 
-    @Test func `a label that comes twice is refused`() throws {
+    @Test func `a duplicate label is refused`() throws {
         var writer = ByteWriter()
         MemberMetadata(name: "n", address: Bench.address).encode(into: &writer)
         var bytes = Array(writer.bytes.dropLast())
@@ -97,7 +97,7 @@ struct LimitTests {
         #expect(throws: CodecError.invalid(field: "label")) { try MemberMetadata(from: &reader) }
     }
 
-    @Test func `the addresses of a member are tried in order, over and over`() {
+    @Test func `a member's addresses are tried cyclically`() {
         let addresses = (1...3).map { PeerAddress(host: "h", port: UInt16($0)) }
         let metadata = MemberMetadata(name: "n", address: addresses[0], alternatives: Array(addresses.dropFirst()))
         #expect((0..<7).map { metadata.address(at: $0).port } == [1, 2, 3, 1, 2, 3, 1])
@@ -114,7 +114,7 @@ struct LimitTests {
         return key
     }
 
-    @Test func `a configuration is taken up to its limits`() {
+    @Test func `a configuration is accepted up to its limits`() {
         for (value, isTaken) in [(511, false), (512, true), (65_507, true), (65_508, false)] {
             #expect((fault { $0.packetLimit = value } == nil) == isTaken, "packetLimit \(value)")
         }
@@ -136,7 +136,7 @@ struct LimitTests {
     }
 
     @Test(arguments: [512, 1_200, 1_400, 65_507])
-    func `the longest records fill a datagram of the packet limit to its last byte`(limit: Int) throws {
+    func `the longest records exactly fill a datagram of the packet limit`(limit: Int) throws {
         var configuration = GossipConfiguration()
         configuration.packetLimit = limit
         let plaintext = limit - 44

@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// One node under test, its peers played by the test.
+/// One node under test, with peers that the test scripts.
 struct Bench {
     static let id = PeerID(rawValue: 1)
     static let address = PeerAddress(host: "10.0.0.1", port: 1)
@@ -56,7 +56,7 @@ struct Bench {
                 bootID: boot))
     }
 
-    /// Follows the wakes until `duration` has passed; the effects with their instants.
+    /// Follows the wakes until `duration` has passed, and returns the effects with their times.
     mutating func run(for duration: Duration) -> [(at: MonotonicInstant, effect: Membership.Effect)] {
         let end = now + duration
         var seen: [(MonotonicInstant, Membership.Effect)] = []
@@ -81,7 +81,7 @@ func records(_ effects: [Membership.Effect], to peer: UInt64) throws -> [GossipR
 }
 
 struct MembershipTests {
-    @Test func `a node alone asks for its first round and nothing else`() throws {
+    @Test func `a lone node only schedules its first round`() throws {
         var bench = try Bench(seeds: [Bench.address(9)])
         let effects = bench.handle(.join(seeds: []))
         let first = try #require(bench.wakeAt)
@@ -89,7 +89,7 @@ struct MembershipTests {
         #expect(first > bench.now && first - bench.now <= bench.period)
     }
 
-    @Test func `a seed is asked at once, again after a failure, and reported once`() throws {
+    @Test func `a seed is contacted at once, retried after a failure, and reported once`() throws {
         var bench = try Bench(seeds: [Bench.address(9)])
         var asked: [MonotonicInstant] = []
         var notices: [GossipNotice] = []
@@ -114,7 +114,7 @@ struct MembershipTests {
         #expect(notices == [.seedUnreachable(Bench.address(9))])
     }
 
-    @Test func `a ping is answered to its source under its number, once`() throws {
+    @Test func `a ping gets one ack with its number at its source address`() throws {
         var bench = try Bench(peers: [2])
         let ping = GossipRecord.ping(
             ProbePayload(number: 77, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
@@ -123,14 +123,14 @@ struct MembershipTests {
         #expect(acks.count == 1)
     }
 
-    @Test func `a datagram full of questions causes a bounded number of answers`() throws {
+    @Test func `a datagram full of requests causes a bounded number of replies`() throws {
         var bench = try Bench(peers: [2, 3])
         let flood = Array(repeating: GossipRecord.indirectProbe(number: 1, subject: PeerID(rawValue: 3)), count: 60)
         let sends = bench.receive(flood, from: 2).filter { if case .send = $0 { true } else { false } }
         #expect(sends.count == GossipCodec.requestsMax)
     }
 
-    @Test func `a silent member is pinged 3 times, probed through 4 relays and a connection, and accused in private`()
+    @Test func `a silent member gets 3 pings, 4 indirect probes and a TCP probe, and a private accusation`()
         throws
     {
         var bench = try Bench(peers: [2, 3, 4, 5, 6, 7])
@@ -155,11 +155,11 @@ struct MembershipTests {
         }
         #expect(seen.pings == 3 && seen.relays.count == 4 && seen.connections == 1)
         #expect(accusedAfter == .milliseconds(450) && seen.accusations.count >= 4)
-        // No relay said a word: perhaps it is this node.
+        // No relay sent a nack, so the fault may be local.
         #expect(bench.node.localHealthScore > 0)
     }
 
-    @Test func `a vouch of a relay saves the subject`() throws {
+    @Test func `a relay's vouch prevents an accusation`() throws {
         var bench = try Bench(peers: [2, 3])
         var reports: [MemberChange] = []
         let end = bench.now + .seconds(5)
@@ -179,7 +179,7 @@ struct MembershipTests {
     }
 
     @Test(arguments: [MemberClaim.Kind.suspect, .dead])
-    func `an accused node raises its incarnation and says so`(kind: MemberClaim.Kind) throws {
+    func `an accused node raises its incarnation and broadcasts that`(kind: MemberClaim.Kind) throws {
         var bench = try Bench(peers: [2])
         _ = bench.receive([Bench.claim(kind, 1, incarnation: 4)], from: 2)
         #expect(bench.node.own.incarnation == 5)
@@ -190,9 +190,9 @@ struct MembershipTests {
         #expect(bench.node.own.incarnation == 5)
     }
 
-    /// State, then record, then state.
+    /// The initial state, the record, and the expected state.
     ///
-    /// Boot 10, incarnation 1 at first.
+    /// The member starts with boot ID 10 and incarnation 1.
     @Test(arguments: [
         (Member.State.alive, Bench.claim(.suspect, 2, incarnation: 0), Member.State.alive),
         (.alive, Bench.claim(.suspect, 2, incarnation: 1), .suspect),
@@ -215,7 +215,7 @@ struct MembershipTests {
         (.alive, Bench.claim(.left, 2, boot: 9, incarnation: 9), .alive),
         (.suspect, Bench.claim(.dead, 2, boot: 9, incarnation: 9), .suspect),
     ])
-    func `records change states by incarnation and boot`(
+    func `records change a member's state according to incarnation and boot ID`(
         before: Member.State, record: GossipRecord, after: Member.State
     ) throws {
         var bench = try Bench(peers: [3])
@@ -233,7 +233,7 @@ struct MembershipTests {
         #expect(bench.state(of: 2) == after)
     }
 
-    @Test func `a node whose own loop was late voids its probes and gives suspects the time back`() throws {
+    @Test func `a paused node discards its probes and extends its suspicions`() throws {
         var bench = try Bench(peers: [2, 3])
         while !bench.node.detector.prober.probes.contains(where: { $0.purpose == .scheduled }), let due = bench.wakeAt {
             bench.now = due
@@ -246,13 +246,13 @@ struct MembershipTests {
         guard case .notice(.eventLoopStalled(let late)) = effects.first else { return #expect(Bool(false), "\(effects)") }
         #expect(late > .seconds(2))
         #expect(bench.node.local.table.suspicions[PeerID(rawValue: 2)]?.startedAt == before + late)
-        // The rest of what waited in the socket is not late once more.
+        // Further datagrams from the same pause do not count as another pause.
         let next = bench.receive([.nack(number: 1)], from: 3)
         #expect(!next.contains { if case .notice = $0 { true } else { false } })
         #expect(bench.state(of: 3) == .alive)
     }
 
-    @Test func `what no member writes is reported and changes nothing`() throws {
+    @Test func `a malformed datagram is reported and changes nothing`() throws {
         var bench = try Bench(peers: [2])
         let hash = bench.node.stateHash
         let effects = bench.handle(
@@ -261,7 +261,7 @@ struct MembershipTests {
         #expect(bench.node.stateHash == hash)
     }
 
-    @Test func `the same identity with a higher boot id is reported once`() throws {
+    @Test func `this node's identity with a higher boot ID is reported once`() throws {
         var bench = try Bench(peers: [2])
         let first = bench.receive([.alive(Bench.alive(1, boot: 11))], from: 2)
         #expect(first.contains(.notice(.identityConflict(Bench.address(1)))))
@@ -281,14 +281,14 @@ struct MembershipTests {
         #expect(!bench.receive([record], from: 2).contains(deliver))
     }
 
-    @Test func `a node alone leaves at once`() throws {
+    @Test func `a lone node finishes its leave at once`() throws {
         var bench = try Bench()
         _ = bench.handle(.leave)
         #expect(bench.run(for: .milliseconds(1)).map(\.effect).contains(.leaveFinished))
         #expect(bench.handle(.timer).isEmpty)
     }
 
-    @Test func `a snapshot holds the others and is written at most once per interval`() throws {
+    @Test func `a snapshot lists the peers and is written at most once per interval`() throws {
         var bench = try Bench(peers: [2])
         var written: [(MonotonicInstant, [MemberSnapshot])] = []
         for case (let at, .persist(let members)) in bench.run(for: .milliseconds(500)) { written.append((at, members)) }
@@ -298,7 +298,7 @@ struct MembershipTests {
         #expect(written[1].0 - written[0].0 >= .seconds(5))
     }
 
-    @Test func `a configuration out of range names its key`() {
+    @Test func `an out-of-range configuration value is reported with its key`() {
         var configuration = GossipConfiguration()
         configuration.packetLimit = 511
         #expect(throws: GossipConfigurationError.outOfRange(key: "packetLimit", value: "511", allowed: "512...65507")) {
@@ -329,7 +329,7 @@ struct SuspicionTests {
             (64, 3, .silence, 2),
             (64, 1, .refused, 16), (64, 2, .refused, 0), (2, 1, .refused, 0), (64, 4, .accepted, 30),
         ] as [(Int, Int, Suspicion.Evidence, Double)])
-    func `accusers and evidence decide how long a suspect has`(
+    func `the suspicion timeout depends on the accusers and the evidence`(
         membersUp: Int, accusers: Int, evidence: Suspicion.Evidence, periods: Double
     ) {
         let suspicion = Self.suspicion(membersUp: membersUp, accusers: accusers, evidence: evidence)
@@ -337,7 +337,7 @@ struct SuspicionTests {
         #expect(abs(wait - periods) < 0.001)
     }
 
-    @Test func `an accuser counts once, and one is not enough for all to hear`() {
+    @Test func `an accuser counts once, and one accuser does not make a suspicion public`() {
         var suspicion = Self.suspicion(membersUp: 9, accusers: 1, evidence: .silence)
         suspicion.confirm(by: PeerID(rawValue: 0), evidence: .silence)
         #expect(suspicion.accusers.count == 1 && !suspicion.isReadyToPublish)
@@ -345,7 +345,7 @@ struct SuspicionTests {
         #expect(suspicion.accusers.count == 2 && suspicion.isReadyToPublish)
     }
 
-    @Test func `a member that came back from the dead has longer, for ten minutes`() {
+    @Test func `a member that returned from the dead has a longer timeout for ten minutes`() {
         var returns = FlapCounter()
         #expect(returns.factor(at: .zero) == 1)
         let factors = (0..<5).map { _ in
@@ -373,7 +373,7 @@ struct ProbeScheduleTests {
         #expect(pairs.count == count * (count - 1))
     }
 
-    @Test func `rounds begin where they end`() {
+    @Test func `each round starts where the previous one ends`() {
         let schedule = ProbeSchedule(
             period: .seconds(1), wallClockOffset: .milliseconds(1_700), id: PeerID(rawValue: 3))
         for offset in stride(from: Int64(-3_000), to: 3_000, by: 37) {

@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// Whole states by stream: what is taken of one, what is challenged, and what a node says in its own.
+/// Full state exchanges: what is merged, what is challenged, and what a node sends.
 struct MergeTests {
     private static let two = PeerID(rawValue: 2)
     private static let three = PeerID(rawValue: 3)
@@ -47,7 +47,7 @@ struct MergeTests {
 
     // MARK: Merging
 
-    @Test func `a state brings members with their loads, and the sender's holdings alone`() throws {
+    @Test func `a state message adds members with their loads, and only the sender's cache summary`() throws {
         var bench = try Bench()
         var load = LoadRecord()
         load.running = 3
@@ -63,7 +63,7 @@ struct MergeTests {
         #expect(bench.node.member(Self.three)?.cacheSummary == CacheSummary())
     }
 
-    @Test func `a newcomer passes nothing on, a member passes on whom it meets`() throws {
+    @Test func `a joining node rebroadcasts nothing, and a member rebroadcasts new members`() throws {
         for (peers, count) in [([UInt64](), 0), ([4], 2)] {
             var bench = try Bench(peers: peers)
             bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
@@ -73,7 +73,7 @@ struct MergeTests {
         }
     }
 
-    /// Here (nil: unknown), there with boot and incarnation, afterwards, and what is reported.
+    /// The local state (nil: unknown), the peer's state with boot ID and incarnation, the result, and the report.
     @Test(
         arguments: [
             (nil, .dead, 10, 0, .dead, []), (nil, .left, 10, 0, .left, []),
@@ -82,7 +82,7 @@ struct MergeTests {
             (.alive, .dead, 10, 0, .alive, []), (.alive, .left, 9, 5, .alive, []),
             (.dead, .alive, 10, 0, .dead, []), (.dead, .alive, 10, 1, .alive, [.returned]),
         ] as [(Member.State?, Member.State, UInt64, UInt32, Member.State, [MemberChange.Kind])])
-    func `an end that is news is taken, a death is only asked about`(
+    func `a new tombstone is merged, and the death of a live member is only challenged`(
         here: Member.State?, there: Member.State, boot: UInt64, incarnation: UInt32, after: Member.State,
         reported: [MemberChange.Kind]
     ) throws {
@@ -96,7 +96,7 @@ struct MergeTests {
         if after == .dead || after == .left, here != .dead {
             #expect(bench.node.local.table[Self.three]?.downSince == bench.now)
         }
-        // Told to the member itself: that it is dead there, or here.
+        // The member itself is told that it is dead in one of the tables.
         let told = try sends(effects).filter { $0.to == Bench.address(3) }.flatMap(\.records)
         let isAsked =
             (here == .alive && there == .dead && boot == 10) || (here == .dead && there == .alive && after == .dead)
@@ -104,7 +104,7 @@ struct MergeTests {
         #expect(told.contains { if case .ping = $0 { true } else { false } } == isAsked)
     }
 
-    @Test func `a death of an older boot or incarnation is no challenge`() throws {
+    @Test func `a death of an older boot or incarnation causes no challenge`() throws {
         for (boot, incarnation, isChallenged) in [(UInt64(9), UInt32(2), false), (10, 1, false), (10, 2, true)] {
             var bench = try Bench(peers: [2, 4])
             _ = bench.receive([.alive(Bench.alive(3, incarnation: 2))], from: 4)
@@ -115,7 +115,7 @@ struct MergeTests {
         }
     }
 
-    @Test func `who is dead here and alive there is asked about the boot that died, and no older one`() throws {
+    @Test func `a locally dead member that a peer has alive is pinged, unless the peer's boot is older`() throws {
         for (boot, incarnation, isAsked) in [(9, 0, false), (9, 7, false), (10, 0, true), (11, 0, false)]
             as [(UInt64, UInt32, Bool)]
         {
@@ -129,7 +129,7 @@ struct MergeTests {
         }
     }
 
-    @Test func `one state challenges 1024 members at most`() throws {
+    @Test func `one state message causes at most 1024 challenges`() throws {
         var bench = try Bench(peers: [2])
         let peers = UInt64(1_000)..<2_100
         for peer in peers {
@@ -146,7 +146,7 @@ struct MergeTests {
         #expect(bench.node.detector.prober.probes.count == 1_024)
     }
 
-    /// A bench with one member 2 and a table filled up with others that are in `state`, the first down for longest.
+    /// A bench with member 2 and a table filled with members in `state`, of which the first has been down longest.
     private func full(of state: Member.State) throws -> Bench {
         var bench = try Bench(peers: [2])
         for peer in UInt64(1_000)..<1_000 + 16_382 {
@@ -160,7 +160,7 @@ struct MergeTests {
         return bench
     }
 
-    @Test func `a table full of members that are up takes no more, dead or alive, counts them and says so`() throws {
+    @Test func `a table full of live members refuses, counts and reports further members`() throws {
         var bench = try full(of: .alive)
         let effects = bench.receive([.alive(Bench.alive(50))], from: 2)
         #expect(effects.contains(.notice(.tableFull(members: 16_384))))
@@ -172,18 +172,18 @@ struct MergeTests {
         #expect(bench.state(of: 50) == .alive && bench.node.local.table.isFull)
     }
 
-    @Test func `in a table full of tombstones the oldest gives way to a newcomer`() throws {
+    @Test func `a new member evicts the oldest tombstone from a full table`() throws {
         var bench = try full(of: .left)
         _ = bench.receive([.alive(Bench.alive(50))], from: 2)
         #expect(bench.state(of: 50) == .alive && bench.node.local.table.isFull)
         #expect(bench.state(of: 1_000) == nil && bench.state(of: 1_001) == .left)
-        // A tombstone of somebody unknown displaces nobody.
+        // The tombstone of an unknown member evicts nothing.
         _ = bench.handle(.exchangeRequested(token: 1, Self.state([Self.entry(51, .dead)])))
         #expect(bench.state(of: 51) == nil && bench.state(of: 1_001) == .left)
         #expect(bench.node.counters.dropped.members == 0)
     }
 
-    @Test func `a tombstone keeps its age from one member to the next, and is forgotten by all at once`() throws {
+    @Test func `a tombstone keeps its age across exchanges and expires everywhere at the same time`() throws {
         var bench = try Bench(peers: [2, 3])
         try down(&bench, 3)
         bench.now = bench.now + .seconds(3_600)
@@ -204,7 +204,7 @@ struct MergeTests {
         #expect(third.state(of: 3) == nil)
     }
 
-    @Test func `what a state says of this node is refuted, or is its twin`() throws {
+    @Test func `a state message about this node causes a refutation or reveals a clone`() throws {
         func handled(_ state: Member.State, boot: UInt64) throws -> (Bench, [Membership.Effect]) {
             var bench = try Bench(peers: [2])
             let entry = StateMessage.Entry(
@@ -226,9 +226,9 @@ struct MergeTests {
         }
     }
 
-    // MARK: What a node says
+    // MARK: Sending state
 
-    @Test func `a state begins with its sender, and has all members from a random place on`() throws {
+    @Test func `a state message starts with its sender and lists all members from a random position`() throws {
         var bench = try Bench(peers: Array(2...9))
         var second: Set<PeerID> = []
         for _ in 0..<20 {
@@ -239,7 +239,7 @@ struct MergeTests {
         #expect(second.count > 3)
     }
 
-    @Test func `who asks under an identity that is up hears who had it`() throws {
+    @Test func `a requester whose identity is in use receives the existing member's record`() throws {
         for (isDown, expected) in [(false, UInt64(10)), (true, 11)] {
             var bench = try Bench(peers: [2, 3])
             if isDown { try down(&bench, 2) }
@@ -249,7 +249,7 @@ struct MergeTests {
         }
     }
 
-    @Test func `what is no state is answered with nothing, and said`() throws {
+    @Test func `a malformed state message is reported and gets no answer`() throws {
         var bench = try Bench(peers: [2])
         let effects = bench.handle(.exchangeRequested(token: 1, [9]))
         #expect(effects.contains(.answerExchange(token: 1, nil)))
@@ -259,7 +259,7 @@ struct MergeTests {
 
     // MARK: Joining
 
-    @Test func `a seed that answers with no state has failed, and one that is this node is not told of`() throws {
+    @Test func `a malformed answer counts as a seed failure, and a seed that is this node is not reported`() throws {
         var bench = try Bench(seeds: [Bench.address(9)])
         var asked = try #require(exchanges(bench.handle(.join(seeds: [Bench.address(9), Bench.address]))).first)
         #expect(asked.to == Bench.address(9) && bench.node.joining.seeds.count == 1)
@@ -275,7 +275,7 @@ struct MergeTests {
         #expect(!effects.contains { if case .notice = $0 { true } else { false } })
     }
 
-    @Test func `an exchange with a seed that nobody answers has failed after ten periods`() throws {
+    @Test func `an unanswered exchange with a seed times out after ten periods`() throws {
         var bench = try Bench(seeds: [Bench.address(9)])
         _ = bench.handle(.join(seeds: [Bench.address(9)]))
         let began = bench.now
@@ -283,7 +283,7 @@ struct MergeTests {
         #expect(failed.map { $0.at - began >= .seconds(10) && $0.at - began < .seconds(11) } == true)
     }
 
-    @Test func `a seed that is a member is not asked, unless it is down`() throws {
+    @Test func `a seed that is a live member is not contacted`() throws {
         for (isKnown, isDown, isAsked) in [
             (false, false, false), (true, false, false), (false, true, true), (true, true, true),
         ] {
@@ -299,7 +299,7 @@ struct MergeTests {
         }
     }
 
-    @Test func `names that mean nothing now leave the seeds as they are, and end the look`() throws {
+    @Test func `a failed lookup keeps the previous seed addresses and ends the lookup`() throws {
         var bench = try Bench(seeds: [Bench.address(9)])
         _ = bench.handle(.join(seeds: [Bench.address(9)]))
         _ = bench.node.joining.wantsLookUp(at: bench.now, hasDue: true, random: &bench.node.local.random)
@@ -309,7 +309,7 @@ struct MergeTests {
         #expect(wants)
     }
 
-    @Test func `remembered members are asked while this node is alone`() throws {
+    @Test func `remembered members are contacted while this node is alone`() throws {
         let snapshot = MemberSnapshot(id: Self.two, name: "n2", address: Bench.address(2))
         for (peers, isAsked) in [([UInt64](), true), ([3], false)] {
             var bench = try Bench(seeds: [Bench.address(9)], remembered: [snapshot])
@@ -324,7 +324,7 @@ struct MergeTests {
 
     // MARK: Rejoin
 
-    @Test func `256 others are written down, the up before the dead, and never who left`() throws {
+    @Test func `a snapshot has at most 256 peers, live before dead, and none that left`() throws {
         var bench = try Bench(peers: [2, 3, 4, 5])
         try down(&bench, 2)
         try down(&bench, 4, to: .left)
@@ -342,9 +342,9 @@ struct MergeTests {
         #expect(bench.node.local.snapshots.allowedAt == bench.now + .seconds(5))
     }
 
-    // MARK: A loop that was late
+    // MARK: Pauses
 
-    @Test func `a loop that was late by more than a quarter of a period is void, and doubts itself`() throws {
+    @Test func `a pause of over a quarter period discards probes and worsens local health`() throws {
         for (late, isVoid) in [(Int64(250), false), (251, true)] {
             var bench = try Bench(peers: [2, 3])
             _ = bench.receive([Bench.claim(.suspect, 2, by: 3)], from: 3)

@@ -3,12 +3,12 @@ import Testing
 
 @testable import Gossip
 
-/// The values between which a membership routes its events, each alone, and what they never allow.
+/// The components of `Membership` in isolation, and their invariants.
 struct PartsOfMembershipTests {
     private static let two = PeerID(rawValue: 2)
     private static func after(_ seconds: Double) -> MonotonicInstant { .zero + .seconds(seconds) }
 
-    /// State here, of boot 10 and incarnation 2; boot, incarnation and state there.
+    /// The local state, with boot ID 10 and incarnation 2; then the peer's boot ID, incarnation and state.
     @Test(
         arguments: [
             (.alive, 10, 2, .alive, .same), (.suspect, 10, 2, .alive, .same), (.alive, 10, 3, .alive, .newer),
@@ -17,7 +17,7 @@ struct PartsOfMembershipTests {
             (.dead, 10, 2, .suspect, .deadHere), (.dead, 10, 2, .dead, .same), (.alive, 10, 2, .dead, .deadThere),
             (.dead, 10, 2, .left, .leftThere), (.left, 10, 2, .dead, .older), (.left, 10, 2, .left, .same),
         ] as [(Member.State, UInt64, UInt32, Member.State, MemberStatus.Difference)])
-    func `two tables differ in a member by its boot, its incarnation, and then by its state`(
+    func `member statuses are compared by boot ID, then incarnation, then state`(
         here: Member.State, boot: UInt64, incarnation: UInt32, there: Member.State, expected: MemberStatus.Difference
     ) {
         let known = Member(
@@ -27,7 +27,7 @@ struct PartsOfMembershipTests {
         #expect(status.difference(from: known) == expected)
     }
 
-    @Test func `a probe for another ends with the answer of its subject or after its time, once`() {
+    @Test func `a relayed probe ends exactly once, with its subject's ack or its timeout`() {
         var relayed = RelayedProbes()
         let probe = RelayedProbe(
             number: 5, subject: Self.two, requestNumber: 7, requester: Bench.address(3), deadline: Self.after(0.15))
@@ -41,7 +41,7 @@ struct PartsOfMembershipTests {
         #expect(late == [probe] && relayed.active.isEmpty)
     }
 
-    @Test func `members are written down after a change that a rejoin depends on, once per interval`() {
+    @Test func `a snapshot is due after a change that affects a rejoin, once per interval`() {
         var times = PersistSchedule(at: .zero)
         times.changed(.load, at: Self.after(1))
         #expect(times.dueAt == nil)
@@ -56,7 +56,7 @@ struct PartsOfMembershipTests {
 
     // MARK: Invariants
 
-    @Test func `a table that took an older boot for the newer one would end the process`() async {
+    @Test func `replacing a member with an older boot traps`() async {
         await #expect(processExitsWith: .failure) {
             var table = MemberTable(at: .zero)
             for boot in [UInt64(11), 10] {

@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// Rounds and probes: who is asked by what way, and what an answer counts.
+/// Rounds and probes: their targets, their stages and the answers that count.
 struct ProbeTests {
     private static let two = PeerID(rawValue: 2)
 
@@ -13,7 +13,7 @@ struct ProbeTests {
         }
     }
 
-    /// A bench with a probe of member 2 that has just begun.
+    /// A bench whose probe of member 2 has just started.
     private func probing(_ peers: [UInt64] = Array(2...8), purpose: Probe.Purpose = .challenge) throws -> (Bench, Probe)
     {
         var bench = try Bench(peers: peers)
@@ -22,7 +22,7 @@ struct ProbeTests {
         return (bench, try #require(bench.node.detector.prober.probes.first { $0.subject == Self.two }))
     }
 
-    /// Follows the wakes without those of rounds.
+    /// Follows the wakes, except those of rounds.
     private func advance(_ bench: inout Bench, _ milliseconds: Int64) -> [Membership.Effect] {
         bench.now = bench.now + .milliseconds(milliseconds)
         bench.node.local.outbox.effects.removeAll()
@@ -34,7 +34,7 @@ struct ProbeTests {
 
     // MARK: Stages
 
-    @Test func `a probe asks one relay, then three others, never its subject, and the subject's other addresses`()
+    @Test func `a probe uses one relay, then three more, and tries the subject's other addresses`()
         throws
     {
         var bench = try Bench(peers: Array(3...8))
@@ -60,7 +60,7 @@ struct ProbeTests {
         #expect(!relays.flatMap { $0 }.contains(Bench.address(2)))
     }
 
-    @Test func `of few members all are relays once, and never the subject`() throws {
+    @Test func `in a small cluster every member but the subject relays once`() throws {
         for count in UInt64(3)...4 {
             var (bench, _) = try probing(Array(2...count))
             _ = advance(&bench, 100)
@@ -69,7 +69,7 @@ struct ProbeTests {
         }
     }
 
-    @Test func `a last look and a confirmer's connect at once, others at their third stage and for less time`() throws {
+    @Test func `final and confirmation probes connect at once, and others in their third stage`() throws {
         for (purpose, first, third) in [
             (Probe.Purpose.final, [Duration.milliseconds(450)], [Duration.milliseconds(200)]),
             (.confirmation, [.milliseconds(450)], [.milliseconds(200)]), (.challenge, [], [.milliseconds(200)]),
@@ -81,14 +81,14 @@ struct ProbeTests {
             #expect(connects(advance(&bench, 100), to: 2).isEmpty)
             #expect(connects(advance(&bench, 150), to: 2) == third)
         }
-        // One that was accepted is not tried again.
+        // An accepted connection is not repeated.
         var (bench, begun) = try probing(purpose: .confirmation)
         _ = bench.handle(.connectFinished(token: UInt64(begun.number), .accepted))
         _ = advance(&bench, 100)
         #expect(connects(advance(&bench, 150), to: 2).isEmpty)
     }
 
-    @Test func `a refused connection ends a probe at its second stage, and at once in its third`() throws {
+    @Test func `a refused connection fails a probe after its second stage, or at once in its third`() throws {
         var (bench, begun) = try probing(purpose: .confirmation)
         _ = bench.handle(.connectFinished(token: UInt64(begun.number), .refused))
         #expect(probe(bench)?.evidence == .refused)
@@ -103,7 +103,7 @@ struct ProbeTests {
         #expect(probe(bench) == nil && bench.node.local.table.suspicions[Self.two]?.evidence == .refused)
     }
 
-    @Test func `a doubtful node waits longer for its turn's probe and its connection, but not for looks`() throws {
+    @Test func `poor local health stretches scheduled probes but not confirmation probes`() throws {
         for (purpose, factor) in [(Probe.Purpose.scheduled, Int64(3)), (.challenge, 1)] {
             var bench = try Bench(peers: Array(2...8))
             for _ in 0..<2 { bench.node.detector.prober.health.wasAccused() }
@@ -114,7 +114,7 @@ struct ProbeTests {
         }
     }
 
-    @Test func `a doubtful node has fewer rounds`() throws {
+    @Test func `poor local health reduces the number of rounds`() throws {
         var bench = try Bench(peers: Array(2...8))
         let first = try #require(bench.node.nextRoundAt)
         for _ in 0..<3 { bench.node.detector.prober.health.wasAccused() }
@@ -125,7 +125,7 @@ struct ProbeTests {
 
     // MARK: Answers
 
-    @Test func `only the subject's word under the probe's number and boot counts, or that of a relay that was asked`()
+    @Test func `only an answer with the probe's number and boot ID, from the subject or a relay, counts`()
         throws
     {
         func echo(_ number: UInt32) -> GossipRecord { .echo(number: number, incarnation: 0, seenAt: nil) }
@@ -143,14 +143,14 @@ struct ProbeTests {
         _ = bench.receive([.vouch(number: begun.number, bootID: 10, incarnation: 0)], from: relay)
         #expect(probe(bench) == nil && bench.node.counters.probesRelayed == 1)
         #expect(bench.node.localHealthScore == 0)
-        // Of another boot it ends the probe and says nothing for the member.
+        // An answer from another boot ends the probe but does not clear the member.
         (bench, begun) = try probing()
         bench.node.detector.prober.health.wasAccused()
         _ = bench.receive([echo(begun.number)], from: 2, boot: 11)
         #expect(probe(bench) == nil && bench.node.localHealthScore == 1)
     }
 
-    @Test func `a probe that fails in silence makes this node doubt itself, unless a relay or the kernel answered`()
+    @Test func `a failed probe worsens local health unless a relay or the kernel answered`()
         throws
     {
         for (nacks, outcome, isDoubtful) in [
@@ -165,14 +165,14 @@ struct ProbeTests {
             #expect(probe(bench) == nil && (bench.node.localHealthScore == 1) == isDoubtful)
             #expect(bench.node.counters.probesFailed == 1)
         }
-        // Nobody was asked: it says nothing of this node.
+        // Without relays, the failure says nothing about this node.
         var (bench, _) = try probing([2])
         for wait in [Int64(100), 150, 200] { _ = advance(&bench, wait) }
         #expect(bench.node.localHealthScore == 0 && bench.node.local.table.suspicions.count == 1)
     }
 
     @Test
-    func `a stream that answers saves the member, which is looked at again; the second time it is reached so only`()
+    func `a TCP answer clears a member, and a second one marks its UDP as blocked`()
         throws
     {
         var (bench, begun) = try probing()
@@ -188,12 +188,12 @@ struct ProbeTests {
         let effects = bench.handle(.connectFinished(token: UInt64(again.number), .answered(bootID: 10)))
         #expect(bench.node.member(Self.two)?.condition == .udpBlocked && bench.node.detector.prober.followUps.isEmpty)
         #expect(effects.contains { if case .report(let change) = $0 { change.kind == .condition } else { false } })
-        // A datagram of it makes it well, and the count begins anew.
+        // A datagram from the member clears the condition and resets the count.
         _ = bench.receive([.nack(number: 1)], from: 2)
         #expect(bench.node.member(Self.two)?.condition == .well && bench.node.local.table[Self.two]?.streamOnly == 0)
     }
 
-    @Test func `four of those that only streams reached are looked at again`() throws {
+    @Test func `at most four members that answered only over TCP get a follow-up probe`() throws {
         var bench = try Bench(peers: Array(2...12))
         bench.node.detector.prober.followUps = (2...12).map { PeerID(rawValue: $0) }
         bench.now = try #require(bench.node.nextRoundAt)
@@ -201,14 +201,14 @@ struct ProbeTests {
         #expect(bench.node.detector.prober.probes.count == 5 && bench.node.detector.prober.followUps.isEmpty)
     }
 
-    @Test func `a stream that shows another boot is followed by an exchange`() throws {
+    @Test func `a TCP probe that finds another boot ID starts a state exchange`() throws {
         var (bench, begun) = try probing()
         let effects = bench.handle(.connectFinished(token: UInt64(begun.number), .answered(bootID: 11)))
         #expect(effects.contains { if case .exchange(_, Bench.address(2), Self.two, _) = $0 { true } else { false } })
         #expect(probe(bench) == nil && bench.node.counters.probesByStream == 0)
     }
 
-    @Test func `three answers by streams alone are a fault of this node, until a datagram is answered`() throws {
+    @Test func `three TCP-only answers mark this node's UDP as blocked until a datagram is answered`() throws {
         var bench = try Bench(peers: Array(2...8))
         var notices: [Int] = []
         for turn in 1...4 {
@@ -220,7 +220,7 @@ struct ProbeTests {
             #expect(bench.node.own.load.flags.contains(.udpBlocked) == (turn >= 3))
         }
         #expect(notices == [3])
-        // It exchanges with somebody every second round.
+        // It exchanges states with a member every second round.
         var exchanges = 0
         for _ in 0..<6 {
             bench.now = try #require(bench.node.nextRoundAt)
@@ -234,7 +234,7 @@ struct ProbeTests {
         #expect(!bench.node.own.load.flags.contains(.udpBlocked) && bench.node.detector.prober.ownStreamOnly == 0)
     }
 
-    @Test func `a datagram that cannot be sent hurries the next stage, but the last one has its time`() throws {
+    @Test func `a failed send starts the next stage at once, except from the last stage`() throws {
         var (bench, _) = try probing()
         for stage in [Probe.Stage.relayed, .moreRelayed, .moreRelayed] {
             _ = bench.handle(.sendFailed(to: Bench.address(2)))
@@ -243,20 +243,20 @@ struct ProbeTests {
         #expect(bench.node.counters.dropped.sendsFailed == 3)
     }
 
-    @Test func `a probe of a boot that is over ends without a word`() throws {
+    @Test func `a probe of an outdated boot ends without an accusation`() throws {
         var (bench, _) = try probing()
         bench.node.local.table.update(Self.two) { $0.member.bootID = 11 }
         _ = advance(&bench, 100)
         #expect(probe(bench) == nil && bench.node.counters.probesFailed == 0)
     }
 
-    // MARK: Verdicts on somebody's word
+    // MARK: Verdicts of peers
 
     @Test(
         arguments: [
             (UInt32(0), nil, Member.State.dead), (1, nil, .alive), (0, .accepted, .alive), (0, .refused, .dead),
         ] as [(UInt32, Membership.ConnectOutcome?, Member.State)])
-    func `a look that fails takes a verdict on this incarnation, unless the kernel answered`(
+    func `a failed probe accepts a peer's verdict on this incarnation unless the kernel answered`(
         incarnation: UInt32, outcome: Membership.ConnectOutcome?, after: Member.State
     ) throws {
         var bench = try Bench(peers: Array(2...8))
@@ -275,7 +275,7 @@ struct ProbeTests {
 
     /// Suspects, members up, probes of a round.
     @Test(arguments: [(0, 8, 1), (1, 8, 1), (2, 8, 3), (2, 32, 3), (2, 33, 1), (3, 33, 3)])
-    func `the living probe more while many are accused`(suspects: Int, up: Int, probes: Int) throws {
+    func `nodes send more probes while many members are accused`(suspects: Int, up: Int, probes: Int) throws {
         var bench = try Bench(peers: Array(2...UInt64(up)))
         for peer in 0..<suspects {
             bench.setSuspicion(
@@ -288,7 +288,7 @@ struct ProbeTests {
         #expect(bench.node.detector.prober.probes.count == probes)
     }
 
-    @Test func `the dead are tried about twice a period by the whole cluster`() throws {
+    @Test func `the whole cluster pings dead members about twice per period`() throws {
         var bench = try Bench(peers: Array(2...21))
         let dead = PeerID(rawValue: 21)
         bench.markDown(
@@ -309,7 +309,7 @@ struct ProbeTests {
 
     // MARK: Relays
 
-    @Test func `a relay probes for another and says what came of it, once`() throws {
+    @Test func `a relay probes the subject and reports the result once`() throws {
         var bench = try Bench(peers: [2, 3])
         let effects = bench.receive([.indirectProbe(number: 7, subject: Self.two)], from: 3)
         var number: UInt32?
@@ -330,7 +330,7 @@ struct ProbeTests {
         #expect(nacks == [began + .milliseconds(150)] && bench.node.detector.prober.relayed.active.isEmpty)
     }
 
-    @Test func `whom a relay cannot probe it says no to at once: itself, the unknown, and more than 128`() throws {
+    @Test func `a relay nacks at once for itself, for an unknown member and above 128 probes`() throws {
         var bench = try Bench(peers: [2, 3])
         for subject in [UInt64(1), 99] {
             let said = try records(
@@ -345,7 +345,7 @@ struct ProbeTests {
         #expect(bench.node.detector.prober.relayed.active.count == 128 && bench.node.counters.dropped.relays == 1)
     }
 
-    @Test(arguments: [3, 40]) func `members are picked without repetition, and this node and whom one excludes never`(
+    @Test(arguments: [3, 40]) func `random members are distinct and never this node or an excluded one`(
         count: Int
     ) throws {
         var bench = try Bench(peers: (2...UInt64(count)).map { $0 })

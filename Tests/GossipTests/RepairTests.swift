@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// Two tables that differ, and how one is mended by the other.
+/// Anti-entropy between two tables that differ.
 struct RepairTests {
     private static let two = PeerID(rawValue: 2)
 
@@ -27,7 +27,7 @@ struct RepairTests {
             incarnation: 0, ProbePayload(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()), seenAt: nil)
     }
 
-    /// A bench whose table has been quiet for a second.
+    /// A bench whose table has not changed for a second.
     private func quiet(_ peers: [UInt64], configuration: GossipConfiguration = GossipConfiguration()) throws -> Bench {
         var bench = try Bench(configuration: configuration, peers: peers)
         bench.now = bench.now + .milliseconds(250)
@@ -50,10 +50,10 @@ struct RepairTests {
         .bucket(index: 0, of: 1, statuses)
     }
 
-    // MARK: Noticing
+    // MARK: Detection
 
     @Test(arguments: [true, false])
-    func `a difference is mended by bucket hashes, one of more than 8 members or with a stranger by a stream`(
+    func `a small difference is repaired by buckets, a large one or an unknown sender's by stream`(
         isPing: Bool
     ) throws {
         for (up, sender, boot, isByStream) in [
@@ -61,7 +61,7 @@ struct RepairTests {
         ] {
             var bench = try quiet([2, 3, 4])
             let record = isPing ? Self.ping(1, up: up) : Self.ack(1, up: up)
-            // What an ack of a stranger says is no news of it.
+            // An ack from an unknown sender does not add it.
             let effects = bench.receive([record], from: sender, boot: boot)
             let hashes = try records(effects).contains { if case .buckets = $0 { true } else { false } }
             #expect(hashes != isByStream && exchanges(effects).isEmpty != isByStream, "\(up) \(sender) \(boot)")
@@ -75,14 +75,14 @@ struct RepairTests {
         #expect(bench.node.counters.antiEntropy.differencesSeen == 0)
     }
 
-    @Test func `a stranger that shows an equal hash is asked all the same`() throws {
+    @Test func `an unknown sender causes an exchange even if its state hash is equal`() throws {
         var bench = try quiet([2, 3])
         #expect(exchanges(bench.receive([Self.ping(bench.node.stateHash, up: 3)], from: 99)) == [Bench.address(99)])
     }
 
     // MARK: Bucket hashes
 
-    @Test func `hashes are answered with the buckets that differ, up to eight, else by a stream`() throws {
+    @Test func `up to eight differing buckets are sent by datagram, and more by stream`() throws {
         for (differing, isByStream) in [(0, false), (1, false), (8, false), (9, true)] {
             var bench = try quiet([2, 3])
             var hashes = bench.node.local.table.bucketHashes(count: 16)
@@ -94,16 +94,16 @@ struct RepairTests {
         }
     }
 
-    @Test func `many questions in one datagram begin one stream`() throws {
+    @Test func `many requests in one datagram start one stream`() throws {
         var bench = try quiet([2, 3])
         let hashes = bench.node.local.table.bucketHashes(count: 16).map { $0 ^ 1 }
         let effects = bench.receive([GossipRecord](repeating: .buckets(hashes), count: 8), from: 2)
         #expect(exchanges(effects) == [Bench.address(2)])
-        // One that hangs does not hold up those with others.
+        // A hanging exchange does not block those with other peers.
         #expect(exchanges(bench.receive([.buckets(hashes)], from: 3)) == [Bench.address(3)])
     }
 
-    @Test func `what mends tables by datagrams pays for its bytes, and waits when there are none`() throws {
+    @Test func `datagram repairs are subject to the token bucket`() throws {
         var configuration = GossipConfiguration()
         configuration.bytesPerSecond = 500
         var bench = try quiet([2, 3, 4], configuration: configuration)
@@ -118,7 +118,7 @@ struct RepairTests {
         #expect(try answered() == 3)
     }
 
-    @Test func `only 16 to 256 hashes of a member's boot are answered, by a node that stays`() throws {
+    @Test func `only a running node answers bucket hashes, and only 16 to 256 from a known boot`() throws {
         for (count, boot, leaves, isAnswered) in [
             (8, UInt64(10), false, false), (16, 10, false, true), (24, 10, false, false), (256, 10, false, true),
             (512, 10, false, false), (16, 11, false, false), (16, 10, true, false),
@@ -137,13 +137,13 @@ struct RepairTests {
         }
     }
 
-    @Test func `a bucket that fills a datagram is sent in it, a longer one goes by a stream`() throws {
-        // 65 standings of 21 bytes, index, count and frame.
+    @Test func `a bucket that exactly fills a datagram is sent in it, and a larger one by stream`() throws {
+        // 65 statuses of 21 bytes, plus index, count and frame.
         for (more, isByStream) in [(0, false), (-1, true)] {
             var configuration = GossipConfiguration()
             configuration.packetLimit = 44 + 3 + 4 + 65 * 21 + more
             var bench = try Bench(configuration: configuration)
-            // Not this node's own.
+            // A bucket other than this node's own.
             let index = (Buckets.index(of: Bench.id, count: 16) + 1) % 16
             let peers = (UInt64(2)...4_000).filter { Buckets.index(of: PeerID(rawValue: $0), count: 16) == index }
                 .prefix(65)
@@ -160,7 +160,7 @@ struct RepairTests {
         }
     }
 
-    @Test func `a bucket tells of the dead and departed too`() throws {
+    @Test func `a bucket includes dead and departed members`() throws {
         var bench = try quiet([2, 3, 4])
         try down(&bench, 3)
         try down(&bench, 4, to: .left)
@@ -170,7 +170,7 @@ struct RepairTests {
 
     // MARK: A bucket
 
-    @Test func `what is unknown or newer in a bucket is asked for, up to 16, and what is missing there is told`() throws
+    @Test func `up to 16 unknown or newer members of a bucket are requested, and missing ones are sent`() throws
     {
         var bench = try quiet([2, 3, 4])
         try down(&bench, 4)
@@ -183,7 +183,7 @@ struct RepairTests {
         #expect(said.contains(.alive(Bench.alive(3))) && said.count == 2, "of the dead nothing is said unasked")
     }
 
-    @Test func `a bucket of a stranger, of no power of two, or with others' members is not looked at`() throws {
+    @Test func `a bucket is ignored if its sender is unknown, its count invalid or its members foreign`() throws {
         var bench = try quiet([2, 3])
         #expect(try records(bench.receive([bucket([status(50)])], from: 2, boot: 11)).isEmpty)
         #expect(try records(bench.receive([.bucket(index: 0, of: 3, [status(50)])], from: 2)).isEmpty)
@@ -195,7 +195,7 @@ struct RepairTests {
         #expect(try records(bench.receive([bucket([status(50)])], from: 2)).isEmpty)
     }
 
-    @Test func `what is older there is told; of the dead here the member itself is asked`() throws {
+    @Test func `outdated members of a bucket are updated, and locally dead ones are pinged`() throws {
         var bench = try Bench(peers: [2, 3, 4])
         _ = bench.receive([.refute(PeerID(rawValue: 3), bootID: 10, incarnation: 2)], from: 3)
         try down(&bench, 4)
@@ -208,7 +208,7 @@ struct RepairTests {
         #expect(told.contains(.claim(MemberClaim(.dead, dead, by: Bench.id))))
         #expect(told.contains { if case .ping = $0 { true } else { false } })
         #expect(told.count == 3)
-        // Also where it died later than the other side knows.
+        // The same holds if it died with a later incarnation than the peer knows.
         bench = try Bench(peers: [2, 3, 4])
         _ = bench.receive([.refute(PeerID(rawValue: 4), bootID: 10, incarnation: 2)], from: 3)
         try down(&bench, 4)
@@ -217,7 +217,7 @@ struct RepairTests {
         for case .send(_, let address) in asked { #expect(address == Bench.address(4)) }
     }
 
-    @Test func `the end of another boot is fetched by a stream, one at a time`() throws {
+    @Test func `a tombstone of another boot is resolved by one stream at a time`() throws {
         var bench = try Bench(peers: [2, 3])
         let rest = [status(1), status(2)]
         #expect(
@@ -227,14 +227,14 @@ struct RepairTests {
         #expect(said == [.want([PeerID(rawValue: 3)])])
     }
 
-    /// Here, there, what is said of the member, and its state afterwards.
+    /// The local state, the peer's state, the record that is sent, and the resulting state.
     @Test(
         arguments: [
             (.alive, .left, [], .left), (.left, .alive, [.left], .left), (.dead, .alive, [.dead], .dead),
             (.alive, .dead, [.dead], .alive), (.dead, .dead, [], .dead), (.left, .left, [], .left),
             (.alive, .suspect, [], .alive),
         ] as [(Member.State, Member.State, [MemberClaim.Kind], Member.State)])
-    func `of two words on one incarnation the graver is not believed unless it is a good-bye`(
+    func `at the same incarnation a peer's worse state is accepted only if it is a leave`(
         here: Member.State, there: Member.State, said: [MemberClaim.Kind], after: Member.State
     ) throws {
         var bench = try Bench(peers: [2, 3])
@@ -242,19 +242,19 @@ struct RepairTests {
         let effects = bench.receive([bucket([status(1), status(2), status(3, there)])], from: 2)
         let kinds = try records(effects).compactMap { if case .claim(let claim) = $0 { claim.kind } else { nil } }
         #expect(kinds == said && bench.state(of: 3) == after)
-        // A death elsewhere is put to the member itself.
+        // A peer's claim of death is sent to the member itself.
         #expect(
             bench.node.detector.prober.probes.contains { $0.purpose == .challenge }
                 == (there == .dead && here == .alive))
     }
 
-    /// What a bucket says of this node: boot, incarnation, state.
+    /// This node's boot ID, incarnation and state in the peer's bucket.
     @Test(
         arguments: [
             (9, 0, .alive, true, 0), (10, 1, .alive, true, 2), (10, 2, .alive, false, 2),
             (10, 2, .dead, true, 2), (10, 4, .suspect, true, 5),
         ] as [(UInt64, UInt32, Member.State, Bool, UInt32)])
-    func `a node announces itself to whoever knows less of it than there is`(
+    func `a node announces itself if a peer's bucket has an outdated status for it`(
         boot: UInt64, incarnation: UInt32, state: Member.State, isAnnounced: Bool, after: UInt32
     ) throws {
         var bench = try Bench(peers: [2])
@@ -265,7 +265,7 @@ struct RepairTests {
         #expect(bench.node.own.incarnation == after)
     }
 
-    @Test func `a later boot of this node is fetched by a stream`() throws {
+    @Test func `a higher boot ID of this node in a bucket starts a state exchange`() throws {
         var bench = try Bench(peers: [2])
         #expect(
             exchanges(bench.receive([bucket([status(1, boot: 11), status(2)])], from: 2)) == [Bench.address(2)])
@@ -273,7 +273,7 @@ struct RepairTests {
 
     // MARK: Wants
 
-    @Test func `up to 16 members are sent to whom asks, packed into full datagrams, and none to a stranger`() throws {
+    @Test func `up to 16 requested members are sent in full datagrams, and none to an unknown sender`() throws {
         for limit in [512, 1_200] {
             var configuration = GossipConfiguration()
             configuration.packetLimit = limit
@@ -289,7 +289,7 @@ struct RepairTests {
         }
     }
 
-    @Test func `a datagram of wanted members is filled to its last byte`() throws {
+    @Test func `a datagram of requested members is filled to its last byte`() throws {
         let record = GossipCodec.encode(.alive(Bench.alive(2))).count
         for more in [0, -1] {
             var configuration = GossipConfiguration()

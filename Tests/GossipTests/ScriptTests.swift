@@ -15,31 +15,31 @@ struct ScriptTests {
         #expect(outcome.violations.isEmpty, "seed \(seed): \(script): \(outcome.violations.prefix(3))")
     }
 
-    /// What random scripts found, cut down.
+    /// Minimised regressions that random scripts found.
     @Test(arguments: [
-        // A node that leaves told a stranger's address more than an ack.
+        // A leaving node sent more than an ack to an unadvertised address.
         (73, "560 stall 5 for 91; 597 leave 5 for 1"), (900, "54 stall 6 for 88; 107 leave 6 for 1"),
-        // Suspicion and verdict came together, from beyond a partition that had just healed.
+        // A suspicion and its verdict arrived together from across a partition that had just healed.
         (186, "469 split 1,3,4,6,7 for 43"), (917, "495 split 1,3,4 for 27"), (519, "158 split 2,3,5,7 for 33"),
         (467, "120 split 1,3,4,6 for 55; 133 stall 6 for 69"),
-        // A process that stood still read verdicts as old as that.
+        // A paused process read verdicts that were as old as its pause.
         (1_141, "68 split 1,4 for 32; 91 stall 0 for 338"), (1_329, "306 split 1,2,4 for 95; 338 stall 4 for 295"),
-        // A stopped process went on, and its datagrams were blocked: streams spoke for it in vain.
+        // A paused process resumed with its UDP blocked, and its TCP answers did not clear it.
         (529, "50 stall 4 for 288; 324 blocked 4 for 45"),
-        // One lost connection made a stopped process a silent host; few were left to say otherwise.
+        // One lost connection made a paused process look like a silent host, with few confirmers left.
         (514, "44 stall 3 for 294; 121 split 1,2,3,6,7 for 151; 170 stall 6 for 78; 227 loss 20 2 for 24"),
-        // Confirmers repeated what they had seen before the host of the stopped process was gone.
+        // Confirmers repeated evidence from before the paused process's host went down.
         (1_526, "489 stall 6 for 51; 531 crash 6 host snapshot"),
-        // Another half's verdict and one lost connection outweighed what the own half had seen.
+        // The other partition's verdict and one lost connection outweighed the local evidence.
         (1_794, "252 split 4,5,7 for 46; 274 loss 29 4 for 31; 283 stall 1 for 24"),
-        // Nobody but a copy that had gone was told that its boot was over.
+        // Only a clone that had already exited was told that its boot was outdated.
         (259, "143 stall 4 for 338; 450 clone 6 for 1"), (688, "288 split 1 for 78; 291 clone 1 for 1"),
         (552, "352 split 1,2 for 83; 373 split 1,2,3 for 33; 585 clone 3 for 1"),
         (98, "43 split 0,1 for 45; 61 clone 3 for 1"),
-        // A young node gave way to its copy.
+        // A recently started node yielded to its clone.
         (235, "0 clone 6 for 1"),
     ])
-    func `what broke an invariant once breaks none`(seed: UInt64, text: String) throws {
+    func `scripts that once broke an invariant break none`(seed: UInt64, text: String) throws {
         var run = ScriptRun()
         run.nodes = 8
         run.seed = seed
@@ -48,7 +48,7 @@ struct ScriptTests {
     }
 
     @Test(arguments: UInt64(1)...200)
-    func `a script is what its text says`(seed: UInt64) {
+    func `a script round-trips through its text form`(seed: UInt64) {
         let script = FaultScript.random(seed: seed, nodes: 9)
         #expect(FaultScript("\(script)", nodes: 9) == script)
     }
@@ -56,16 +56,16 @@ struct ScriptTests {
     @Test(arguments: [
         "crash 1", "5 crash", "5 crash 9", "5 sing 1", "5 split", "-1 leave 2", "5 loss 99 1", "5 leave 1 for x",
     ])
-    func `what is no script is refused`(text: String) {
+    func `a malformed script is refused`(text: String) {
         #expect(FaultScript(text, nodes: 9) == nil)
     }
 
-    @Test func `a failing script is cut down to what it takes to fail`() throws {
+    @Test func `the shrinker minimises a failing script`() throws {
         let script = try #require(
             FaultScript(
                 "10 leave 4; 20 crash 3 host for 160; 30 split 0,1,2 for 64; 40 stall 2 for 9; 50 jump 1 60", nodes: 8))
         var shrinker = ScriptShrinker()
-        // It takes a crash of node 3 that lasts for 20 and a split.
+        // The failure needs a crash of node 3 that lasts 20 periods, and a partition.
         let minimal = shrinker.shrink(script) { script in
             let crashes = script.entries.contains { entry in
                 if case .crash(3, _, _) = entry.fault { entry.lasts >= 20 } else { false }
@@ -78,7 +78,7 @@ struct ScriptTests {
     }
 
     @Test(arguments: [5, 60, 900])
-    func `a copied root directory gives way, and the original is a member again`(age: Int) throws {
+    func `a clone from a copied root directory yields, and the original is a member again`(age: Int) throws {
         var cluster = ClusterSimulation(seed: 5)
         for index in 0..<6 {
             _ = try cluster.start(seeds: index == 0 ? [] : [0])
@@ -90,7 +90,7 @@ struct ScriptTests {
         try expectOriginal(3, clone, cluster)
     }
 
-    @Test func `a copied machine with the same boot id gives way before it repeats a nonce`() throws {
+    @Test func `a cloned machine with the same boot ID yields before it repeats a nonce`() throws {
         var cluster = ClusterSimulation(seed: 6)
         cluster.nonces = NonceChecker()
         for index in 0..<6 {
@@ -117,7 +117,7 @@ struct ScriptTests {
         }
     }
 
-    @Test func `two copies that met late leave one, and both say so`() throws {
+    @Test func `of two clones that meet late one remains, and both report the conflict`() throws {
         var cluster = ClusterSimulation(seed: 8)
         for index in 0..<8 {
             _ = try cluster.start(seeds: index == 0 ? [] : [0])
@@ -142,7 +142,7 @@ struct ScriptTests {
 }
 
 struct GoldenTraceTests {
-    @Test func `a debug build gives the traces that are written down, as a release build must`() throws {
+    @Test func `a debug build produces the golden traces`() throws {
         let traces = try GoldenTraces.run()
         #expect(GoldenTraces.differences(traces).isEmpty)
         var other = traces
@@ -151,7 +151,7 @@ struct GoldenTraceTests {
     }
 }
 
-/// The checkers notice what they are there for.
+/// The checkers detect the violations that they exist for.
 struct CheckerTests {
     private func formed(_ count: Int, seed: UInt64) throws -> ClusterSimulation {
         var cluster = ClusterSimulation(seed: seed)
@@ -160,11 +160,11 @@ struct CheckerTests {
         return cluster
     }
 
-    @Test func `a member that is dead though it answers, and tables that differ, break their bounds`() throws {
+    @Test func `the checkers report a responsive member declared dead, and diverging tables`() throws {
         var cluster = try formed(6, seed: 1)
         var checker = TimeBoundChecker(from: cluster.now)
         #expect(checker.violations(cluster).isEmpty)
-        // A cut that the checker is not told of.
+        // A partition that the checker does not know about.
         for one in 0..<3 {
             for other in 3..<6 {
                 cluster.network.cut(from: one, to: other)
@@ -179,7 +179,7 @@ struct CheckerTests {
         #expect(found == ["bound 2", "bound 4"])
     }
 
-    @Test func `a crashed node that is up too long, and one that is suspect too long, break their bounds`() throws {
+    @Test func `the checkers report a crashed node that stays up, and an overlong suspicion`() throws {
         var cluster = try formed(6, seed: 2)
         var strict = TimeBoundChecker(from: cluster.now)
         var checker = strict
@@ -196,7 +196,7 @@ struct CheckerTests {
         #expect(found.isSuperset(of: ["bound 2", "bound 3"]))
     }
 
-    @Test func `two processes that seal under one boot id repeat nonces`() throws {
+    @Test func `the checker reports nonce reuse by two processes with one boot ID`() throws {
         var cluster = try formed(4, seed: 4)
         cluster.nonces = NonceChecker()
         cluster.run(for: .seconds(3))
@@ -210,10 +210,10 @@ struct CheckerTests {
         #expect(checker.sealed(by: cluster.nodes[1], at: 4)?.hasPrefix("nonce: n4 and n1") == true)
     }
 
-    @Test func `a datagram that changes a table again, and one that is answered at length, are found`() throws {
+    @Test func `the checker reports a replay that changes a table, and an amplified reply`() throws {
         var cluster = try formed(4, seed: 6)
         var checker = ReplayChecker(stride: 1)
-        // The node has not handled this one: a copy that does is another than before.
+        // The node has not handled this datagram, so a copy that handles it changes.
         let stranger = AliveRecord(
             id: PeerID(rawValue: 7), bootID: 1, incarnation: 0, metadata: ClusterSimulation.metadata(of: 9))
         let event = Membership.Event.datagram(
@@ -235,7 +235,7 @@ struct CheckerTests {
         ("0 split 0 for 10", false), ("0 stall 1 host for 10", false), ("0 stall 1 for 300", false),
         ("0 crash 1 for 10", false), ("0 loss 45 1 for 10", false), ("0 oneway 0 1 for 10", false),
     ])
-    func `a member that is declared dead for what befell others is innocent`(text: String, isInnocent: Bool) throws {
+    func `the checker reports a healthy member that is declared dead during others' faults`(text: String, isInnocent: Bool) throws {
         var cluster = try formed(4, seed: 7)
         var checker = InnocentChecker(
             try #require(FaultScript(text, nodes: 4)), period: cluster.configuration.period)
@@ -243,11 +243,11 @@ struct CheckerTests {
         #expect(checker.violations(cluster).isEmpty)
         cluster.falseDeathPairs.append(.init(at: cluster.now + .seconds(2), observer: 0, subject: 1))
         #expect(checker.violations(cluster).isEmpty != isInnocent)
-        // Each is told once.
+        // Each violation is reported once.
         #expect(checker.violations(cluster).isEmpty)
     }
 
-    @Test func `a node that keeps or sends too much breaks its bounds`() throws {
+    @Test func `the checker reports a node that stores or sends too much`() throws {
         var cluster = try formed(6, seed: 5)
         var checker = QueueChecker()
         _ = checker.violations(cluster)

@@ -43,13 +43,13 @@ struct SeedBalancerTests {
         return StateMessage(sender: PeerID(rawValue: peer), bootID: 10, entries: [entry]).encoded()
     }
 
-    @Test func `a node that is alone retries without backoff until its seed timeout`() throws {
+    @Test func `a lone node retries without backoff until its seed timeout`() throws {
         let dials = try dials(answeredBy: nil)
         #expect(dials.count { $0 < 30 } == 120)
         #expect((3...7).contains(dials.count { $0 >= 30 }))
     }
 
-    @Test func `a seed is redialed eight times if whoever answers has another address`() throws {
+    @Test func `a seed is redialed eight times if the answering node advertises another address`() throws {
         #expect(try dials(answeredBy: 2) == [0, 0.25, 0.75, 1.75, 3.75, 7.75, 15.75, 31.75, 63.75])
         #expect(try dials(answeredBy: 9) == [0])
     }

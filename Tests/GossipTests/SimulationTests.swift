@@ -4,10 +4,10 @@ import Testing
 
 @testable import Gossip
 
-/// Random lives of small clusters: measured by the same scenario as `scripts/simulate`.
+/// Random runs of small clusters, with the same scenario as `scripts/simulate`.
 struct ScenarioTests {
     @Test(arguments: UInt64(1)...8)
-    func `members that fall silent under loss are found by all, and nobody else dies`(seed: UInt64) throws {
+    func `all nodes detect silent members under packet loss, without false deaths`(seed: UInt64) throws {
         var scenario = GossipScenario()
         scenario.nodes = 16
         scenario.seed = seed
@@ -19,7 +19,7 @@ struct ScenarioTests {
         #expect(outcome.detectionPeriods.count == 2 && outcome.detectionPeriods.allSatisfy { $0 <= 6 })
     }
 
-    @Test func `stalled processes whose kernels answer are not dead`() throws {
+    @Test func `stalled processes whose kernels answer are not declared dead`() throws {
         var scenario = GossipScenario()
         scenario.nodes = 24
         scenario.stalledNodes = 3
@@ -29,7 +29,7 @@ struct ScenarioTests {
         #expect(outcome.violations.isEmpty && outcome.falseDeaths == 0, "\(outcome)")
     }
 
-    @Test func `a process that is gone on a host that lives is found in 2 periods`() throws {
+    @Test func `an exited process on a live host is detected within 2 periods`() throws {
         var scenario = GossipScenario()
         scenario.nodes = 16
         scenario.crashes = 3
@@ -48,7 +48,7 @@ struct ScenarioTests {
     }
 }
 
-/// A cluster in which all know all; records an issue when it does not form.
+/// Returns a fully joined cluster; records an issue if it does not form.
 private func cluster(
     of count: Int, seed: UInt64, configuration: GossipConfiguration = GossipConfiguration()
 ) throws -> ClusterSimulation {
@@ -91,7 +91,7 @@ struct SimulationTests {
     }
 
     @Test(arguments: [2, 3])
-    func `small clusters see a crash too`(count: Int) throws {
+    func `small clusters detect a crash`(count: Int) throws {
         var cluster = try cluster(of: count, seed: 3)
         cluster.crash(count - 1)
         let known = cluster.run(within: .seconds(10)) { cluster in
@@ -100,7 +100,7 @@ struct SimulationTests {
         #expect(known)
     }
 
-    @Test func `a quarter that crashes at once is seen within 10 periods`() throws {
+    @Test func `a simultaneous crash of a quarter of the nodes is detected within 10 periods`() throws {
         var cluster = try cluster(of: 16, seed: 21)
         for index in 0..<4 { cluster.crash(index * 4) }
         let known = cluster.run(within: .seconds(10)) { AgreementChecker().violations($0).isEmpty }
@@ -109,7 +109,7 @@ struct SimulationTests {
     }
 
     @Test(arguments: UInt64(30)..<32)
-    func `20 per cent loss kills nobody in 120 seconds`(seed: UInt64) throws {
+    func `20 per cent packet loss causes no false death in 120 seconds`(seed: UInt64) throws {
         var cluster = try cluster(of: 16, seed: seed)
         cluster.network.loss = 0.2
         cluster.network.duplication = 0.02
@@ -122,7 +122,7 @@ struct SimulationTests {
         #expect(agreed, "seed \(seed): \(AgreementChecker().violations(cluster).prefix(5))")
     }
 
-    @Test func `a quiet cluster is quiet`() throws {
+    @Test func `an idle cluster sends little traffic`() throws {
         var cluster = try cluster(of: 8, seed: 40)
         cluster.run(for: .seconds(10))
         let before = cluster.nodes.map(\.bytesSent)
@@ -148,13 +148,13 @@ struct SimulationTests {
         let observed = cluster.observations.count
         let healed = cluster.run(within: .seconds(8)) { AgreementChecker().violations($0).isEmpty }
         #expect(healed, "seed \(seed): \(AgreementChecker().violations(cluster).prefix(5))")
-        // Nobody dies of the healing.
+        // The healing causes no deaths.
         #expect(!cluster.observations[observed...].contains { $0.change.kind == .died }, "seed \(seed)")
         expectNone(cluster.violations, seed: seed)
     }
 
     @Test(arguments: UInt64(60)..<66)
-    func `a node that stops for 3 seconds is not lost and accuses nobody`(seed: UInt64) throws {
+    func `a node that pauses for 3 seconds is not declared dead and accuses nobody`(seed: UInt64) throws {
         var cluster = try cluster(of: 8, seed: seed)
         cluster.run(for: .milliseconds(Int64(seed % 6) * 170))
         cluster.pause(3, for: .seconds(3))
@@ -166,7 +166,7 @@ struct SimulationTests {
         #expect(noticed)
     }
 
-    @Test func `a node that leaves is left and never dead`() throws {
+    @Test func `a node that leaves is marked left and never dead`() throws {
         var cluster = try cluster(of: 8, seed: 70)
         cluster.tell(2, .leave)
         let told = cluster.run(within: .seconds(1)) { cluster in
@@ -179,7 +179,7 @@ struct SimulationTests {
         expectNone(AgreementChecker().violations(cluster), seed: 70)
     }
 
-    /// It judges nobody any more; a wake for a verdict that it will not give would come back at once, for ever.
+    /// A leaving node gives no verdicts, so a wake for one would repeat forever.
     @Test func `a node that leaves while it suspects others sleeps until it has left`() throws {
         var cluster = try cluster(of: 8, seed: 72)
         cluster.crash(3, isHostDown: true)
@@ -194,7 +194,7 @@ struct SimulationTests {
         #expect(cluster.running.isEmpty)
     }
 
-    @Test func `the last but one can leave`() throws {
+    @Test func `the second to last member can leave`() throws {
         var cluster = try cluster(of: 2, seed: 71)
         cluster.tell(1, .leave)
         cluster.run(for: .seconds(3))
@@ -223,7 +223,7 @@ struct SimulationTests {
         #expect(unreachable.count == 1)
     }
 
-    @Test func `a node waits for its seed for ever`() throws {
+    @Test func `a node retries its seed indefinitely`() throws {
         var cluster = ClusterSimulation(seed: 90)
         _ = try cluster.start(seeds: [1])
         cluster.run(for: .seconds(200))
@@ -236,7 +236,7 @@ struct SimulationTests {
         #expect(notices.count == 2)
     }
 
-    @Test func `load and draining reach all`() throws {
+    @Test func `load and draining changes reach all members`() throws {
         var cluster = try cluster(of: 8, seed: 100)
         var load = LoadRecord()
         load.slots = 4
@@ -254,7 +254,7 @@ struct SimulationTests {
         #expect(known)
     }
 
-    @Test func `user records reach all once and starve no membership news`() throws {
+    @Test func `user records reach all members once and do not starve membership updates`() throws {
         var cluster = try cluster(of: 16, seed: 110)
         cluster.run(for: .seconds(10))
         // 200 records of 900 B at once, then a crash in the middle of them.
@@ -268,7 +268,7 @@ struct SimulationTests {
         }
         #expect(known && cluster.now - began < .seconds(6))
         cluster.run(for: .seconds(20))
-        // Best effort: 6 copies pushed by each who has one miss a node with probability e^-6.
+        // Best effort: with 6 pushed copies per holder, a node is missed with probability e^-6.
         #expect(cluster.deliveries.count >= 14 * 200 * 99 / 100, "\(cluster.deliveries.count)")
         struct Copy: Hashable { var node: Int, number: UInt8 }
         let copies = cluster.deliveries.map { Copy(node: $0.node, number: $0.bytes[0]) }
@@ -276,7 +276,7 @@ struct SimulationTests {
     }
 
     @Test(arguments: [512, 1_200])
-    func `datagrams keep the packet limit`(limit: Int) throws {
+    func `no datagram exceeds the packet limit`(limit: Int) throws {
         var configuration = GossipConfiguration()
         configuration.packetLimit = limit
         var cluster = try cluster(of: 10, seed: 120, configuration: configuration)

@@ -3,9 +3,9 @@ import Testing
 
 @testable import Gossip
 
-/// What a node says of itself when its loop was late.
+/// The `stalled` flag of a node whose event loop was late.
 struct StalledFlagTests {
-    @Test func `a node whose loop was late says so for five periods, and no longer`() throws {
+    @Test func `a node whose event loop was late has the stalled flag for exactly five periods`() throws {
         var bench = try Bench(peers: [2])
         _ = bench.run(for: .seconds(1))
         #expect(!bench.node.own.load.flags.contains(.stalled))

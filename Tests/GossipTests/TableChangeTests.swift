@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// What a record does beside the state: what is kept, counted, passed on and reported.
+/// The side effects of records: what is kept, counted, rebroadcast and reported.
 struct TableChangeTests {
     private static let two = PeerID(rawValue: 2)
 
@@ -11,7 +11,7 @@ struct TableChangeTests {
         effects.compactMap { if case .report(let change) = $0 { change.kind } else { nil } }
     }
 
-    /// All that is pushed or rides in the next 200 ms.
+    /// Returns all records that are pushed or piggybacked in the next 200 ms.
     private func news(_ bench: inout Bench) throws -> [GossipRecord] {
         try bench.run(for: .milliseconds(200)).flatMap { _, effect -> [GossipRecord] in
             guard case .send(let bytes, _) = effect else { return [] }
@@ -20,7 +20,7 @@ struct TableChangeTests {
     }
 
     private func settle(_ bench: inout Bench) {
-        // What was told before is told no more.
+        // Discard earlier broadcasts.
         bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
     }
 
@@ -31,7 +31,7 @@ struct TableChangeTests {
 
     // MARK: Alive
 
-    @Test func `a restart begins with nothing of the boot before, and is told as a whole record`() throws {
+    @Test func `a restart resets the member's entry and is broadcast as a full alive record`() throws {
         var bench = try Bench(peers: [2, 3])
         var load = LoadRecord()
         load.running = 1
@@ -46,7 +46,7 @@ struct TableChangeTests {
         let member = try #require(bench.node.member(Self.two))
         #expect(member.load.running == 0 && member.load.slots == 6 && member.loadAt == nil && member.bootID == 11)
         #expect(try news(&bench).contains(.alive(alive)))
-        // Its first load record has any number.
+        // Its first load record is accepted with any sequence number.
         load.sequence = 0
         load.running = 3
         _ = bench.receive([.load(Self.two, bootID: 11, load, age: .zero)], from: 3)
@@ -55,7 +55,7 @@ struct TableChangeTests {
         #expect(bench.node.member(Self.two)?.bootID == 11)
     }
 
-    @Test func `new metadata is told as a whole record and begins with its first address, a refutation is short`()
+    @Test func `new metadata is broadcast in full and resets the address, and a refutation is short`()
         throws
     {
         var bench = try Bench(peers: [3])
@@ -98,7 +98,7 @@ struct TableChangeTests {
                 && bench.node.detector.prober.probes.allSatisfy { $0.subject != Self.two })
     }
 
-    @Test func `a member that comes back is counted and reported once`() throws {
+    @Test func `a returning member is counted and reported once`() throws {
         var bench = try Bench(peers: [2, 3])
         try down(&bench)
         let effects = bench.receive([.alive(Bench.alive(2, incarnation: 1))], from: 3)
@@ -108,7 +108,7 @@ struct TableChangeTests {
 
     // MARK: Claims
 
-    @Test func `a suspicion is passed on with each accuser and each change of evidence, once`() throws {
+    @Test func `a suspicion is rebroadcast once for each new accuser and each change of evidence`() throws {
         var bench = try Bench(peers: Array(2...8))
         func told(by accuser: UInt64, _ evidence: Suspicion.Evidence) throws -> Bool {
             settle(&bench)
@@ -122,17 +122,17 @@ struct TableChangeTests {
         #expect(try told(by: 4, .silence) && !told(by: 4, .silence))
         let accusers = bench.node.local.table.suspicions[Self.two]?.accusers
         #expect(accusers == [PeerID(rawValue: 3), PeerID(rawValue: 4)])
-        // What the accuser sees now counts, also when it is less.
+        // The accuser's current evidence counts, even if it is weaker.
         #expect(try told(by: 3, .refused) && bench.node.local.table.suspicions[Self.two]?.evidence == .refused)
         #expect(try told(by: 3, .accepted) && bench.node.local.table.suspicions[Self.two]?.evidence == .accepted)
         #expect(bench.node.counters.suspicions == 1)
     }
 
-    @Test func `a suspicion or death of a higher incarnation raises the member's`() throws {
+    @Test func `a claim with a higher incarnation raises the member's incarnation`() throws {
         var bench = try Bench(peers: [2, 3])
         _ = bench.receive([Bench.claim(.suspect, 2, incarnation: 3, by: 3)], from: 3)
         #expect(bench.node.member(Self.two)?.incarnation == 3 && bench.state(of: 2) == .suspect)
-        // An older accusation changes nothing, a newer one begins anew.
+        // An older accusation changes nothing, and a newer one restarts the suspicion.
         _ = bench.receive([Bench.claim(.suspect, 2, incarnation: 2, by: 4)], from: 3)
         #expect(bench.node.local.table.suspicions[Self.two]?.accusers == [PeerID(rawValue: 3)])
         _ = bench.receive([Bench.claim(.suspect, 2, incarnation: 4, by: 5)], from: 3)
@@ -143,7 +143,7 @@ struct TableChangeTests {
         #expect(bench.node.member(Self.two)?.incarnation == 7 && bench.state(of: 2) == .dead)
     }
 
-    @Test func `a death ends suspicion, probes and condition, is told, counted and reported once`() throws {
+    @Test func `a death ends suspicion, probes and condition, and is broadcast and reported once`() throws {
         var bench = try Bench(peers: [2, 3])
         bench.startProbe(of: Self.two, for: .challenge, at: bench.now)
         bench.node.local.setCondition(.udpBlocked, of: Self.two)
@@ -154,7 +154,7 @@ struct TableChangeTests {
         #expect(bench.node.member(Self.two)?.condition == .well && bench.node.detector.prober.probes.isEmpty)
         #expect(reports(bench.receive([.claim(claim)], from: 3)).isEmpty && bench.node.counters.deaths == 1)
         #expect(try news(&bench).contains(.claim(claim)))
-        // Who leaves is no death, and leaves once.
+        // A leave is not counted as a death, and is reported once.
         settle(&bench)
         let left = Bench.claim(.left, 3, by: 3)
         #expect(reports(bench.receive([left], from: 2, boot: 11)) == [.left])
@@ -162,7 +162,7 @@ struct TableChangeTests {
         #expect(bench.node.local.outbox.dissemination.counts[0] == 1)
     }
 
-    @Test func `the dead and departed are forgotten after the tombstones' lifetime, and not before`() throws {
+    @Test func `tombstones are removed after their TTL, and not before`() throws {
         var configuration = GossipConfiguration()
         configuration.tombstoneTTL = .seconds(10)
         var bench = try Bench(configuration: configuration, peers: [2, 3])
@@ -177,7 +177,7 @@ struct TableChangeTests {
     // MARK: This node
 
     @Test
-    func `an accusation raises the incarnation by one, makes this node doubt itself, and its accuser hears first`()
+    func `an accusation raises the incarnation, worsens local health and is refuted to the accuser first`()
         throws
     {
         var bench = try Bench(peers: [2, 3])
@@ -191,13 +191,13 @@ struct TableChangeTests {
         #expect(try accused(5).isEmpty && accused(0).isEmpty)
         #expect(bench.node.own.incarnation == 6 && bench.node.localHealthScore == 2)
         #expect(try accused(6) == [.refute(Bench.id, bootID: 10, incarnation: 7)])
-        // Of a boot before this one: the others hear of this boot.
+        // An accusation of an earlier boot makes this node announce its current one.
         settle(&bench)
         #expect(try accused(9, boot: 9).isEmpty && bench.node.own.incarnation == 7)
         #expect(try news(&bench).contains(.alive(AliveRecord(bench.node.own))))
     }
 
-    @Test func `a higher incarnation that others know of this boot is overtaken, and the numbers have an end`() throws {
+    @Test func `a node raises its incarnation above a higher one that peers know, up to the maximum`() throws {
         var bench = try Bench(peers: [2])
         for (incarnation, boot, expected) in [
             (UInt32(4), UInt64(9), UInt32(0)), (0, 10, 0), (4, 10, 5), (5, 10, 5), (.max - 1, 10, .max),
@@ -216,7 +216,7 @@ struct TableChangeTests {
         }
     }
 
-    @Test func `a step to the upper half, and all after new metadata, is told as a whole record`() throws {
+    @Test func `a carry into the upper incarnation bits, or new metadata, forces full alive records`() throws {
         var bench = try Bench(peers: [2])
         settle(&bench)
         _ = bench.receive([Bench.claim(.suspect, 1, incarnation: 0xFFFE, by: 3)], from: 2)
@@ -236,7 +236,7 @@ struct TableChangeTests {
         #expect(said.contains(.alive(AliveRecord(bench.node.own))))
     }
 
-    @Test func `who believes in the boot before hears of this one`() throws {
+    @Test func `a record of this node's previous boot causes an announcement of the current one`() throws {
         var bench = try Bench(peers: [2])
         settle(&bench)
         let before = AliveRecord(
@@ -245,7 +245,7 @@ struct TableChangeTests {
         #expect(try news(&bench).contains(.alive(AliveRecord(bench.node.own))))
     }
 
-    // MARK: Load, holdings, user records
+    // MARK: Load, cache summary and user records
 
     private func load(_ sequence: UInt16, running: UInt16 = 0) -> LoadRecord {
         var load = LoadRecord()
@@ -255,7 +255,7 @@ struct TableChangeTests {
         return load
     }
 
-    @Test func `a load record is taken if it is newer, with its age, and one that has not changed makes it young`()
+    @Test func `a newer load record is stored with its age, and an unchanged one refreshes the age`()
         throws
     {
         var bench = try Bench(peers: [2, 3])
@@ -272,7 +272,7 @@ struct TableChangeTests {
         #expect(bench.node.member(Self.two)?.load.running == 1)
     }
 
-    @Test func `a load record of another class is pushed with its age, others ride`() throws {
+    @Test func `a load record of another class is pushed with its age, and others are piggybacked`() throws {
         var bench = try Bench(peers: [2, 3])
         func pushes(_ load: LoadRecord) -> Bool {
             settle(&bench)
@@ -287,14 +287,14 @@ struct TableChangeTests {
             !pushes(load(3)) && bench.node.local.outbox.dissemination.counts[1] == 0, "an older one goes no further")
     }
 
-    @Test func `holdings are those of the boot that speaks, and are reported when they change`() throws {
+    @Test func `a cache summary is accepted only from the known boot and is reported when it changes`() throws {
         var bench = try Bench(peers: [2, 3])
         #expect(reports(bench.receive([.cacheSummary(GossipCodecTests.cacheSummary)], from: 2, boot: 11)).isEmpty)
         #expect(reports(bench.receive([.cacheSummary(GossipCodecTests.cacheSummary)], from: 2)) == [.cacheSummary])
         #expect(reports(bench.receive([.cacheSummary(GossipCodecTests.cacheSummary)], from: 2)).isEmpty)
     }
 
-    @Test func `user records of members that are up, of this boot, are delivered and passed on`() throws {
+    @Test func `user records from the known boot of a live member are delivered and forwarded`() throws {
         var bench = try Bench(peers: [2, 3, 4])
         try down(&bench, 4)
         settle(&bench)
@@ -306,7 +306,7 @@ struct TableChangeTests {
         }
     }
 
-    @Test func `whoever joins, restarts, changes or leaves is written down for a rejoin`() throws {
+    @Test func `a join, restart, metadata change or leave schedules a snapshot`() throws {
         var changed = Bench.alive(2, incarnation: 1 << 16)
         changed.metadata.version = "2"
         for record in [

@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// From an accusation to a verdict, and what a node says to addresses and boots that it cannot trust.
+/// The path from an accusation to a verdict, and replies to untrusted addresses and boots.
 struct VerdictTests {
     private static let two = PeerID(rawValue: 2)
 
@@ -19,7 +19,7 @@ struct VerdictTests {
     }
 
     @Test(arguments: [true, false])
-    func `a verdict that comes with its suspicion is looked into, and taken if the look fails`(answers: Bool) throws {
+    func `a verdict that arrives with its suspicion is accepted only after a failed probe`(answers: Bool) throws {
         var bench = try Bench(peers: [2, 3, 4, 5])
         let effects = bench.receive([Bench.claim(.suspect, 2, by: 3), Bench.claim(.dead, 2, by: 3)], from: 3)
         #expect(bench.state(of: 2) == .suspect)
@@ -32,7 +32,7 @@ struct VerdictTests {
     }
 
     @Test(arguments: [true, false])
-    func `a verdict that all could expect is taken at once, unless the accused was heard since`(isHeard: Bool) throws {
+    func `a plausible verdict is accepted at once unless the accused was seen since`(isHeard: Bool) throws {
         var bench = try Bench(peers: [2, 3, 4, 5])
         _ = bench.run(for: .seconds(1))
         _ = bench.receive([Bench.claim(.suspect, 2, by: 3)], from: 3)
@@ -43,7 +43,7 @@ struct VerdictTests {
     }
 
     @Test(arguments: [true, false])
-    func `the accuser looks once more before its verdict, and an answer saves the accused`(answers: Bool) throws {
+    func `the accuser probes once more before its verdict, and an ack prevents it`(answers: Bool) throws {
         var bench = try Bench(peers: [2, 3, 4, 5, 6, 7, 8])
         var accusation: Accusation?
         while accusation == nil, let due = bench.wakeAt {
@@ -73,14 +73,14 @@ struct VerdictTests {
         #expect(bench.state(of: subject) == (answers ? .suspect : .dead))
     }
 
-    @Test func `a look that begins late is waited for`() throws {
+    @Test func `a verdict waits for a final probe that started late`() throws {
         var bench = try Bench(peers: [2, 3, 4, 5, 6, 7, 8])
         var suspicion = Suspicion(
             incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .silence, isOwn: true, membersUp: 8, damping: 1,
             at: bench.now)
         suspicion.becomePublic(at: bench.now)
         bench.setSuspicion(suspicion, of: Self.two)
-        // The confirmations come when the verdict is overdue already.
+        // The confirmations arrive when the verdict is already overdue.
         _ = bench.run(for: .milliseconds(2_400))
         let accusation = Accusation(try #require(bench.node.member(Self.two)), evidence: .silence)
         for peer in UInt64(3)...4 { _ = bench.receive([.confirm(accusation)], from: peer) }
@@ -90,7 +90,7 @@ struct VerdictTests {
         #expect(bench.state(of: 2) == .dead)
     }
 
-    @Test func `a stopped process is no silent host for one look, and dead no sooner than a silent one`() throws {
+    @Test func `one lost TCP probe does not get a paused process declared dead early`() throws {
         var suspicion = Suspicion(
             incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .accepted, isOwn: true, membersUp: 8, damping: 1,
             at: .zero)
@@ -98,11 +98,11 @@ struct VerdictTests {
         suspicion.evidence = .silence
         suspicion.restart(by: Bench.id, at: .zero + .seconds(9))
         #expect(suspicion.accusers == [Bench.id])
-        // Alone with its accusation.
+        // There is only one accuser.
         #expect(suspicion.deadline(GossipConfiguration(), membersUp: 8) == .zero + .seconds(9 + 10))
     }
 
-    @Test func `a process behind a copy of itself is told in fewer bytes than it sent, and asks by stream`() throws {
+    @Test func `a process displaced by its clone gets a short notice and starts a state exchange`() throws {
         var bench = try Bench(peers: [2, 3])
         _ = bench.receive([.alive(Bench.alive(2, boot: 11))], from: 3)
         let ping = GossipCodec.encode([
@@ -116,12 +116,12 @@ struct VerdictTests {
         #expect(
             try records(bench.handle(.datagram(short, from: Bench.address(9), sender: Self.two, bootID: 10)), to: 9)
                 == [])
-        // The other end.
+        // The receiving side.
         let asks = bench.receive([.clear(subject: Bench.id, bootID: 11, incarnation: 0)], from: 3)
         #expect(asks.contains { if case .exchange(_, Bench.address(3), _, _) = $0 { true } else { false } })
     }
 
-    @Test func `an address that nobody advertises gets an echo and no more, also from a node that leaves`() throws {
+    @Test func `an unadvertised address gets only an echo, even from a leaving node`() throws {
         var bench = try Bench(peers: [2, 3])
         let ping = GossipRecord.ping(ProbePayload(number: 7, stateHash: 1, upCount: 2, mapRoot: 0, load: LoadRecord()))
         for leaves in [false, true] {
@@ -133,7 +133,7 @@ struct VerdictTests {
         }
     }
 
-    @Test func `what a table has goes to where the requester is advertised, in datagrams that keep the limit`() throws {
+    @Test func `table data is sent to the requester's advertised address within the packet limit`() throws {
         var configuration = GossipConfiguration()
         configuration.packetLimit = GossipConfiguration.packetLimitMin
         var bench = try Bench()
@@ -152,7 +152,7 @@ struct VerdictTests {
         #expect(try records(effects, to: 2).count == 11)
         let sizes = effects.compactMap { if case .send(let bytes, _) = $0 { bytes.count } else { nil } }
         #expect(sizes.count > 2 && sizes.allSatisfy { $0 <= configuration.datagramBytesMax })
-        // A record that no datagram holds is not sent at all.
+        // A record that fits no datagram is not sent.
         bench.node.local.outbox.gossip(
             .user(
                 UserRecord(

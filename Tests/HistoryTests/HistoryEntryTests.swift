@@ -11,7 +11,7 @@ struct HistoryEntryTests {
         return entry
     }
 
-    @Test func `an entry survives its coding, and no part of one is taken for a whole`() throws {
+    @Test func `an entry survives its encoding, and every truncation is refused`() throws {
         var entry = Self.entry("b1", created: 5, completed: 9)
         entry.blobs = [HistoryBlob(digest: Digest.of([1]), size: 7)]
         entry.isPinned = true
@@ -25,7 +25,7 @@ struct HistoryEntryTests {
         #expect(throws: CodecError.trailingBytes) { try HistoryEntry(decoding: bytes + [0]) }
     }
 
-    @Test func `the latest word on a reference counts`() {
+    @Test func `the newest entry for a reference wins a merge`() {
         let running = Self.entry("a", created: 1)
         let over = Self.entry("a", created: 1, completed: 2)
         var pinned = over
@@ -40,7 +40,7 @@ struct HistoryEntryTests {
         #expect(HistoryMerge.merged([[again], [deleted]]) == [again])
     }
 
-    @Test func `a record goes when it is old and not among the newest`() {
+    @Test func `a record expires when it is old and not among the newest`() {
         let second: Int64 = 1_000_000_000
         let limits = HistoryLimits(age: .seconds(10), count: 2)
         var entries = (1...5).map { Self.entry("\($0)", created: Int64($0) * second, completed: Int64($0) * second) }
@@ -48,12 +48,12 @@ struct HistoryEntryTests {
         #expect(limits.expired(of: entries, at: 100 * second) == ["3", "2", "1"])
         entries[0].isPinned = true
         #expect(limits.expired(of: entries, at: 100 * second) == ["3", "2"])
-        // A pinned one takes no room from others.
+        // A pinned record does not count against the limit.
         entries[4].isPinned = true
         #expect(limits.expired(of: entries, at: 100 * second) == ["2"])
     }
 
-    @Test func `a burst of builds pushes the oldest out, however young they are`() {
+    @Test func `a burst of builds evicts the oldest records regardless of their age`() {
         let limits = HistoryLimits(age: .seconds(1_000), count: 50)
         var entries = (1...3).map { Self.entry("\($0)", created: Int64($0), completed: Int64($0)) }
         for index in entries.indices {

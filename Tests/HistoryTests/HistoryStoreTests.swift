@@ -24,7 +24,7 @@ struct HistoryStoreTests {
         return entry
     }
 
-    @Test func `records survive a restart, without what is not whole`() throws {
+    @Test func `complete records survive a restart, and incomplete ones are dropped`() throws {
         try Self.with { open, root in
             let store = try open()
             let kept = try Self.build("kept/../..", [1], in: store)
@@ -40,7 +40,7 @@ struct HistoryStoreTests {
         }
     }
 
-    @Test func `a blob goes with the last record that refers to it`() throws {
+    @Test func `a blob is deleted with the last record that references it`() throws {
         try Self.with { open, _ in
             let store = try open()
             let first = try Self.build("a", [1], in: store)
@@ -54,7 +54,7 @@ struct HistoryStoreTests {
         }
     }
 
-    @Test func `a copy that comes after the deletion is not taken`() throws {
+    @Test func `a replica that arrives after its deletion is refused`() throws {
         try Self.with { open, _ in
             let store = try open()
             let entry = try Self.build("a", [1], in: store)

@@ -8,7 +8,7 @@ import Testing
 
 @testable import History
 
-/// Copies of records as nodes come and go.
+/// Replicas of records as nodes join and leave.
 struct ReplicaCheckTests {
     private static func record(_ reference: String, created: Int64) -> HistoryEntry {
         var entry = HistoryEntry(reference: reference, created: created)
@@ -22,7 +22,7 @@ struct ReplicaCheckTests {
         return entry
     }
 
-    @Test func `records that nobody else has need a copy, the newest first`() {
+    @Test func `records that no peer has need a replica, newest first`() {
         let own = [
             Self.record("old", created: 1), Self.record("new", created: 5), Self.record("shared", created: 2),
             HistoryEntry(reference: "running", created: 6), Self.deleted("gone", at: 7),
@@ -31,12 +31,12 @@ struct ReplicaCheckTests {
         #expect(check.unreplicated == ["new", "old"] && check.outdated.isEmpty)
     }
 
-    @Test func `an earlier build of the same name is no copy`() {
+    @Test func `an earlier build with the same reference is not a replica`() {
         let check = ReplicaCheck(own: [Self.record("a", created: 9)], others: [[Self.record("a", created: 1)]])
         #expect(check.unreplicated == ["a"] && check.outdated.isEmpty)
     }
 
-    @Test func `a node that was away learns of deletions and pins`() {
+    @Test func `a node that was offline learns of deletions and pins`() {
         var pinned = Self.record("pinned", created: 2)
         pinned.generation = 1
         let own = [Self.record("deleted", created: 1), Self.record("pinned", created: 2)]
@@ -44,12 +44,12 @@ struct ReplicaCheckTests {
         #expect(check.unreplicated.isEmpty && check.outdated == ["pinned", "deleted"])
     }
 
-    @Test func `a check is due once the live nodes have stayed others than before for one turn`() {
+    @Test func `a check is due once the set of live nodes has changed and stayed stable for one interval`() {
         let (one, two): (Set, Set) = ([PeerID(rawValue: 1)], [PeerID(rawValue: 1), PeerID(rawValue: 2)])
         var turns = ReplicaCheckSchedule()
         #expect([two, two].map { turns.isDue($0) } == [false, true])
         turns.done(two)
-        // A node that is back within a turn has not lost its records.
+        // A node that returns within one interval has not lost its records.
         #expect([two, one, two, two].map { turns.isDue($0) } == [false, false, false, false])
         #expect([one, one].map { turns.isDue($0) } == [false, true])
         turns.done(one)
@@ -59,7 +59,7 @@ struct ReplicaCheckTests {
         #expect([[], [], one, one].map { turns.isDue($0) } == [false, false, false, true])
     }
 
-    @Test func `entries travel packed, and one that cannot be read does not cost the others`() throws {
+    @Test func `entries are packed into responses, and an unreadable one does not affect the others`() throws {
         var large = Self.record("large", created: 1)
         large.document = [UInt8](repeating: 1, count: HistoryEntry.documentBytesMax)
         let entries = [Self.record("a", created: 1), large, Self.record("b", created: 2), large]

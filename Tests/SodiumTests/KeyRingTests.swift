@@ -7,7 +7,7 @@ import Testing
 @Suite struct `A key ring` {
     private static func keys(_ count: Int) throws -> [ClusterKey] { try (0..<count).map { _ in try .generate() } }
 
-    /// The ring after a change; this one stays as it is.
+    /// Returns a changed copy of the ring.
     private static func after(
         _ ring: ClusterKeyRing, _ change: (inout ClusterKeyRing) throws -> Void
     ) throws -> ClusterKeyRing {
@@ -16,7 +16,7 @@ import Testing
         return copy
     }
 
-    @Test func `replaces its key step by step`() throws {
+    @Test func `a key is replaced by install, use and remove`() throws {
         let keys = try Self.keys(2)
         var ring = ClusterKeyRing(primary: keys[0])
         let before = ring.setHash
@@ -43,7 +43,7 @@ import Testing
         #expect(ring.setHash != ClusterKeyRing(primary: keys[1]).setHash, "what was removed counts")
     }
 
-    @Test func `holds four keys and lets retired ones go first`() throws {
+    @Test func `a ring holds four installed keys and drops retired ones first`() throws {
         let keys = try Self.keys(5)
         var ring = ClusterKeyRing(primary: keys[0], others: Array(keys[1...3]))
         #expect(throws: KeyRingError.full(keysMax: 4)) { try Self.after(ring) { try $0.install(keys[4]) } }
@@ -57,7 +57,7 @@ import Testing
         #expect(throws: KeyRingError.noKey) { try Self.after(keyless) { try $0.install(keys[0]) } }
     }
 
-    @Test func `two halves that both took a new key agree when they meet`() throws {
+    @Test func `two partitions that both rotated agree after a merge`() throws {
         let keys = try Self.keys(3)
         let common = ClusterKeyRing(primary: keys[0])
         var halves = [common, common]
@@ -73,20 +73,20 @@ import Testing
         #expect(left == right && left.setHash == right.setHash)
         let again = left.merge(right, at: 200, graceSeconds: 500)
         #expect(!again, "nothing new")
-        // A member that was away all the time.
+        // A member that was offline throughout.
         var away = common
         let caughtUp = away.merge(left, at: 300, graceSeconds: 500)
         #expect(caughtUp && away.agrees(with: left))
-        // And it cannot bring the old key back.
+        // It cannot bring the old key back.
         let goesBack = left.merge(common, at: 300, graceSeconds: 500)
         #expect(!goesBack)
-        // A node that was given only the newest key takes the cluster's map key.
+        // A node that was given only the newest key adopts the cluster's map key.
         var joiner = ClusterKeyRing(primary: left.primary)
         _ = joiner.merge(left, at: 300, graceSeconds: 500)
         #expect(joiner.mapKey == common.mapKey && joiner.setHash == left.setHash)
     }
 
-    @Test(arguments: UInt64(0)..<50) func `merging is the same in any order`(_ seed: UInt64) throws {
+    @Test(arguments: UInt64(0)..<50) func `the result of merging does not depend on the order`(_ seed: UInt64) throws {
         var random = Seeded(state: seed)
         let keys = try Self.keys(4)
         var rings = [ClusterKeyRing](repeating: ClusterKeyRing(primary: keys[0]), count: 3)
@@ -99,7 +99,7 @@ import Testing
             default: try? rings[index].remove(key.fingerprint, graceSeconds: 1_000, now: 10)
             }
         }
-        // Everybody tells everybody until nobody learns anything.
+        // All rings are merged pairwise until none changes.
         var rounds = 0
         var changed = true
         while changed, rounds < 20 {
@@ -116,7 +116,7 @@ import Testing
         #expect(rings[1].setHash == rings[2].setHash && rings[0].setHash == rings[1].setHash)
     }
 
-    @Test func `a word that would leave no key in service is not taken`() throws {
+    @Test func `an encoding without an installed key is refused`() throws {
         let keys = try Self.keys(2)
         var hostile = ClusterKeyRing(primary: keys[0], others: [keys[1]])
         try hostile.use(keys[1].fingerprint)
@@ -124,7 +124,7 @@ import Testing
         var bytes = hostile.encoded()
         bytes[20] = 1
         bytes.removeSubrange(21..<69)
-        // The only key of the ring is retired: not a ring.
+        // The only key is retired, so the ring is invalid.
         #expect(throws: KeyRingError.self) { try ClusterKeyRing(decoding: bytes) }
         var far = ClusterKeyRing(primary: keys[1], others: [keys[0]])
         try far.remove(keys[0].fingerprint, graceSeconds: .max, now: 0)
@@ -133,7 +133,7 @@ import Testing
         #expect(ring.entries.compactMap(\.retiredUntil) == [ClusterKeyRing.graceSecondsMax])
     }
 
-    @Test func `reads back what it wrote and refuses anything else`() throws {
+    @Test func `a ring survives its encoding, and other bytes are refused`() throws {
         let keys = try Self.keys(3)
         var ring = ClusterKeyRing(primary: keys[0], others: [keys[1]])
         try ring.install(keys[2])
@@ -149,7 +149,7 @@ import Testing
         #expect(throws: KeyRingError.self) { try ClusterKeyRing(decoding: [UInt8](repeating: 0, count: 5_000)) }
     }
 
-    @Test func `a restart keeps the ring, and a fresh key in the file seals`() throws {
+    @Test func `a restart keeps the ring, and a new key in the key file becomes primary`() throws {
         let directory = FileManager.default.temporaryDirectory.appendingPathComponent(
             "ring-\(UInt64.random(in: 0 ... .max))")
         try FileManager.default.createDirectory(at: directory, withIntermediateDirectories: true)
@@ -166,7 +166,7 @@ import Testing
         let mode = try FileManager.default.attributesOfItem(atPath: path)[.posixPermissions] as? Int
         #expect(mode == 0o600)
         #expect(try ClusterKeyRing.atStart(keyFile: file, kept: path, now: 2) == ring)
-        // The grace goes on while the node is down, and the file's old key stays gone.
+        // The grace period continues while the node is down, and the file's old key stays removed.
         let later = try ClusterKeyRing.atStart(keyFile: file, kept: path, now: 11)
         #expect(later.keys.map(\.fingerprint) == [keys[1].fingerprint])
         let changed = try ClusterKeyRing.atStart(keyFile: ClusterKeyRing(primary: keys[2]), kept: path, now: 11)

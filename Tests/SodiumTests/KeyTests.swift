@@ -3,7 +3,7 @@ import Foundation
 import Sodium
 import Testing
 
-/// A directory that is gone when its owner is.
+/// A directory that is deleted with its owner.
 final class ScratchDirectory {
     let path: String
 
@@ -23,7 +23,7 @@ final class ScratchDirectory {
 }
 
 @Suite struct `Keys and identities` {
-    @Test func `a cluster key survives its base64`() throws {
+    @Test func `a cluster key round-trips through base64`() throws {
         let key = try ClusterKey.generate()
         #expect(key.base64.utf8.count == 44)
         #expect(try ClusterKey(base64: key.base64, place: "test").base64 == key.base64)
@@ -31,7 +31,7 @@ final class ScratchDirectory {
     }
 
     @Test(arguments: ["", "abc", "AAAA", "!!!!", String(repeating: "A", count: 44), String(repeating: "A", count: 60)])
-    func `a text that is no key is refused with its place`(_ text: String) {
+    func `an invalid key is refused with its location`(_ text: String) {
         #expect {
             try ClusterKey(base64: text, place: "cluster.key, line 3")
         } throws: {
@@ -50,7 +50,7 @@ final class ScratchDirectory {
         }
     }
 
-    @Test func `a key file gives its keys in order`() throws {
+    @Test func `a key file yields its keys in order`() throws {
         let scratch = try ScratchDirectory()
         let keys = try [ClusterKey.generate(), ClusterKey.generate()]
         let text = "# new key first\n\(keys[0].base64)\n\n\(keys[1].base64)\n"
@@ -60,7 +60,7 @@ final class ScratchDirectory {
         #expect(try !ClusterKeyRing.withoutKey().hasClusterKey)
     }
 
-    @Test func `an identity is made once and found again`() throws {
+    @Test func `an identity is created once and then loaded`() throws {
         let scratch = try ScratchDirectory()
         let file = scratch.path + "/identity"
         let first = try NodeIdentity.loadOrCreate(file: file)
@@ -74,14 +74,14 @@ final class ScratchDirectory {
         #expect(!NodeIdentity.verify(first.sign(message), of: message + [0], publicKey: again.publicKey))
     }
 
-    @Test func `a damaged identity is refused, not replaced`() throws {
+    @Test func `a corrupt identity file is refused, not replaced`() throws {
         let scratch = try ScratchDirectory()
         let file = try scratch.write("short", mode: 0o600, as: "identity")
         #expect(throws: SodiumError.self) { try NodeIdentity.loadOrCreate(file: file) }
         #expect(try String(contentsOfFile: file, encoding: .utf8) == "short")
     }
 
-    @Test func `boot ids only grow, even when the clock goes back`() throws {
+    @Test func `boot IDs increase even when the clock goes back`() throws {
         let scratch = try ScratchDirectory()
         let file = scratch.path + "/boot"
         let ids = try [5000, 5000, 10, 6000].map { try BootID.next(file: file, unixSeconds: $0) }
@@ -89,7 +89,7 @@ final class ScratchDirectory {
         #expect(ids.map { $0 >> 32 } == [5000, 5001, 5002, 6000])
     }
 
-    @Test func `a boot id above that of another process is written down, and only if there is one`() throws {
+    @Test func `a boot ID above a clone's is persisted, unless none is left`() throws {
         let scratch = try ScratchDirectory()
         let file = scratch.path + "/boot"
         let first = try BootID.next(file: file, unixSeconds: 5000)
@@ -103,7 +103,7 @@ final class ScratchDirectory {
 }
 
 @Suite struct `Sealing and exchange` {
-    @Test func `what is sealed opens, and any flipped bit is noticed`() throws {
+    @Test func `encrypted bytes decrypt, and any flipped bit is detected`() throws {
         let key = SealingKey(try .random(count: 32))
         let nonce = RandomBytes.make(24)
         let plain = RandomBytes.make(100)
@@ -127,7 +127,7 @@ final class ScratchDirectory {
         #expect(otherHeader == nil && cut == nil)
     }
 
-    @Test func `both sides of an exchange share a secret, and a weak key is refused`() throws {
+    @Test func `both sides of a key exchange derive the same secret, and a weak key is refused`() throws {
         let left = try EphemeralKeyPair()
         let right = try EphemeralKeyPair()
         let one = try #require(try left.exchange(with: right.publicKey))
@@ -140,7 +140,7 @@ final class ScratchDirectory {
 
 @Suite struct `Record keys` {
     @Test(arguments: RecordAlgorithm.available)
-    func `open what they sealed, and nothing that was changed`(_ algorithm: RecordAlgorithm) throws {
+    func `record keys decrypt their own ciphertext and detect any change`(_ algorithm: RecordAlgorithm) throws {
         let key = try RecordKey(try .random(count: RecordKey.keyBytes), algorithm: algorithm)
         for count in [0, 1, 15, 16, 17, 127, 128, 129, 70_000] {
             let text = RandomBytes.make(count)

@@ -5,16 +5,16 @@ import Testing
 
 @testable import Wire
 
-/// Boot ids that change while nodes run: a node takes its place back from a copy of itself.
+/// Boot IDs that change at run time, when a node reclaims its identity from a clone.
 @Suite(.serialized) struct BootTests {
     private static let later = BootID.make(unixSeconds: 2_000)
 
-    /// The boot id of the link that streams to a peer use.
+    /// The boot ID of the link that new streams to a peer use.
     private static func boot(of peer: PeerID, at node: TestNode) async -> UInt64? {
         await node.links.linkBoot(of: peer)
     }
 
-    @Test func `a higher boot id ends the links of the one before at both ends, and new ones have it`() async throws {
+    @Test func `a higher boot ID closes the old links at both ends, and new links carry it`() async throws {
         try await withPair { left, right in
             let peer = left.links.peerID
             let stream = try await left.links.open("echo", to: right.address, expecting: nil)
@@ -34,7 +34,7 @@ import Testing
         }
     }
 
-    @Test func `datagrams are sealed under the new boot id, and what is bound to it opens`() async throws {
+    @Test func `datagrams carry the new boot ID, and those bound to it are accepted`() async throws {
         try await withPair { left, right in
             try await left.links.sendDatagram([1], to: right.address)
             let first = try #require(await right.links.datagrams.first { _ in true })
@@ -48,7 +48,7 @@ import Testing
         }
     }
 
-    @Test func `links to an earlier boot end with the word of a later one, and get no new streams`() async throws {
+    @Test func `links to an earlier boot are closed when a later one is known, and get no new streams`() async throws {
         let keys = ClusterKeyRing(primary: try .generate())
         let identity = try NodeIdentity.generate()
         let member = try await TestNode.start(keys: keys)
@@ -59,7 +59,7 @@ import Testing
         await member.links.know(peer, bootID: Self.later, at: copy.address)
         await #expect(throws: WireError.self) { _ = try await stream.receive() }
 
-        // The original may still ask; whoever wants its node gets the later one.
+        // The original can still call, but calls to its node ID reach the later boot.
         let question = try await original.links.open("echo", to: member.address, expecting: nil)
         try await question.send([1])
         #expect(try await question.receive() == [1])
@@ -71,7 +71,7 @@ import Testing
         for node in [member, original, copy] { await node.stop() }
     }
 
-    @Test func `a node of an earlier boot is heard once a second, so that it can be told`() async throws {
+    @Test func `a datagram of an earlier boot is delivered once a second, so that it can be answered`() async throws {
         let keys = ClusterKeyRing(primary: try .generate())
         let identity = try NodeIdentity.generate()
         let receiver = try await TestNode.start(keys: keys)
@@ -90,7 +90,7 @@ import Testing
         for node in [receiver, original, copy] { await node.stop() }
     }
 
-    @Test func `a datagram of an earlier boot takes no address from anybody`() {
+    @Test func `a datagram of an earlier boot does not replace the node at an address`() {
         var heard = AddressValidator()
         let now = ContinuousClock.now
         let (address, unknown) = (PeerAddress(host: "10.0.0.9", port: 1), PeerAddress(host: "10.0.0.8", port: 1))

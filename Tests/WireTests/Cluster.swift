@@ -26,7 +26,7 @@ struct LineHandler: LogHandler {
     func log(event: LogEvent) { lines.add("\(event.level) \(event.message)") }
 }
 
-/// A node's peer plane on loopback, for tests.
+/// A node's peer transport on loopback, for tests.
 struct TestNode {
     let links: PeerLinks
     let address: PeerAddress
@@ -47,7 +47,8 @@ struct TestNode {
         return TestNode(links: links, address: try await links.start(), log: log)
     }
 
-    /// Services of tests: `echo` returns what it gets, `sink` counts bytes and says how many, `mute` never reads.
+    /// The test services: `echo` returns its input, `sink` returns the number of bytes received, and `mute` never
+    /// reads.
     static let serve: PeerLinks.Handler = { service, _, stream in
         do {
             switch service {
@@ -93,7 +94,7 @@ func withPair(
     await right.stop()
 }
 
-/// Waits until `condition` holds, or fails after a minute: a machine that is busy with other things is no failure.
+/// Waits until `condition` holds, or fails after a minute, which allows for a busy machine.
 func eventually(_ what: String, _ condition: () async throws -> Bool) async rethrows {
     let end = ContinuousClock.now + .seconds(60)
     while ContinuousClock.now < end {

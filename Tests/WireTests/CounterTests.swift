@@ -6,7 +6,7 @@ import Testing
 @testable import Wire
 
 extension PeerLinks {
-    /// Sends what `send` refuses to, as a hostile holder of the key would.
+    /// Sends a message that `send` would refuse, as a hostile holder of the key could.
     fileprivate func sendUnchecked(_ message: [UInt8]) {
         for entry in streams.values {
             _ = entry.link.machine.streams.send(message, on: entry.id)
@@ -15,9 +15,9 @@ extension PeerLinks {
     }
 }
 
-/// What goes wrong is counted by its cause and logged once a minute.
+/// Failures are counted by cause and logged once a minute.
 @Suite struct CounterTests {
-    @Test func `a node that runs a copy of this node's root is counted and named`() async throws {
+    @Test func `datagrams from a clone of this node are counted and logged`() async throws {
         let keys = ClusterKeyRing(primary: try .generate())
         let identity = try NodeIdentity.generate()
         let original = try await TestNode.start(keys: keys, identity: identity)
@@ -46,7 +46,7 @@ extension PeerLinks {
         for node in [receiver, later, earlier] { await node.stop() }
     }
 
-    @Test func `a page that is longer than any message ends the link and is counted`() async throws {
+    @Test func `an oversized message closes the link and is counted`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("echo", to: right.address, expecting: nil)
             try await stream.send([1])
@@ -58,13 +58,13 @@ extension PeerLinks {
         }
     }
 
-    @Test func `datagrams are counted with the bytes of their packets, also those that the kernel does not take`()
+    @Test func `datagrams are counted with their packet sizes, including those that the kernel refuses`()
         async throws
     {
         try await withPair { left, right in
             try await left.links.sendDatagram([1, 2, 3], to: right.address)
             await eventually("it is there") { await right.links.counters().datagramsIn == 1 }
-            // First words are padded; what answers them is bound.
+            // The first packet is padded, and the reply to it is bound.
             try await right.links.sendDatagram([4], to: left.address)
             await eventually("the answer is there") { await left.links.counters().datagramsIn == 1 }
             let (near, far) = (await left.links.counters(), await right.links.counters())
@@ -77,7 +77,7 @@ extension PeerLinks {
         }
     }
 
-    @Test func `who has not proved its address gets as many bytes as it sent, the envelope's included`() async throws {
+    @Test func `an unvalidated address gets as many bytes as it sent, including the envelope`() async throws {
         try await withPair { left, right in
             try await left.links.sendDatagram([1], to: right.address)
             await eventually("it is there") { await right.links.counters().datagramsIn == 1 }
@@ -89,7 +89,7 @@ extension PeerLinks {
             try await right.links.sendDatagram([1], to: left.address)
             #expect(await right.links.counters().dropped(.unvalidated) == 2)
             await eventually("what was allowed is there") { await left.links.counters().datagramsIn == 1 }
-            // An answer to a bound packet proves it.
+            // A reply to a bound packet validates the address.
             try await left.links.sendDatagram([2], to: right.address)
             await eventually("proved") { await right.links.counters().datagramsIn == 2 }
             try await right.links.sendDatagram([UInt8](repeating: 1, count: 4_000), to: left.address)
@@ -98,7 +98,7 @@ extension PeerLinks {
         }
     }
 
-    @Test func `packets under a key in its grace are taken, counted, and say which key their sender has`() async throws
+    @Test func `packets under a retired key are accepted and counted, and reveal the sender's key`() async throws
     {
         let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
         var ring = ClusterKeyRing(primary: new, others: [old])
@@ -114,7 +114,7 @@ extension PeerLinks {
         await right.stop()
     }
 
-    @Test func `who seals with another key is told once a peer and two seconds`() async throws {
+    @Test func `a key mismatch is reported once per peer in two seconds`() async throws {
         let (notices, feed) = AsyncStream.makeStream(of: KeyMismatch.self)
         let keys = PeerKeyTracker(notices: feed)
         let (key, sealing) = (try ClusterKey.generate().fingerprint, try ClusterKey.generate().fingerprint)
@@ -129,7 +129,7 @@ extension PeerLinks {
         #expect(told == [1, 2, 1])
     }
 
-    @Test func `a cause is logged once a minute, with how many went unsaid`() {
+    @Test func `a cause is logged once a minute, with the number of suppressed lines`() {
         var log = RateLimitedLog<Int>()
         let start = ContinuousClock.now
         var lines: [UInt64?] = []

@@ -4,12 +4,12 @@ import Testing
 @testable import UVLoop
 @testable import Wire
 
-/// Credit, windows and bounds of streams, to the byte.
+/// The exact limits of flow control.
 @Suite struct `The bounds of streams` {
     private static let window = 2 << 20
     private static let cost = 32
 
-    @Test func `a peer may send its window, each frame with its cost, and not a byte more`() throws {
+    @Test func `a peer may send exactly its window, including the cost of each frame`() throws {
         for last in [window: true, window + 1: false].map({ ($0.key, $0.value) }) {
             var streams = try StreamMultiplexer.opened(1)
             _ = try streams.receive(messageText((1 << 20) - Self.cost))
@@ -28,7 +28,7 @@ import Testing
 
     private let window = Self.window
 
-    @Test func `credit comes back when a quarter of the window is read, once, and is a window again`() throws {
+    @Test func `credit is returned once when a quarter of the window has been read`() throws {
         for (bytes, credits) in [(window / 4 - Self.cost, 1), (window / 4 - Self.cost - 1, 0)] {
             var streams = try StreamMultiplexer.opened(1)
             _ = try streams.receive(messageText(bytes))
@@ -45,13 +45,13 @@ import Testing
             #expect(text == RecordText.of(.credit, stream: 1, data: [0, 0x10, 0, 0]))
             #expect(streams.fill().isEmpty)
         }
-        // What was given back is the window, not more.
+        // The returned credit restores the window and no more.
         _ = try streams.receive(messageText((1 << 20) - Self.cost))
         _ = try streams.receive(messageText((1 << 20) - Self.cost))
         #expect(throws: LinkProtocolError.self) { try streams.receive(messageText(0)) }
     }
 
-    @Test func `no credit for a stream that its peer has ended`() throws {
+    @Test func `a stream that the peer has finished gets no credit`() throws {
         var streams = try StreamMultiplexer.opened(1)
         _ = try streams.receive(messageText(1 << 19))
         _ = try streams.receive(messageText(1 << 19))
@@ -74,7 +74,7 @@ import Testing
         return streams
     }
 
-    @Test func `a sender stops where the credit ends and goes on with the first byte that pays a frame`() throws {
+    @Test func `a sender stops when its credit ends and resumes when it covers a frame`() throws {
         for (bytes, credit, sent) in [
             (100, 132, [100]), (100, 131, []), (10_000, 4_128, [4_096 + 4]), (10_000, 4_127, []),
             (10_000, 4_200, [4_168 + 4]),
@@ -91,7 +91,7 @@ import Testing
         #expect(try streams.dueFrames().map(\.bytes) == [100])
     }
 
-    @Test func `credit fills the window to the byte`() throws {
+    @Test func `credit may fill the window exactly`() throws {
         for (credit, isFine) in [(132, true), (133, false)] as [(UInt8, Bool)] {
             var streams = StreamMultiplexer(isDialer: true)
             let id = try streams.open(service: "x")
@@ -107,7 +107,7 @@ import Testing
         }
     }
 
-    @Test func `a stream takes 256 KiB before its sender waits, and says once that there is room again`() throws {
+    @Test func `a stream buffers 256 KiB before its sender waits, and signals room once`() throws {
         for sizes in [[(256 << 10) - 1, 1], [1_000, 256 << 10], [500 << 10]] {
             var streams = StreamMultiplexer(isDialer: true)
             let id = try streams.open(service: "x")
@@ -131,7 +131,7 @@ import Testing
         }
     }
 
-    @Test func `the end of a stream waits for the credit of what is before it`() throws {
+    @Test func `a finish frame waits for the data before it`() throws {
         var streams = try Self.left(131)
         _ = streams.send([UInt8](repeating: 1, count: 100), on: 1)
         streams.finish(1)
@@ -140,7 +140,7 @@ import Testing
         #expect(try streams.dueFrames().map(\.type) == [.dataEnd, .finish])
     }
 
-    @Test func `control frames fill a record whole, and the next one begins with the one that did not fit`() throws {
+    @Test func `a control frame that does not fit a record starts the next record`() throws {
         var streams = StreamMultiplexer(isDialer: true)
         // 69 bytes and then 16 each: a record ends with room for a ping's data, not for its header too.
         _ = try streams.open(service: String(repeating: "s", count: 60))
@@ -158,7 +158,7 @@ import Testing
         var writer = FrameWriter(block.start, capacity: block.capacity)
         _ = sender.fill(&writer, bulkAllowance: &allowance)
         #expect((60_000...65_536).contains(1_000_000 - allowance))
-        // A frame may overdraw the allowance; nothing goes while it is used up.
+        // A frame may overdraw the allowance; no bulk is sent while it is used up.
         allowance = 1
         writer = FrameWriter(block.start, capacity: block.capacity)
         _ = sender.fill(&writer, bulkAllowance: &allowance)
@@ -173,7 +173,7 @@ import Testing
         }
     }
 
-    @Test func `frames are no longer than 64 KiB, and a small message goes between those of a long one`() throws {
+    @Test func `frames have at most 64 KiB, and a small message interleaves with a long one`() throws {
         var streams = StreamMultiplexer(isDialer: true)
         let (bulk, small) = (try streams.open(service: "b"), try streams.open(service: "s"))
         _ = streams.send([UInt8](repeating: 1, count: 1 << 20), on: bulk)

@@ -41,12 +41,12 @@ actor RawSocket {
 }
 
 @Suite(.serialized) struct `Datagrams between nodes` {
-    @Test(arguments: ["127.0.0.1", "::1"]) func `arrive with their sender`(_ host: String) async throws {
+    @Test(arguments: ["127.0.0.1", "::1"]) func `datagrams arrive with their sender's identity`(_ host: String) async throws {
         try await withPair(host: host) { left, right in
             try await left.links.sendDatagram([1, 2, 3], to: right.address)
             let first = try #require(await right.links.datagrams.first { _ in true })
             #expect(first.bytes == [1, 2, 3] && first.source == left.address && first.sender == left.links.peerID)
-            // The answer is bound to the node that was heard.
+            // The reply is bound to the sender.
             try await right.links.sendDatagram([4], to: first.source)
             let answer = try #require(await left.links.datagrams.first { _ in true })
             #expect(answer.bytes == [4] && answer.sender == right.links.peerID)
@@ -55,7 +55,7 @@ actor RawSocket {
     }
 
     @Test(arguments: [true, false])
-    func `another key or cluster name never gets through and is logged once`(_ sameKey: Bool) async throws {
+    func `traffic with another key or cluster name is dropped and logged once`(_ sameKey: Bool) async throws {
         let key = try ClusterKey.generate()
         let left = try await TestNode.start(keys: ClusterKeyRing(primary: key))
         let right = try await TestNode.start(
@@ -77,7 +77,7 @@ actor RawSocket {
         await right.stop()
     }
 
-    @Test func `a replay, a damaged copy and a packet bound to another node are dropped`() async throws {
+    @Test func `a replay, a corrupt packet and a packet bound to another node are dropped`() async throws {
         let keys = ClusterKeyRing(primary: try .generate())
         let left = try await TestNode.start(keys: keys)
         let right = try await TestNode.start(keys: keys)
@@ -93,7 +93,7 @@ actor RawSocket {
             damaged[index] ^= 0x10
             try await tap.send(damaged, to: right.address)
             try await tap.send(Array(packet[..<index]), to: right.address)
-            // Two by two, so that the kernel loses none.
+            // Send two at a time, so that the kernel drops none.
             await eventually("damage noticed") {
                 await right.links.counters().datagramDrops.values.reduce(0, +) == UInt64(index + 1) * 2 + 4
             }
@@ -104,7 +104,7 @@ actor RawSocket {
         await right.stop()
     }
 
-    @Test func `a member that is silent for long gets small packets, and a stranger a full one`() async throws {
+    @Test func `packets to a long-silent member get little padding, and those to an unknown address full`() async throws {
         let node = try await TestNode.start(keys: ClusterKeyRing(primary: try .generate()))
         let (tap, other) = (try RawSocket(), try RawSocket())
         let (silent, stranger) = (try await tap.bind(), try await other.bind())
@@ -122,12 +122,12 @@ actor RawSocket {
         await node.stop()
     }
 
-    @Test func `a full inbox drops the oldest and counts them`() async throws {
+    @Test func `a full inbox drops the oldest datagrams and counts them`() async throws {
         try await withPair { left, right in
             let extra = 50
             for number in 0..<WireLimits.inboxDatagramsMax + extra {
                 try await left.links.sendDatagram([UInt8(number >> 8), UInt8(number & 255)], to: right.address)
-                // One by one, so that the kernel loses none.
+                // Send one at a time, so that the kernel drops none.
                 await eventually("arrived") { await right.links.counters().datagramsIn == UInt64(number + 1) }
             }
             #expect(await right.links.counters().dropped(.overflow) == UInt64(extra))
@@ -136,7 +136,7 @@ actor RawSocket {
         }
     }
 
-    @Test func `keys are replaced one node at a time`() async throws {
+    @Test func `datagrams flow while keys are replaced one node at a time`() async throws {
         let keys = try (old: ClusterKey.generate(), new: ClusterKey.generate())
         let left = try await TestNode.start(keys: ClusterKeyRing(primary: keys.old, others: [keys.new]))
         let right = try await TestNode.start(keys: ClusterKeyRing(primary: keys.new, others: [keys.old]))
@@ -151,7 +151,7 @@ actor RawSocket {
         await right.stop()
     }
 
-    @Test func `a datagram beyond the bound is refused`() async throws {
+    @Test func `an oversized datagram is refused`() async throws {
         try await withPair { left, right in
             await #expect(throws: WireError.datagramTooLong(bytes: 8_901, bytesMax: 8_900)) {
                 try await left.links.sendDatagram([UInt8](repeating: 0, count: 8_901), to: right.address)
@@ -163,7 +163,7 @@ actor RawSocket {
         }
     }
 
-    @Test func `a port in use is named`() async throws {
+    @Test func `a port in use is reported with its address`() async throws {
         let node = try await TestNode.start(keys: try .withoutKey())
         let configuration = PeerLinkConfiguration(
             bind: node.address, identity: try .generate(), bootID: 1, keys: try .withoutKey())

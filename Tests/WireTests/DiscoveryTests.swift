@@ -3,9 +3,9 @@ import Testing
 
 @testable import Wire
 
-/// Finding nodes by multicast DNS, without sockets.
+/// Discovery by multicast DNS, without sockets.
 @Suite struct DiscoveryTests {
-    /// Beacons on one link that loses nothing; each hears itself too, as multicast does.
+    /// Responders on a lossless network; each also receives its own packets, as with multicast.
     private struct LinkOfBeacons {
         var beacons: [MDNSResponder]
         var wakes: [MonotonicInstant?]
@@ -54,7 +54,7 @@ import Testing
         }
     }
 
-    @Test func `nodes of a link find each other, and forget who says good-bye or is silent`() {
+    @Test func `nodes on a network discover each other, and forget those that stop or go silent`() {
         var link = LinkOfBeacons(3)
         for index in 0..<3 { link.handle(.start, at: index) }
         link.run(until: .zero + .seconds(3))
@@ -65,7 +65,7 @@ import Testing
         link.handle(.stop, at: 2)
         link.wakes[2] = nil
         #expect(!link.found[0].contains { $0.host == "10.0.0.3" })
-        // The second stops without a word; the first goes on asking in vain.
+        // The second stops without withdrawing; the first keeps querying.
         let silent = link.beacons.remove(at: 1)
         link.wakes.remove(at: 1)
         #expect(silent.malformed == 0)
@@ -73,18 +73,18 @@ import Testing
         #expect(link.found[0].isEmpty)
     }
 
-    @Test func `a link where all is known is quiet`() {
+    @Test func `a network on which all nodes know each other has little traffic`() {
         var link = LinkOfBeacons(4)
         for index in 0..<4 { link.handle(.start, at: index) }
         link.run(until: .zero + .seconds(600))
         let before = link.sent.count
         link.run(until: .zero + .seconds(1_200))
-        // A question a minute each, and answers when half of a lifetime is over, at most.
+        // At most one query per node and minute, and responses after half of the TTL.
         #expect(link.sent.count - before <= 4 * 10 * 2)
         #expect(link.found.allSatisfy { $0.count == 6 })
     }
 
-    @Test func `hostile answers bound what is kept and never become an address of nobody`() {
+    @Test func `hostile responses cannot exceed the limits or add an invalid address`() {
         var beacon = MDNSResponder(
             id: PeerID(rawValue: 1), addresses: [PeerAddress(host: "10.0.0.1", port: 7_946)],
             random: SplitMix64(seed: 1))
@@ -110,12 +110,12 @@ import Testing
             let effects = beacon.handle(.datagram(answer(0, bytes), port: MDNSResponder.port), at: .zero)
             #expect(!effects.contains { if case .found = $0 { true } else { false } })
         }
-        // From another port it is no multicast DNS.
+        // A response from another port is not multicast DNS.
         let other = beacon.handle(.datagram(answer(0, [10, 9, 9, 9]), port: 1_234), at: .zero)
         #expect(!other.contains { if case .found = $0 { true } else { false } })
     }
 
-    @Test func `messages come back as they were`() throws {
+    @Test func `a DNS message survives its encoding`() throws {
         var message = DNSMessage(isResponse: true)
         let name = DNSName(["ABC", "_peerbuild", "_udp", "local"])
         message.questions = [DNSMessage.Question(name: MDNSResponder.service, kind: 12)]
@@ -132,7 +132,7 @@ import Testing
         #expect(name == DNSName(["abc", "_PEERBUILD", "_udp", "local"]))
     }
 
-    @Test func `a name by pointers is read, and one that leads in a circle is an error`() throws {
+    @Test func `a compressed name is decoded, and a pointer loop is an error`() throws {
         // RFC 1035, 4.1.4: F.ISI.ARPA at 12, FOO.F.ISI.ARPA by a pointer to it.
         let header: [UInt8] = [0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0]
         let first: [UInt8] = Array("\u{1}F\u{3}ISI\u{4}ARPA\u{0}".utf8) + [0, 1, 0, 1]
@@ -150,7 +150,7 @@ import Testing
         }
     }
 
-    @Test(arguments: UInt64(0)..<100) func `any bytes give a message or an error`(_ seed: UInt64) throws {
+    @Test(arguments: UInt64(0)..<100) func `random bytes decode to a message or an error`(_ seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         var link = LinkOfBeacons(2)
         for index in 0..<2 { link.handle(.start, at: index) }
@@ -168,7 +168,7 @@ import Testing
         }
     }
 
-    @Test func `addresses are read and written`() {
+    @Test func `IP addresses round-trip between bytes and text`() {
         #expect(IPAddressText.bytes(of: "10.0.0.255") == [10, 0, 0, 255])
         #expect(IPAddressText.bytes(of: "fd00::1") == [0xFD] + [UInt8](repeating: 0, count: 14) + [1])
         #expect(IPAddressText.bytes(of: "::1") == [UInt8](repeating: 0, count: 15) + [1])

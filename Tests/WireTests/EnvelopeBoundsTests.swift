@@ -5,7 +5,7 @@ import Testing
 
 @testable import Wire
 
-/// Bounds of the envelope and of replay windows, to the bit.
+/// The exact limits of the envelope and of replay windows.
 @Suite struct `Bounds of the envelope` {
     private static func seal(_ ring: ClusterKeyRing, node: UInt64 = 1, boot: UInt64 = 10) throws -> DatagramCipher {
         try DatagramCipher(keys: ring, clusterName: "c", node: node, bootID: boot)
@@ -23,7 +23,7 @@ import Testing
         return opened
     }
 
-    @Test func `eight keys that are gone are told from strangers, the ninth last is one`() throws {
+    @Test func `the last eight expired keys are distinguished from foreign keys`() throws {
         let rings = try (0..<10).map { _ in ClusterKeyRing(primary: try .generate()) }
         let packets = try rings.map { ring in
             var sender = try Self.seal(ring, node: 2)
@@ -39,7 +39,7 @@ import Testing
             #expect(found == .dropped(.retiredKey))
         }
         do { let found = Self.fields(&receiver, packets[9]); #expect(found != nil) }
-        // Two keys that take turns do not push out the others.
+        // Two alternating keys do not evict the others.
         for _ in 0..<8 {
             try receiver.replaceKeys(rings[8])
             try receiver.replaceKeys(rings[9])
@@ -48,7 +48,7 @@ import Testing
         do { let found = Self.fields(&receiver, packets[9]); #expect(found != nil) }
     }
 
-    @Test func `other versions and flags that nobody sets are another protocol`() throws {
+    @Test func `a datagram with an unknown version or unknown flags is dropped as unknownVersion`() throws {
         let ring = ClusterKeyRing(primary: try .generate())
         var (sender, receiver) = try (Self.seal(ring), Self.seal(ring, node: 2))
         var packet = sender.seal([1, 2], for: nil)
@@ -64,7 +64,7 @@ import Testing
         }
     }
 
-    @Test func `an opened packet says whether it was bound, and under which key`() throws {
+    @Test func `a decrypted packet reports its binding and its key`() throws {
         let (old, new) = try (ClusterKey.generate(), ClusterKey.generate())
         var ring = ClusterKeyRing(primary: old)
         var sender = try Self.seal(ring)
@@ -93,7 +93,7 @@ import Testing
         }
     }
 
-    @Test func `with a higher boot id packets are sealed under it and opened that are bound to it, no others`() throws {
+    @Test func `after a new boot ID packets carry it, and only bound packets for it are accepted`() throws {
         let ring = ClusterKeyRing(primary: try .generate())
         var (sender, receiver) = try (Self.seal(ring), Self.seal(ring, node: 2, boot: 20))
         let before = sender.seal([1], for: DatagramCipher.Receiver(node: 2, bootID: 20))
@@ -105,12 +105,12 @@ import Testing
         do { let found = Self.fields(&sender, answer); #expect(found?.bootID == 21 && found?.node == 2) }
     }
 
-    @Test func `padding ends in its mark and zeros, whoever sealed it`() throws {
+    @Test func `padding must be the marker followed by zeros`() throws {
         let key = try ClusterKey.generate()
         let ring = ClusterKeyRing(primary: key)
         var (sender, receiver) = try (Self.seal(ring), Self.seal(ring, node: 2))
         let sealing = SealingKey(try key.derive("peerbuild datagram 1"))
-        /// Seals `plain` as padded, under a header that the sender made.
+        /// Encrypts `plain` with the padded flag, under a header from the sender.
         func packet(_ plain: [UInt8]) -> [UInt8] {
             var bytes = Array(sender.seal([], for: nil)[..<DatagramCipher.headerBytes])
             bytes[0] |= 2
@@ -126,7 +126,7 @@ import Testing
         }
     }
 
-    @Test func `padding is added to the size that is asked for, and none beyond it`() throws {
+    @Test func `a packet is padded to exactly the requested size`() throws {
         var sender = try Self.seal(ClusterKeyRing(primary: .generate()))
         for (count, padded, flags) in [(100, 145, 2), (100, 144, 0), (100, 143, 0), (0, 0, 0)] as [(Int, Int, UInt8)] {
             let packet = sender.seal([UInt8](repeating: 9, count: count), for: nil, paddedTo: padded)
@@ -134,7 +134,7 @@ import Testing
         }
     }
 
-    @Test(arguments: UInt64(0)..<20) func `a replay window admits what is new within 1,024, and nothing twice`(
+    @Test(arguments: UInt64(0)..<20) func `a replay window admits each new counter within 1,024 once`(
         _ seed: UInt64
     ) {
         var random = SplitMix64(seed: seed)
@@ -163,16 +163,16 @@ import Testing
         #expect(newest > 10_000)
     }
 
-    @Test func `the first counter of a sender may be zero, and a far jump forgets all of it`() {
+    @Test func `a sender's first counter may be zero, and a large jump clears the window`() {
         var window = ReplayWindow()
         let zero = [window.admit(0), window.admit(0)]
         #expect(zero == [true, false])
-        // 17 words on, in the same place of the window's memory.
+        // 17 words later, in the same slot of the window's memory.
         let around = [window.admit(1_088), window.admit(1_088), window.admit(64), window.admit(65)]
         #expect(around == [true, false, false, true])
         for counter in 65...1_088 as ClosedRange<UInt64> { _ = window.admit(counter) }
         for step in 1...40 as ClosedRange<UInt64> {
-            // All places have to be clear after a jump over the whole window.
+            // All slots must be clear after a jump over the whole window.
             let newest = 1_088 + step * 4_000
             let isFresh = window.admit(newest)
             #expect(isFresh)
@@ -183,14 +183,14 @@ import Testing
         }
     }
 
-    @Test func `who spoke last is remembered longest, and a new boot begins with an empty window`() {
+    @Test func `the least recently active senders are evicted, and a new boot starts an empty window`() {
         var replays = ReplayGuard(sendersMax: 8)
         func admit(_ node: UInt64, _ boot: UInt64 = 1, _ counter: UInt64 = 1) -> ReplayGuard.Verdict {
             replays.admit(node: node, bootID: boot, counter: counter)
         }
         for node in 1...8 as ClosedRange<UInt64> { _ = admit(node) }
         #expect(admit(1, 1, 2) == .fresh)
-        // The ninth takes the place of the two that are silent for longest.
+        // The ninth sender evicts the two that have been silent longest.
         #expect(admit(9) == .fresh)
         #expect(replays.sendersCount == 7)
         for node in [1, 4, 5, 6, 7, 8, 9] as [UInt64] { #expect(admit(node) == .replayed, "\(node)") }
@@ -201,7 +201,7 @@ import Testing
         #expect(admit(1, 1, 99) == .staleBoot)
     }
 
-    @Test func `256 causes are told apart; one more forgets them all`() {
+    @Test func `the rate-limited log tracks 256 causes, and one more resets all`() {
         var log = RateLimitedLog<Int>()
         let start = ContinuousClock.now
         for cause in 0..<256 { _ = log.due(cause, at: start) }
@@ -224,7 +224,7 @@ import Testing
 
     private func address(_ number: Int) -> PeerAddress { PeerAddress(host: "10.0.0.8", port: UInt16(number)) }
 
-    @Test func `an address is bound for eight packets without an answer, and for ten minutes`() {
+    @Test func `packets stay bound for eight unanswered sends and ten minutes`() {
         var heard = AddressValidator()
         func permit(_ later: Duration = .zero) -> AddressValidator.Permit {
             heard.permit(100, to: address, now: now + later)
@@ -238,7 +238,7 @@ import Testing
         #expect(heard.permit(100, to: address(1), now: now) == .open(isKnown: false))
     }
 
-    @Test func `credit is what came, to the byte, and no more than one longest datagram`() {
+    @Test func `an address's credit equals the bytes received, up to one maximum datagram`() {
         var heard = AddressValidator()
         func permit(_ bytes: Int) -> AddressValidator.Permit { heard.permit(bytes, to: address, now: now) }
         heard.heard(peer, at: address, bytes: 60, isBound: false, now: now)
@@ -254,7 +254,7 @@ import Testing
         #expect(permit(1) == .open(isKnown: false), "who has proved nothing is a stranger")
     }
 
-    @Test func `a proof holds for the node, over its restart, and for nobody else`() {
+    @Test func `validation of an address survives the node's restart but does not extend to another node`() {
         var heard = AddressValidator()
         let restarted = DatagramCipher.Receiver(node: 4, bootID: 3)
         heard.heard(peer, at: address, bytes: 10, isBound: true, now: now)
@@ -267,7 +267,7 @@ import Testing
         #expect(heard.permit(9_000, to: address, now: now) == .withheld, "it has to prove it anew")
     }
 
-    @Test func `the member table's word counts when it is newer or about another node`() {
+    @Test func `the member table overrides an address's node if it has a newer boot or another node`() {
         var heard = AddressValidator()
         func receiver() -> AddressValidator.Permit { heard.permit(1, to: address, now: now) }
         heard.heard(peer, at: address, bytes: 100, isBound: false, now: now)
@@ -283,7 +283,7 @@ import Testing
         #expect(receiver() == .bound(other))
     }
 
-    @Test func `a packet of an earlier start proves nothing, and is answered in kind only`() {
+    @Test func `a packet of an earlier boot validates nothing and earns only its own size as credit`() {
         var heard = AddressValidator()
         let stale = DatagramCipher.Receiver(node: 4, bootID: 1)
         let isFirst = heard.recordStale(stale, at: address, bytes: 50, now: now)
@@ -296,7 +296,7 @@ import Testing
         #expect(heard.permit(9_000, to: address, now: now) == .bound(peer))
     }
 
-    @Test func `4,096 addresses are kept, and new ones when old ones are stale`() {
+    @Test func `at most 4,096 addresses are tracked, and stale ones make room for new ones`() {
         var heard = AddressValidator()
         for port in 0..<4_095 { heard.know(peer, at: address(port), now: now) }
         heard.heard(peer, at: address(4_095), bytes: 1, isBound: true, now: now + .seconds(1))
@@ -306,7 +306,7 @@ import Testing
         let isStaleKept = heard.recordStale(peer, at: address(5_002), bytes: 1, now: now + .seconds(1))
         #expect(heard.count == 4_096 && !isStaleKept)
         #expect(heard.permit(1, to: address(5_000), now: now) == .open(isKnown: false))
-        // Those that are known are kept up in a full table.
+        // Known addresses are still updated in a full table.
         let newer = DatagramCipher.Receiver(node: 4, bootID: 9)
         heard.know(newer, at: address(7), now: now + .seconds(1))
         #expect(heard.permit(1, to: address(7), now: now + .seconds(2)) == .bound(newer))

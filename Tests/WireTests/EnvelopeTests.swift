@@ -5,7 +5,7 @@ import Testing
 
 @testable import Wire
 
-/// Two ends of an envelope, with a known ring.
+/// A sender and a receiver with a known ring.
 private struct Ends {
     static let receiver = DatagramCipher.Receiver(node: 2, bootID: 20)
     var sender: DatagramCipher
@@ -31,7 +31,7 @@ private struct Ends {
         return cause
     }
 
-    @Test(arguments: [0, 1, 13, 468, 1_156, 8_900]) func `adds 44 bytes and gives back what went in`(
+    @Test(arguments: [0, 1, 13, 468, 1_156, 8_900]) func `the envelope adds 44 bytes and returns the plaintext`(
         _ count: Int
     ) throws {
         var ends = try Ends(ClusterKeyRing(primary: .generate()))
@@ -41,7 +41,7 @@ private struct Ends {
         do { let found = Self.opened(&ends.receiver, packet); #expect(found == bytes) }
     }
 
-    @Test func `pads first words, whatever they end in`() throws {
+    @Test func `padding is removed correctly whatever the plaintext ends with`() throws {
         var ends = try Ends(ClusterKeyRing(primary: .generate()))
         for bytes in [[], [0x80], [0, 0], [1, 0x80, 0]] as [[UInt8]] {
             let packet = ends.sender.seal(bytes, for: nil, paddedTo: 1_200)
@@ -52,7 +52,7 @@ private struct Ends {
         #expect(full.count == 1_200)
     }
 
-    @Test func `never uses a nonce twice, also when keys change`() throws {
+    @Test func `a nonce is never reused, even when keys change`() throws {
         let old = try ClusterKey.generate()
         var ring = ClusterKeyRing(primary: old)
         var seal = try DatagramCipher(keys: ring, clusterName: "c", node: 1, bootID: 10)
@@ -70,7 +70,7 @@ private struct Ends {
         #expect(nonces.count == 3_000)
     }
 
-    @Test func `opens a bound packet at its receiver only, and not after its restart`() throws {
+    @Test func `a bound packet decrypts only at its receiver, and not after a restart`() throws {
         let ring = ClusterKeyRing(primary: try .generate())
         var ends = try Ends(ring)
         let packet = ends.sender.seal([7], for: Ends.receiver)
@@ -83,7 +83,7 @@ private struct Ends {
         do { let found = Self.opened(&ends.receiver, packet); #expect(found == [7]) }
     }
 
-    @Test func `names the cause of each drop`() throws {
+    @Test func `each dropped packet has the right cause`() throws {
         var ends = try Ends(ClusterKeyRing(primary: .generate()))
         let packet = ends.sender.seal([1, 2, 3], for: nil)
         do { let found = Self.cause(&ends.receiver, Array(packet[..<43])); #expect(found == .truncated) }
@@ -108,7 +108,7 @@ private struct Ends {
         do { let found = Self.cause(&strange.receiver, packet); #expect(found == .foreign) }
     }
 
-    @Test func `a retired key opens until its grace is over and never after`() throws {
+    @Test func `a retired key decrypts until its grace period ends`() throws {
         let (old, new) = try (ClusterKey.generate(), ClusterKey.generate())
         var ring = ClusterKeyRing(primary: old)
         var ends = try Ends(ring)
@@ -123,12 +123,12 @@ private struct Ends {
         #expect(ring.keys.count == 1)
         try ends.receiver.replaceKeys(ring)
         do { let found = Self.cause(&ends.receiver, packets[2], now: 1_100); #expect(found == .retiredKey) }
-        // What seals is the new key.
+        // The new key encrypts.
         var away = try DatagramCipher(keys: ClusterKeyRing(primary: old), clusterName: "c", node: 9, bootID: 1)
         do { let found = Self.cause(&away, ends.receiver.seal([1], for: nil)); #expect(found == .foreign) }
     }
 
-    @Test func `a replay window is 1,024 wide, to the packet`() {
+    @Test func `a replay window covers exactly 1,024 counters`() {
         var replays = ReplayGuard()
         func admit(_ counter: UInt64) -> ReplayGuard.Verdict { replays.admit(node: 1, bootID: 1, counter: counter) }
         #expect(admit(2_000) == .fresh)
@@ -141,7 +141,7 @@ private struct Ends {
         #expect(admit(.max) == .replayed)
     }
 
-    @Test func `replay memory is bounded however many nodes speak`() {
+    @Test func `replay memory is bounded however many nodes send`() {
         var replays = ReplayGuard()
         for node in 0..<UInt64(20_000) { _ = replays.admit(node: node, bootID: 1, counter: 1) }
         #expect(replays.sendersCount <= WireLimits.replaySendersMax)
@@ -150,7 +150,7 @@ private struct Ends {
         #expect(again == .replayed)
     }
 
-    @Test func `an address that has proved nothing gets no more bytes than it sent`() {
+    @Test func `an unvalidated address gets no more bytes than it sent`() {
         var heard = AddressValidator()
         let now = ContinuousClock.now
         let address = PeerAddress(host: "10.0.0.9", port: 7_946)
@@ -166,7 +166,7 @@ private struct Ends {
         #expect(!maySend(1))
         heard.heard(peer, at: address, bytes: 44, isBound: true, now: now)
         #expect(maySend(1_200))
-        // Somebody else at that address has to prove itself again.
+        // Another node at that address must validate it again.
         heard.heard(DatagramCipher.Receiver(node: 5, bootID: 1), at: address, bytes: 50, isBound: false, now: now)
         #expect(!maySend(51))
         for port in 0..<UInt16(10_000) {
@@ -175,7 +175,7 @@ private struct Ends {
         #expect(heard.count <= AddressValidator.addressesMax)
     }
 
-    @Test func `packets are bound to who is known until nothing comes back`() {
+    @Test func `packets are bound to the known node until it stops answering`() {
         var heard = AddressValidator()
         let now = ContinuousClock.now
         let address = PeerAddress(host: "10.0.0.9", port: 7_946)

@@ -6,7 +6,7 @@ import UVLoop
 @testable import Wire
 
 @Suite struct `A link under attack` {
-    @Test func `two machines agree on who they are`() throws {
+    @Test func `a handshake tells both sides the peer's identity`() throws {
         var (dialer, listener) = try machines()
         let events = try exchange(&dialer, &listener)
         #expect(events.count == 1 && dialer.isEstablished && listener.isEstablished)
@@ -21,7 +21,7 @@ import UVLoop
         #expect(taken == .message([1, 2, 3]))
     }
 
-    @Test(arguments: UInt64(0)..<200) func `garbage, flips and cuts never crash and never pass`(_ seed: UInt64) throws {
+    @Test(arguments: UInt64(0)..<200) func `random, corrupt and truncated input never crashes and is never accepted`(_ seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         var (dialer, listener) = try machines()
         let phase = Int.random(in: 0..<3, using: &random)
@@ -46,7 +46,7 @@ import UVLoop
         #expect(events.isEmpty)
     }
 
-    @Test(arguments: UInt64(0)..<300) func `frames of a hostile holder of the key only fail the link`(
+    @Test(arguments: UInt64(0)..<300) func `invalid frames from a holder of the key only close the link`(
         _ seed: UInt64
     ) throws {
         var random = SplitMix64(seed: seed)
@@ -98,7 +98,7 @@ import UVLoop
         ]
         let admitted = packets.map { replays.admit(node: $0.0, bootID: $0.1, counter: $0.2) }
         #expect(admitted == [.fresh, .replayed, .fresh, .staleBoot, .fresh, .fresh, .replayed])
-        // The third sender made the guard forget; bounded is bounded.
+        // The third sender caused an eviction.
         #expect(replays.sendersCount <= 2)
         var log = RateLimitedLog<String>()
         let start = ContinuousClock.now
@@ -109,7 +109,7 @@ import UVLoop
     }
 }
 
-/// A bare TCP client that says something and waits for the end.
+/// A bare TCP client that sends some bytes and waits for the close.
 actor RawClient {
     private let loop: LoopThread
     private var connection: TCPConnection?
@@ -149,7 +149,7 @@ actor RawClient {
 }
 
 @Suite(.serialized) struct `Strangers at the listener` {
-    @Test(arguments: UInt64(0)..<8) func `garbage closes the connection and nothing else`(_ seed: UInt64) async throws {
+    @Test(arguments: UInt64(0)..<8) func `garbage closes only its own connection`(_ seed: UInt64) async throws {
         var times = LinkTimeouts()
         times.handshake = .seconds(1)
         try await withPair(times: times) { left, right in

@@ -5,7 +5,7 @@ import Testing
 
 @testable import Wire
 
-/// A dialer that has the cluster's key and says who it is in its own way: the handshake by hand, as its comment has it.
+/// A dialer that has the cluster key but can lie about its identity; it implements the documented handshake by hand.
 private struct Insider {
     let key: ClusterKey
     let ephemeral: EphemeralKeyPair
@@ -27,7 +27,7 @@ private struct Insider {
         return message
     }
 
-    /// Answers `reply` as the node of `publicKey`, with what `sign` makes of the right statement and its parts.
+    /// Answers `reply` as the node of `publicKey`; `sign` produces the signature from the statement.
     mutating func proof(
         after reply: [UInt8], publicKey: [UInt8], boot: UInt64, role: UInt8 = 1, isFresh: Bool = true,
         signedBoot: UInt64? = nil, sign: ([UInt8]) -> [UInt8]
@@ -60,7 +60,7 @@ private struct Insider {
 @Suite struct `An insider at the handshake` {
     private enum Lie: CaseIterable { case none, otherSigner, listenersRole, otherExchange, otherBoot, garbage }
 
-    @Test func `who has the cluster's key still has to prove its identity, for this exchange, its role and its boot`()
+    @Test func `a holder of the cluster key must still prove its identity for this exchange, role and boot`()
         throws
     {
         let key = try ClusterKey.generate()

@@ -5,7 +5,7 @@ import Wire
 
 @Suite(.serialized) struct `Links under load` {
     @Test(arguments: [true, false], RecordAlgorithm.available)
-    func `bulk arrives whole in both directions at once`(_ threads: Bool, _ cipher: RecordAlgorithm) async throws {
+    func `bulk data arrives intact in both directions at once`(_ threads: Bool, _ cipher: RecordAlgorithm) async throws {
         try await withPair {
             $0.usesCipherThreads = threads
             $0.ciphers = [cipher]
@@ -36,7 +36,7 @@ import Wire
         }
     }
 
-    @Test func `a rate limit holds content back and nothing else`() async throws {
+    @Test func `the rate limit delays bulk streams but not control streams`() async throws {
         try await withPair {
             $0.bulkRateMax = 4 << 20
         } _: { left, right in
@@ -53,13 +53,13 @@ import Wire
                 #expect(try await free.receive()?.count == 512 << 10)
             }
             #expect(try await sent == Array("\(2 << 20)".utf8))
-            // 2 MiB at 4 MiB/s without the burst of 50 ms: the clock can only be slower.
+            // 2 MiB at 4 MiB/s, less the burst of 50 ms; a slow machine only takes longer.
             #expect(ContinuousClock.now - start > .milliseconds(400))
             #expect(await left.links.counters().rateLimited > 0)
         }
     }
 
-    @Test func `content beyond the cap waits for its turn`() async throws {
+    @Test func `bulk streams above the serving limit are queued`() async throws {
         try await withPair {
             $0.servedBulkMax = 2
         } _: { left, right in
@@ -73,7 +73,7 @@ import Wire
             try await control.send([9])
             #expect(try await control.receive() == [9])
             #expect(await right.links.counters().servesDelayed == 4)
-            // Once one is through, the blocking one is served before the other prefetches.
+            // When a slot is free, the blocking pull is served before the other prefetches.
             let finished = ServedOrder()
             try await withThrowingTaskGroup(of: Void.self) { group in
                 for (index, stream) in (streams + [blocking]).enumerated() where index >= 2 {
@@ -93,7 +93,7 @@ import Wire
         }
     }
 
-    @Test func `who waits for its turn is told so until it is served`() async throws {
+    @Test func `a queued stream gets keepalives until it is served`() async throws {
         var times = LinkTimeouts()
         times.queuedKeepaliveInterval = .milliseconds(10)
         try await withPair(times: times) {
@@ -108,7 +108,7 @@ import Wire
             for _ in 0..<3 { #expect(try await queued.receive() == [7]) }
             await first.finish()
             #expect(try await first.receive() == nil)
-            // Nothing is said once it is served, and nothing where the service has no word for it.
+            // No keepalive follows once it is served, and none is sent for a service without one.
             try await queued.send([2])
             var message = try await queued.receive()
             while message == [7] { message = try await queued.receive() }
@@ -120,7 +120,7 @@ import Wire
         }
     }
 
-    @Test func `connections that say nothing keep nobody out for long`() async throws {
+    @Test func `silent connections do not block new handshakes for long`() async throws {
         var times = LinkTimeouts()
         times.handshake = .seconds(60)
         try await withPair(times: times) { left, right in
@@ -144,7 +144,7 @@ import Wire
         }
     }
 
-    @Test func `a key that is retired takes its links with it`() async throws {
+    @Test func `closeLinks closes the links that were made with a removed key`() async throws {
         let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
         let left = try await TestNode.start(keys: ClusterKeyRing(primary: old))
         let right = try await TestNode.start(keys: ClusterKeyRing(primary: new, others: [old]))
@@ -160,7 +160,7 @@ import Wire
         await right.stop()
     }
 
-    @Test func `a damaged record and a wrong key are counted as what they are`() async throws {
+    @Test func `a corrupt record and a wrong key are counted separately`() async throws {
         var times = LinkTimeouts()
         times.ping = .milliseconds(50)
         times.silence = .seconds(3)
@@ -170,7 +170,7 @@ import Wire
             try await stream.send([1])
             #expect(try await stream.receive() == [1])
             await relay.damageNext()
-            // A ping may have gone before it, and the link be over already.
+            // A ping may have been corrupted first, and already closed the link.
             try? await stream.send([2])
             await #expect(throws: WireError.self) { _ = try await stream.receive() }
             await eventually("counted") { await right.links.counters().linksDamaged == 1 }
@@ -185,7 +185,7 @@ import Wire
     }
 }
 
-/// Which streams were answered, in order.
+/// Records the order in which streams were served.
 actor ServedOrder {
     private(set) var order: [Int] = []
     func append(_ index: Int) { order.append(index) }

@@ -4,7 +4,7 @@ import Testing
 @testable import Wire
 
 extension PeerLinks {
-    /// Sends a message that is longer than any may be, as a hostile holder of the key would.
+    /// Sends an oversized message, as a hostile holder of the key could.
     fileprivate func sendTooLong() {
         let message = [UInt8](repeating: 0, count: PeerStreamLimits.messageBytesMax + 1)
         for entry in streams.values where entry.link.failure == nil {
@@ -13,7 +13,7 @@ extension PeerLinks {
         }
     }
 
-    /// As if `count` warnings of this cause, and no other, had come so long ago.
+    /// Resets the rate limit as if only `count` warnings of this cause had occurred, `ago` in the past.
     fileprivate func haveWarned(of cause: Warning, count: Int, ago: Duration) {
         telemetry.warnings = RateLimitedLog()
         for _ in 0..<count { _ = telemetry.warnings.due(cause, at: now - ago) }
@@ -21,7 +21,7 @@ extension PeerLinks {
 }
 
 @Suite struct `Log lines about links` {
-    @Test func `a peer that breaks the protocol on link after link is one line a minute, with how many went unsaid`()
+    @Test func `repeated protocol violations are logged once a minute, with the suppressed count`()
         async throws
     {
         try await withPair { left, right in
@@ -44,7 +44,7 @@ extension PeerLinks {
         }
     }
 
-    @Test func `links that were damaged and links that were abused are causes of their own`() async throws {
+    @Test func `corrupt records and protocol violations have separate log rate limits`() async throws {
         try await withPair { left, right in
             await right.links.haveWarned(of: .damagedLinks, count: 1, ago: .zero)
             let stream = try await left.links.open("echo", to: right.address, expecting: nil)

@@ -38,7 +38,7 @@ extension StreamMultiplexer {
         try record.withUnsafeBytes { try receive($0) }
     }
 
-    /// What is due, as the text of one record.
+    /// The pending frames, as the plaintext of one record.
     mutating func fill(bulkAllowance: Int = .max) -> [UInt8] {
         var allowance = bulkAllowance
         let block = ByteBlock(capacity: WireLimits.recordTextBytesMax)
@@ -49,7 +49,7 @@ extension StreamMultiplexer {
 }
 
 extension StreamMultiplexer {
-    /// All frames that are due, with the length of their data.
+    /// All pending frames, with the length of their data.
     mutating func dueFrames() throws -> [(type: FrameType, stream: UInt32, bytes: Int)] {
         var frames: [(FrameType, UInt32, Int)] = []
         while true {
@@ -63,7 +63,7 @@ extension StreamMultiplexer {
     }
 }
 
-/// The text of a record that a test makes by hand.
+/// The plaintext of a record that a test builds by hand.
 struct RecordText {
     private(set) var bytes: [UInt8] = []
 
@@ -88,7 +88,7 @@ struct RecordText {
     }
 }
 
-/// Two machines that know nothing of each other yet.
+/// Returns a dialer and a listener before their handshake.
 func machines(
     keys: ClusterKeyRing? = nil, _ change: (Handshake.Role, inout PeerLinkConfiguration) throws -> Void = { _, _ in }
 ) throws -> (dialer: LinkMachine, listener: LinkMachine) {
@@ -102,7 +102,7 @@ func machines(
     return (try make(.dialer), try make(.listener))
 }
 
-/// Hands over everything that both sides have to say; returns what the listener saw.
+/// Delivers all pending output in both directions, and returns the listener's events.
 func exchange(_ dialer: inout LinkMachine, _ listener: inout LinkMachine) throws -> [LinkMachine.Event] {
     var seen: [LinkMachine.Event] = []
     while true {
@@ -123,7 +123,7 @@ extension StreamMultiplexer {
     }
 }
 
-/// The text of a record with one whole message of so many bytes.
+/// The plaintext of a record with one complete message of `count` bytes.
 func messageText(_ count: Int, on id: UInt32 = 1) -> [UInt8] {
     RecordText.of(.dataEnd, stream: id, data: [UInt8](repeating: 1, count: count))
 }

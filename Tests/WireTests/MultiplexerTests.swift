@@ -4,7 +4,7 @@ import Testing
 @testable import Wire
 
 @Suite struct `The streams of a link` {
-    /// Streams of data frames in a record, in order.
+    /// The stream IDs of a record's data frames, in order.
     private static func order(_ text: [UInt8]) throws -> [UInt32] {
         try text.withUnsafeBytes { bytes in
             var reader = FrameReader(bytes)
@@ -16,7 +16,7 @@ import Testing
         }
     }
 
-    @Test func `what is urgent goes first, equals take turns, and nobody waits for ever`() throws {
+    @Test func `streams are scheduled by priority, round robin among equals, without starvation`() throws {
         var streams = StreamMultiplexer(isDialer: true)
         let prefetch = try streams.open(service: "p", priority: .prefetch)
         let pulls = try (0..<2).map { _ in try streams.open(service: "b", priority: .pull) }
@@ -36,14 +36,14 @@ import Testing
         let firstPull = try #require(order.firstIndex { pulls.contains($0) })
         #expect(order[..<16].allSatisfy { $0 == control })
         #expect(order.count { $0 == prefetch } == 32 || order.count { $0 == prefetch } == 31)
-        // One of seventeen frames goes to the least urgent, so it is there before the others are done.
+        // One frame in seventeen goes to the lowest priority, so it appears before the others have finished.
         let firstPrefetch = try #require(order.firstIndex(of: prefetch))
         #expect(firstPrefetch == StreamScheduler.starvationLimit && firstPull > firstPrefetch)
         let turns = order.filter { pulls.contains($0) }
         #expect(zip(turns, turns.dropFirst()).allSatisfy { $0 != $1 })
     }
 
-    @Test func `without allowance only control goes`() throws {
+    @Test func `only control frames are sent without a bulk allowance`() throws {
         var streams = StreamMultiplexer(isDialer: true)
         let pull = try streams.open(service: "b", priority: .pull)
         let control = try streams.open(service: "c")
@@ -56,7 +56,7 @@ import Testing
         #expect(!streams.isBulkWaiting)
     }
 
-    @Test func `credit beyond the window, unknown streams and unknown priorities end the link`() throws {
+    @Test func `excess credit, unknown streams and unknown priorities close the link`() throws {
         let records: [[UInt8]] = [
             RecordText.of(.credit, stream: 1, data: [0, 0, 0, 1]), RecordText.of(.credit, stream: 1, data: [0, 0, 1]),
             RecordText.of(.dataEnd, stream: 3), RecordText.of(.reset, stream: 9), RecordText.open(3, priority: 3),
@@ -72,7 +72,7 @@ import Testing
         }
     }
 
-    @Test func `a message keeps to the length that it announced`() throws {
+    @Test func `a message must have the length that it announced`() throws {
         for (second, isFine) in [
             ([UInt8](repeating: 1, count: 10), true), ([1], false), ([UInt8](repeating: 1, count: 11), false),
         ] {
@@ -90,7 +90,7 @@ import Testing
         }
     }
 
-    @Test func `a peer that opens streams without end is reset and then cut off`() throws {
+    @Test func `a peer that opens too many streams is reset and then disconnected`() throws {
         var streams = StreamMultiplexer(isDialer: false)
         var opened = 0
         var id: UInt32 = 1
@@ -108,9 +108,9 @@ import Testing
         #expect(streams.streamCount == WireLimits.streamsMax * 2)
     }
 
-    @Test func `a peer that sends more than a link holds is cut off, however many streams it uses`() throws {
+    @Test func `a peer that exceeds the link's buffer is disconnected, however many streams it uses`() throws {
         var streams = StreamMultiplexer(isDialer: false)
-        // Each announces a message of nearly 1 MiB and sends one byte of it: memory is counted before it is taken.
+        // Each announces a message of nearly 1 MiB and sends one byte; announced memory counts before it is allocated.
         let announced: [UInt8] = [0, 15, 255, 254, 1]
         var fault: (any Error)?
         var id: UInt32 = 1
@@ -128,7 +128,7 @@ import Testing
         #expect(streams.streamCount == WireLimits.linkBufferBytes >> 20)
     }
 
-    @Test func `what is held comes back to nothing, however streams end`() throws {
+    @Test func `buffered bytes return to zero however streams end`() throws {
         var streams = StreamMultiplexer(isDialer: false)
         for id in [1, 3, 5, 7] as [UInt32] {
             _ = try streams.receive(RecordText.open(id))
@@ -149,7 +149,7 @@ import Testing
 }
 
 @Suite struct `Limits of serving` {
-    @Test func `a bucket passes its rate and no more, with a short burst`() {
+    @Test func `the token bucket passes its rate plus a short burst`() {
         var now = ContinuousClock.now
         var bucket = TokenBucket(rate: 10_000_000, now: now)
         var passed = 0
@@ -166,7 +166,7 @@ import Testing
         #expect(bucket.pause > .milliseconds(50) && bucket.pause < .milliseconds(200))
     }
 
-    @Test func `content waits for its turn and blocking pulls go first`() {
+    @Test func `queued bulk streams are served with blocking pulls first`() {
         var slots = ServingSlots(bulkMax: 2)
         let admitted = [
             slots.admit(1, .prefetch), slots.admit(2, .pull), slots.admit(3, .prefetch), slots.admit(4, .pull),

@@ -6,7 +6,7 @@ import Testing
 @testable import Wire
 
 @Suite struct `The bounds of records` {
-    /// Seals `count` records of 300 bytes.
+    /// Encrypts `count` records of 300 bytes.
     private static func passed(bytes: Int, records: UInt64, count: Int) throws -> LinkReport.Direction {
         let key = try RecordKey(try .random(count: 32), algorithm: .chacha20Poly1305)
         var cipher = RecordCipher(key: key, rekeyBytes: bytes, rekeyRecords: records)
@@ -15,7 +15,7 @@ import Testing
         return cipher.passed
     }
 
-    @Test func `the next key is taken with the record that reaches the bound, and both counts begin anew`() throws {
+    @Test func `the record that reaches a limit triggers a rekey, which resets both counts`() throws {
         for (bytes, records, rekeys) in [
             (900, 1_000, 10), (901, 1_000, 7), (899, 1_000, 10), (1 << 30, 3, 10), (1 << 30, 31, 0), (1 << 30, 30, 1),
             (900, 2, 15),
@@ -27,7 +27,7 @@ import Testing
     }
 
     @Test(arguments: RecordAlgorithm.available)
-    func `no record is sealed under a key and counter that another was sealed under`(
+    func `no two records use the same key and counter`(
         _ algorithm: RecordAlgorithm
     )
         throws
@@ -36,7 +36,7 @@ import Testing
         var cipher = RecordCipher(key: key, rekeyBytes: 1 << 30, rekeyRecords: 4)
         var sealed: Set<[UInt8]> = []
         for _ in 0..<40 {
-            // Equal texts under equal keys and counters would be equal when sealed.
+            // Equal plaintexts with equal keys and counters would have equal ciphertexts.
             let block = ByteBlock(capacity: 300 + RecordCipher.overhead)
             for index in 0..<300 { block.start[RecordCipher.lengthBytes + index] = 7 }
             try cipher.seal(block.start, textBytes: 300)
@@ -45,7 +45,7 @@ import Testing
         #expect(sealed.count == 40 && cipher.passed.rekeys == 10)
     }
 
-    @Test func `room is made for the rest of a record by moving what is there`() {
+    @Test func `the inbound buffer is compacted to make room for the rest of a record`() {
         let pool = BlockPool(blockBytes: 1_000, keptMax: 1)
         var inbound = InboundBytes(pool: pool)
         for (filled, taken, room) in [(500, 400, 500), (260, 0, 640), (640, 0, 0)] {
@@ -59,12 +59,12 @@ import Testing
         #expect(inbound.count == 1_000)
     }
 
-    @Test func `a record has one byte of text at least and 65,600 at most`() throws {
+    @Test func `a record has 1 to 65,600 bytes of plaintext`() throws {
         var (dialer, listener) = try machines()
         _ = try exchange(&dialer, &listener)
         for length in [17, 65_600 + 16] {
             var copy = listener
-            // Nothing follows: the length alone is fine.
+            // No data follows; only the length is checked.
             let events = try copy.receive((0..<4).map { UInt8(length >> ((3 - $0) * 8) & 255) })
             #expect(events.isEmpty)
         }
@@ -76,7 +76,7 @@ import Testing
         }
     }
 
-    @Test func `a bucket saves up 50 ms or one piece, pays its debts and forgets no part of a byte`() {
+    @Test func `the token bucket holds 50 ms or one quantum, repays debt and keeps fractions`() {
         let start = ContinuousClock.now
         var slow = TokenBucket(rate: 1_000, now: start)
         #expect(slow.allowance(at: start + .seconds(9)) == 65_536)

@@ -6,7 +6,7 @@ import Testing
 @testable import Wire
 
 @Suite struct `Records of a link` {
-    /// Seals or opens one record by hand.
+    /// Encrypts or decrypts one record by hand.
     private static func sealed(_ text: [UInt8], _ cipher: inout RecordCipher) throws -> ByteBlock {
         let block = ByteBlock(capacity: text.count + RecordCipher.overhead)
         for (index, byte) in text.enumerated() { block.start[RecordCipher.lengthBytes + index] = byte }
@@ -15,7 +15,7 @@ import Testing
     }
 
     @Test(arguments: RecordAlgorithm.available)
-    func `keys change by bytes and by records, and both directions keep up`(_ algorithm: RecordAlgorithm) throws {
+    func `both directions rekey in step, by bytes and by records`(_ algorithm: RecordAlgorithm) throws {
         let key = try RecordKey(try .random(count: 32), algorithm: algorithm)
         for (bytes, records) in [(1_000, UInt64(1_000)), (1 << 30, UInt64(3))] {
             var sealing = RecordCipher(key: key, rekeyBytes: bytes, rekeyRecords: records)
@@ -37,11 +37,11 @@ import Testing
         }
     }
 
-    /// What a relay in between can do with records.
+    /// The ways in which an attacker on the path can tamper with records.
     enum Mischief: CaseIterable { case flip, repeated, leaveOut, swap, cut, splice }
 
     @Test(arguments: Mischief.allCases, UInt64(0)..<20)
-    func `a record that is not the next one ends the link`(_ mischief: Mischief, _ seed: UInt64) throws {
+    func `a corrupt or out-of-sequence record closes the link`(_ mischief: Mischief, _ seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         var (dialer, listener) = try machines()
         _ = try exchange(&dialer, &listener)
@@ -67,14 +67,14 @@ import Testing
         } catch {
             fault = error
         }
-        // A record that was cut is read with what follows it, and may announce any length.
+        // A truncated record is read together with the following bytes, and may announce any length.
         let isNoticed = mischief == .cut ? fault is LinkProtocolError : fault as? LinkProtocolError == .damaged
         #expect(isNoticed, "\(String(describing: fault))")
         #expect(!events.contains(.stream(.readable(stream: id))) || mischief == .repeated)
     }
 
     @Test(arguments: [0, 1, 16, WireLimits.recordTextBytesMax + 17, 1 << 24, 1 << 31, (1 << 32) - 1])
-    func `a length that no record has is refused before anything is kept`(_ length: Int) throws {
+    func `an invalid record length is refused before anything is buffered`(_ length: Int) throws {
         var (dialer, listener) = try machines()
         _ = try exchange(&dialer, &listener)
         let bytes = (0..<4).map { UInt8(length >> ((3 - $0) * 8) & 255) }
@@ -85,7 +85,7 @@ import Testing
         }
     }
 
-    @Test func `an idle machine holds no block`() throws {
+    @Test func `an idle link holds no buffer block`() throws {
         let pool = BlockPool(blockBytes: WireLimits.blockBytes, keptMax: 1)
         var inbound = InboundBytes(pool: pool)
         let first = inbound.room()
@@ -102,7 +102,7 @@ import Testing
 }
 
 @Suite struct `The handshake` {
-    @Test func `takes the best cipher of both`() throws {
+    @Test func `the handshake selects the best common cipher`() throws {
         for (dialers, listeners) in [
             (RecordAlgorithm.available, RecordAlgorithm.available), ([.chacha20Poly1305], RecordAlgorithm.available),
             (RecordAlgorithm.available, [.chacha20Poly1305]),
@@ -116,7 +116,7 @@ import Testing
         }
     }
 
-    @Test func `fails when somebody changes a message, whichever byte`() throws {
+    @Test func `the handshake fails if any byte of any message is changed`() throws {
         let keys = ClusterKeyRing(primary: try .generate())
         let lengths = try {
             var (dialer, listener) = try machines(keys: keys)
@@ -144,7 +144,7 @@ import Testing
         }
     }
 
-    @Test func `a hello that does not prove the key is not answered, whichever of its bytes is wrong`() throws {
+    @Test func `a hello with any wrong byte gets no reply`() throws {
         let keys = ClusterKeyRing(primary: try .generate())
         var (dialer, listener) = try machines(keys: keys)
         let hello = try dialer.takeOutput().bytes
@@ -159,7 +159,7 @@ import Testing
         #expect(try !listener.takeOutput().bytes.isEmpty)
     }
 
-    @Test func `opens under any key of the ring, and not under a retired one`() throws {
+    @Test func `the handshake succeeds with any key that the listener has, and with no other`() throws {
         let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
         let cases: [(ClusterKeyRing, ClusterKeyRing, Bool)] = [
             (ClusterKeyRing(primary: old), ClusterKeyRing(primary: new, others: [old]), true),
@@ -175,7 +175,7 @@ import Testing
         }
     }
 
-    @Test func `says so when the other version calls, and when ciphers differ`() throws {
+    @Test func `the handshake reports another format and a lack of common ciphers`() throws {
         var (dialer, listener) = try machines()
         var hello = try dialer.takeOutput().bytes
         hello[3] = UInt8(ascii: "9")

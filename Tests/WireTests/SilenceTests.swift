@@ -3,7 +3,7 @@ import Testing
 import UVLoop
 import Wire
 
-/// Forwards one TCP connection until it is told to fall silent, as a hung node or a cut cable would.
+/// Forwards one TCP connection until it is told to go silent, like a hung node or a cut cable.
 actor Relay {
     private let loop: LoopThread
     private let target: PeerAddress
@@ -67,7 +67,7 @@ actor Relay {
 
     func fallSilent() { isSilent = true }
 
-    /// Flips a bit of what goes to the target next, be it a ping that nobody asked for.
+    /// Flips a bit in the next bytes to the target, which may be a ping.
     func damageNext() { damages = true }
 
     func stop() async {
@@ -79,7 +79,7 @@ actor Relay {
 }
 
 @Suite struct `A peer that hangs` {
-    @Test func `is noticed by its silence, on both sides`() async throws {
+    @Test func `both sides detect a dead connection by ping timeout`() async throws {
         var times = LinkTimeouts()
         times.ping = .milliseconds(50)
         times.silence = .seconds(1)
@@ -102,7 +102,7 @@ actor Relay {
         }
     }
 
-    @Test func `a dialer gives up on a listener that says nothing`() async throws {
+    @Test func `a dial to a silent listener times out`() async throws {
         var times = LinkTimeouts()
         times.handshake = .seconds(1)
         try await withPair(times: times) { left, right in
@@ -119,7 +119,7 @@ actor Relay {
         }
     }
 
-    @Test func `who waits for a node that turns out dead goes on at once`() async throws {
+    @Test func `callers that wait for a node fail at once when it is declared dead`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("mute", to: right.address, expecting: nil)
             let peer = right.links.peerID
@@ -127,7 +127,7 @@ actor Relay {
             await left.links.giveUp(peer, at: right.address)
             await #expect(throws: WireError.self) { _ = try await waiting.value }
             #expect(await left.links.counters().links == 0)
-            // A word about a boot is none about the node: it is reached again when it is asked.
+            // The node is dialed again on the next call.
             let again = try await left.links.open("echo", to: right.address, expecting: peer)
             try await again.send([1])
             #expect(try await again.receive() == [1])

@@ -3,11 +3,11 @@ import Testing
 
 @testable import Wire
 
-/// How many streams there are, how they end, and what a link holds: to the last one that is taken.
+/// The exact limits of stream counts, stream endings and link buffers.
 @Suite struct `The life of streams` {
     private static let cost = 32
 
-    @Test func `the least urgent has one turn after each sixteen, again and again`() {
+    @Test func `the lowest priority gets one frame after every sixteen, repeatedly`() {
         var turns = StreamScheduler()
         var order: [UInt32] = []
         turns.append(1, .control)
@@ -18,7 +18,7 @@ import Testing
             turns.append(stream, priority)
         }
         #expect(order.indices.filter { order[$0] == 2 } == [16, 33, 50, 67])
-        // Alone, or without leave, nobody is passed over.
+        // A stream that is alone or not eligible is not counted as passed over.
         var alone = StreamScheduler()
         alone.append(2, .pull)
         #expect(!alone.isWaiting(allowsBulk: false) && alone.isWaiting(allowsBulk: true))
@@ -28,7 +28,7 @@ import Testing
         #expect(given?.stream == 2)
     }
 
-    @Test func `a side opens 1,024 streams at once, and no more numbers than there are`() throws {
+    @Test func `a side may open 1,024 streams at once, until the stream IDs run out`() throws {
         var streams = StreamMultiplexer(isDialer: true)
         for _ in 0..<1_024 { _ = try streams.open(service: "x") }
         #expect(throws: StreamMultiplexer.OpenError.self) { try streams.open(service: "x") }
@@ -40,7 +40,7 @@ import Testing
         #expect(throws: StreamMultiplexer.OpenError.self) { try old.open(service: "x") }
     }
 
-    @Test func `a peer's streams are counted apart from the own`() throws {
+    @Test func `a peer's streams are counted separately from local ones`() throws {
         var streams = StreamMultiplexer(isDialer: false)
         for _ in 0..<1_024 { _ = try streams.open(service: "x") }
         var opened = 0
@@ -48,7 +48,7 @@ import Testing
             opened += try streams.receive(RecordText.open(number * 2 + 1)).count
         }
         #expect(opened == 2_048)
-        // Resets that were sent are owed no more: a peer that waits for them is not cut off.
+        // Resets that were sent no longer count as pending, so a peer that waits for them is not disconnected.
         var id: UInt32 = 4_097
         for _ in 0..<3 {
             for _ in 0..<4_096 {
@@ -64,7 +64,7 @@ import Testing
         }
     }
 
-    @Test func `names of services have 1 to 64 bytes, numbers of streams go up`() throws {
+    @Test func `service names have 1 to 64 bytes, and stream IDs must increase`() throws {
         var streams = StreamMultiplexer(isDialer: false)
         let longest = String(repeating: "s", count: 64)
         let events = try streams.receive(RecordText.open(5, longest))
@@ -78,7 +78,7 @@ import Testing
         }
     }
 
-    @Test func `frames of streams that nobody opened end the link, those of streams that are gone do not`() throws {
+    @Test func `frames of a stream that was never opened close the link, those of a closed one do not`() throws {
         var streams = try StreamMultiplexer.opened(1, 3)
         let own = try streams.open(service: "x")
         #expect(own == 2)
@@ -102,7 +102,7 @@ import Testing
         #expect(throws: LinkProtocolError.self) { try streams.receive(RecordText.of(.ping, stream: 0, data: [1, 2, 3])) }
     }
 
-    @Test func `nothing comes after a stream's end, which comes after whole messages`() throws {
+    @Test func `a finish frame must follow a complete message, and no data may follow it`() throws {
         let finish = RecordText.of(.finish, stream: 1)
         var streams = try StreamMultiplexer.opened(1)
         _ = try streams.receive(finish)
@@ -123,7 +123,7 @@ import Testing
         #expect(streams.streamCount == 0)
     }
 
-    @Test func `a stream that is let go sends what it has, takes nothing more, and is reset if its peer goes on`()
+    @Test func `a released stream sends its queue, drops input, and is reset if the peer continues`()
         throws
     {
         for isPeerFinished in [true, false] {
@@ -151,7 +151,7 @@ import Testing
         #expect(done.streamCount == 0)
     }
 
-    @Test func `after a reset what was whole before the peer's end is read, else nothing`() throws {
+    @Test func `after a reset, messages can be read only if the peer had finished the stream`() throws {
         let reset = RecordText.of(.reset, stream: 1)
         for isPeerFinished in [true, false] {
             var streams = try StreamMultiplexer.opened(1)
@@ -174,7 +174,7 @@ import Testing
         }
     }
 
-    @Test func `a message has 1 MiB at most, announced or whole`() throws {
+    @Test func `a message has at most 1 MiB, whether announced or complete`() throws {
         var whole = try StreamMultiplexer.opened(1)
         _ = try whole.receive(messageText(1 << 20))
         #expect(throws: LinkProtocolError.self) { try whole.receive(messageText((1 << 20) + 1)) }
@@ -190,7 +190,7 @@ import Testing
         }
     }
 
-    @Test func `a link holds 64 MiB to the byte, costs of frames and promised bytes included`() throws {
+    @Test func `a link buffers exactly 64 MiB, including frame costs and announced bytes`() throws {
         for (last, isFine) in [(0, true), (1, false)] {
             var streams = StreamMultiplexer(isDialer: false)
             func announce(_ id: UInt32, _ held: Int) throws {
@@ -211,7 +211,7 @@ import Testing
         }
     }
 
-    @Test func `each ping has one pong, the newest if they come faster`() throws {
+    @Test func `each ping gets one pong, and only the newest if several are pending`() throws {
         var streams = try StreamMultiplexer.opened()
         for payload in [1, 2] as [UInt8] {
             let events = try streams.receive(

@@ -4,7 +4,7 @@ import Testing
 @testable import Wire
 
 @Suite(.serialized) struct `Streams between nodes` {
-    @Test(arguments: ["127.0.0.1", "::1"]) func `messages come back`(_ host: String) async throws {
+    @Test(arguments: ["127.0.0.1", "::1"]) func `an echo stream returns its messages`(_ host: String) async throws {
         try await withPair(host: host) { left, right in
             let stream = try await left.links.open("echo", to: right.address, expecting: right.links.peerID)
             let messages: [[UInt8]] = [
@@ -24,7 +24,7 @@ import Testing
         }
     }
 
-    @Test func `small requests keep answering beside 64 MiB of bulk`() async throws {
+    @Test func `small requests are answered during a 64 MiB bulk transfer`() async throws {
         try await withPair { left, right in
             let bulk = try await left.links.open("sink", to: right.address, expecting: nil)
             let small = try await left.links.open("echo", to: right.address, expecting: nil)
@@ -60,7 +60,7 @@ import Testing
                         await sent.advance()
                     }
                 }
-                // The peer takes one message and then waits: its window fills, and no more goes out.
+                // The peer reads one message and then waits, so its window fills and sending stops.
                 await eventually("one is on its way") { await sent.count >= 1 }
                 let end = ContinuousClock.now + .milliseconds(400)
                 await eventually("a moment has passed") { ContinuousClock.now > end }
@@ -70,7 +70,7 @@ import Testing
         }
     }
 
-    @Test func `a cut link throws on both sides`() async throws {
+    @Test func `a broken link throws on both sides`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("mute", to: right.address, expecting: nil)
             try await stream.send([1])
@@ -83,7 +83,7 @@ import Testing
         }
     }
 
-    @Test func `a thousand streams leave nothing behind`() async throws {
+    @Test func `a thousand finished streams leak no state`() async throws {
         try await withPair { left, right in
             _ = try await left.links.open("echo", to: right.address, expecting: nil)
             let handles = (left.links.handleCount, right.links.handleCount)
@@ -112,7 +112,7 @@ import Testing
         }
     }
 
-    @Test func `more streams than the bound are refused`() async throws {
+    @Test func `streams above the limit are refused`() async throws {
         try await withPair { left, right in
             var streams: [any PeerStream] = []
             for _ in 0..<WireLimits.streamsMax {
@@ -129,7 +129,7 @@ import Testing
         }
     }
 
-    @Test func `a handler's reset, an unknown peer and a closed port say what they are`() async throws {
+    @Test func `a reset, an unexpected peer and a closed port each give their own error`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("unknown", to: right.address, expecting: nil)
             await #expect(throws: WireError.streamReset(service: "unknown", peer: right.links.peerID)) {
@@ -150,7 +150,7 @@ import Testing
             } throws: {
                 ($0 as? any PeerStreamFailure)?.isLinkLost == true
             }
-            // What the peer had said before counts.
+            // The peer's earlier reset takes precedence.
             await #expect(throws: WireError.streamReset(service: "unknown", peer: right.links.peerID)) {
                 _ = try await stream.receive()
             }
@@ -162,7 +162,7 @@ import Testing
         }
     }
 
-    @Test func `cancellation ends a wait`() async throws {
+    @Test func `cancellation ends a pending receive`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("mute", to: right.address, expecting: nil)
             await withTaskGroup(of: Bool.self) { group in
@@ -180,7 +180,7 @@ import Testing
         }
     }
 
-    @Test func `both dial at once and all streams work`() async throws {
+    @Test func `streams work when both nodes dial at once`() async throws {
         try await withPair { left, right in
             for _ in 0..<5 {
                 async let one = left.links.open("echo", to: right.address, expecting: right.links.peerID)
@@ -246,7 +246,7 @@ import Testing
     }
 }
 
-/// How far a sender came.
+/// Tracks a sender's progress.
 actor SendProgress {
     private(set) var count = 0
     func advance() { count += 1 }

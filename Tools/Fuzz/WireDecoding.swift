@@ -2,9 +2,9 @@ internal import ClusterModel
 internal import Sodium
 internal import Wire
 
-/// The decoders of the peer plane for whoever tests them with bytes of any kind.
+/// Entry points to the decoders of the peer transport, for fuzzing.
 struct WireDecoding {
-    /// Datagram, hello, reply, proof and a record of frames as nodes with this ring send them.
+    /// Valid datagrams, handshake messages and records, as the corpus.
     private(set) var datagrams: [[UInt8]] = []
     private(set) var hellos: [[UInt8]] = []
     private(set) var replies: [[UInt8]] = []
@@ -61,7 +61,7 @@ struct WireDecoding {
                 clusterName: "fuzz"))
     }
 
-    /// Opens a datagram; what opens has to be what was sealed.
+    /// Returns whether a datagram decrypts.
     mutating func openDatagram(_ bytes: [UInt8]) -> Bool {
         var copy = bytes
         guard case .opened = seal.open(&copy, now: 0) else { return false }
@@ -86,7 +86,7 @@ struct WireDecoding {
         _ = try listener.receive(bytes)
     }
 
-    /// Gives an opened record to a fresh multiplexer and lets it answer.
+    /// Gives a decrypted record to a new multiplexer and lets it answer.
     func frames(_ bytes: [UInt8]) throws {
         var streams = StreamMultiplexer(isDialer: false)
         _ = try bytes.withUnsafeBytes { (raw: UnsafeRawBufferPointer) throws -> Int in try streams.receive(raw).count }

@@ -3,11 +3,11 @@ import Testing
 
 @testable import Gossip
 
-/// The accuser's looks before its verdict, and the verdicts that others are not to believe.
-struct LastLookTests {
+/// The accuser's final probes, and verdicts that other nodes must not accept.
+struct FinalProbeTests {
     private static let two = PeerID(rawValue: 2)
 
-    /// This node's own accusation of member 2, known to all.
+    /// This node's own public accusation of member 2.
     private func accused(_ evidence: Suspicion.Evidence, by accusers: Int) throws -> Bench {
         var bench = try Bench(peers: Array(2...8))
         var made = Suspicion(
@@ -21,7 +21,7 @@ struct LastLookTests {
 
     private func suspicion(_ bench: Bench) -> Suspicion? { bench.node.local.table.suspicions[Self.two] }
 
-    /// A last look that nobody answers; what is sent when it fails.
+    /// Runs a final probe that gets no answer, and returns what is sent when it fails.
     private func looksInVain(_ bench: inout Bench, _ outcome: Membership.ConnectOutcome) throws -> [Membership.Effect] {
         bench.startProbe(of: Self.two, for: .final, at: bench.now)
         let look = try #require(bench.node.detector.prober.probes.first { $0.purpose == .final })
@@ -43,7 +43,7 @@ struct LastLookTests {
         return count
     }
 
-    @Test func `a stalled suspect is looked at again every three periods`() throws {
+    @Test func `a stalled suspect is probed every three periods`() throws {
         var bench = try accused(.accepted, by: 3)
         let effects = try looksInVain(&bench, .accepted)
         #expect(try accusations(effects) == 0 && bench.state(of: 2) != .dead)
@@ -56,7 +56,7 @@ struct LastLookTests {
         #expect(bench.node.detector.prober.probes.contains { $0.purpose == .final })
     }
 
-    @Test func `a stalled suspect whose kernel goes silent has the whole wait anew, and others are asked`() throws {
+    @Test func `a stalled suspect whose kernel goes silent gets a new timeout and new confirmers`() throws {
         var bench = try accused(.accepted, by: 3)
         let effects = try looksInVain(&bench, .silent)
         let known = try #require(suspicion(bench))
@@ -64,7 +64,7 @@ struct LastLookTests {
         #expect(try accusations(effects) == 5)
     }
 
-    @Test(arguments: [1, 2]) func `a last look that is refused is a verdict at once, if another saw the same`(
+    @Test(arguments: [1, 2]) func `a refused final probe is an immediate verdict if another accuser saw the same`(
         accusers: Int
     ) throws {
         var bench = try accused(.silence, by: accusers)
@@ -74,7 +74,7 @@ struct LastLookTests {
         #expect((bench.state(of: 2) == .dead) == (accusers == 2))
     }
 
-    @Test func `a bystander that has looked looks again 1.5 periods later`() throws {
+    @Test func `a bystander repeats its probe after 1.5 periods`() throws {
         var bench = try Bench(peers: Array(2...8))
         _ = bench.receive([Bench.claim(.suspect, 2, by: 3)], from: 3)
         let first = bench.now + .milliseconds(3_500)
@@ -84,7 +84,7 @@ struct LastLookTests {
         #expect(bench.node.detector.nextSuspicionDeadline == first + .milliseconds(1_500))
     }
 
-    @Test func `a node that leaves confirms nothing and gives no verdict`() throws {
+    @Test func `a leaving node confirms nothing and gives no verdict`() throws {
         var bench = try accused(.silence, by: 3)
         _ = bench.handle(.leave)
         bench.processSuspicions(at: bench.now + .seconds(1.5))
@@ -95,9 +95,9 @@ struct LastLookTests {
         #expect(bench.node.detector.prober.probes.allSatisfy { $0.purpose != .confirmation })
     }
 
-    // MARK: What is not believed
+    // MARK: Rejected verdicts
 
-    @Test func `a death of an older incarnation is none, also when the kernel refused`() throws {
+    @Test func `a verdict on an older incarnation is ignored, even with a refused connection`() throws {
         var bench = try Bench(peers: [2, 3])
         _ = bench.receive([.refute(Self.two, bootID: 10, incarnation: 2)], from: 3)
         func died(_ incarnation: UInt32) -> Bool {
@@ -111,7 +111,7 @@ struct LastLookTests {
     }
 
     @Test(arguments: [(.accepted, .silence), (.silence, .accepted)] as [(Suspicion.Evidence, Suspicion.Evidence)])
-    func `a verdict on other evidence than the suspicion's is looked into`(
+    func `a verdict with other evidence than the suspicion is verified by a probe`(
         suspected: Suspicion.Evidence, decided: Suspicion.Evidence
     ) throws {
         var bench = try Bench(peers: Array(2...8))
@@ -131,7 +131,7 @@ struct LastLookTests {
         #expect(bench.state(of: 2) == .dead)
     }
 
-    @Test func `a restart is told as a whole record, also when nothing else changed`() throws {
+    @Test func `a restart is broadcast as a full alive record even if nothing else changed`() throws {
         var bench = try Bench(peers: [2, 3])
         bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
         _ = bench.receive([.alive(Bench.alive(2, boot: 11))], from: 3)
@@ -142,7 +142,7 @@ struct LastLookTests {
         #expect(said.contains(.alive(Bench.alive(2, boot: 11))))
     }
 
-    @Test func `an own accusation that others know of is public`() throws {
+    @Test func `an own accusation becomes public when a peer broadcasts it`() throws {
         var bench = try Bench(peers: Array(2...8))
         bench.accuse(try #require(bench.node.local.table[Self.two]), evidence: .silence, at: bench.now)
         #expect(bench.state(of: 2) == .alive)
@@ -152,7 +152,7 @@ struct LastLookTests {
 
     // MARK: The table
 
-    @Test func `the state hash tells ids, boots, incarnations and who is up apart, and when it changed`() throws {
+    @Test func `the state hash covers IDs, boot IDs, incarnations and liveness, and records its change time`() throws {
         func table(
             _ id: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, is state: Member.State = .alive
         )
@@ -175,7 +175,7 @@ struct LastLookTests {
         }
     }
 
-    @Test func `who is forgotten leaves room for the next, and no accusation`() throws {
+    @Test func `a forgotten member frees its slot and leaves no accusation`() throws {
         var bench = try Bench(peers: [2, 3])
         bench.accuse(try #require(bench.node.local.table[Self.two]), evidence: .silence, at: bench.now)
         bench.node.local.table.forget(Self.two, at: bench.now)
@@ -184,7 +184,7 @@ struct LastLookTests {
         #expect(bench.node.local.table.ids.map(\.rawValue) == [1, 4, 3])
     }
 
-    @Test func `tokens beyond two seconds' worth are not saved up, however often the bucket is filled`() {
+    @Test func `frequent refills do not raise the token bucket above two seconds' worth`() {
         var bucket = GossipBudget(perSecond: 100, at: .zero)
         for second in Int64(1)...4 { bucket.refill(at: .zero + .seconds(second)) }
         let saved = bucket.take(200)

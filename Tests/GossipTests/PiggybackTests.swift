@@ -3,8 +3,8 @@ import Testing
 
 @testable import Gossip
 
-/// News that rides on datagrams and is pushed: how much fits, and what leaves although the token bucket is empty.
-struct RiderTests {
+/// Piggybacked and pushed broadcasts: how many fit, and which bypass an empty token bucket.
+struct PiggybackTests {
     private static let two = PeerID(rawValue: 2)
 
     private static let draining: LoadRecord = {
@@ -17,7 +17,7 @@ struct RiderTests {
         effects.compactMap { if case .send(let bytes, _) = $0 { bytes.count } else { nil } }
     }
 
-    /// A ping of this node's own or an answer to one, with room for as much news as fits.
+    /// Sends a ping or an ack with as many piggybacked broadcasts as fit.
     private func speak(_ bench: inout Bench, isAnswer: Bool) throws -> [Membership.Effect] {
         bench.node.local.outbox.effects.removeAll()
         if isAnswer {
@@ -30,7 +30,7 @@ struct RiderTests {
     }
 
     @Test(arguments: [512, 1_200, 1_400], [false, true])
-    func `news behind a ping or an answer fills the datagram to its last byte and never goes beyond`(
+    func `piggybacked broadcasts fill a datagram exactly and never exceed it`(
         limit: Int, isAnswer: Bool
     ) throws {
         var configuration = GossipConfiguration()
@@ -40,7 +40,7 @@ struct RiderTests {
             var bench = try Bench(configuration: configuration, peers: [2])
             bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
             let bare = try #require(try sizes(speak(&bench, isAnswer: isAnswer)).first)
-            // Two records that leave so many bytes over, or lack one.
+            // Two records that leave `spare` bytes unused, or need one byte too many.
             let room = plaintext - bare - spare
             for length in [room / 2, room - room / 2] {
                 let empty = GossipCodec.encode(
@@ -74,7 +74,7 @@ struct RiderTests {
             ([.load(two, bootID: 10, draining, age: .zero)], false),
             ([.user(UserRecord(origin: two, bootID: 10, sequence: 1, bytes: [7]))], false),
         ] as [([GossipRecord], Bool)])
-    func `refutations and claims are passed on without a byte in the bucket, new members, loads and user records not`(
+    func `an empty token bucket forwards refutations and claims, but no joins, loads or user records`(
         news: [GossipRecord], isPassedOn: Bool
     ) throws {
         for (rate, expected) in [(0, isPassedOn), (64_000, true)] {
@@ -87,7 +87,7 @@ struct RiderTests {
         }
     }
 
-    @Test func `user records that had to go for newer ones are counted and said`() throws {
+    @Test func `user records that are dropped for newer ones are counted and reported`() throws {
         var bench = try Bench(peers: [2])
         var said = 0
         for number in 0..<515 {

@@ -3,8 +3,8 @@ import Testing
 
 @testable import Gossip
 
-/// What a node says of itself: load, metadata, good-bye, and whose identity it has.
-struct OwnWordTests {
+/// A node's announcements about itself: load, metadata, leaving and identity.
+struct AnnouncementTests {
     private static let two = PeerID(rawValue: 2)
 
     private func settle(_ bench: inout Bench) {
@@ -26,7 +26,7 @@ struct OwnWordTests {
 
     // MARK: Load
 
-    @Test func `a change of class is pushed once a period, draining always, and what has not changed is not told`()
+    @Test func `a load class change is pushed once per period, draining always, and no change never`()
         throws
     {
         var bench = try Bench(peers: [2, 3])
@@ -47,13 +47,13 @@ struct OwnWordTests {
         settle(&bench)
         _ = bench.handle(.draining(true))
         #expect(bench.node.local.outbox.dissemination.wantsPush && bench.node.own.load.isDraining)
-        // It stays what the membership set, and numbers go on.
+        // The protocol's own flags are kept, and the sequence number continues.
         let before = bench.node.own.load.sequence
         #expect(change(load(running: 1)) == (1, false))
         #expect(bench.node.own.load.isDraining && bench.node.own.load.sequence == before + 1)
     }
 
-    @Test func `a node sees its own load as others will read it`() throws {
+    @Test func `a node rounds its own load as its peers decode it`() throws {
         var bench = try Bench(peers: [2])
         var load = load(disk: 12_345_678_901)
         load.queued = 1_001
@@ -68,7 +68,7 @@ struct OwnWordTests {
 
     // MARK: Metadata
 
-    @Test func `new metadata takes a step in the upper half and is told whole; what others would refuse is not taken`()
+    @Test func `new metadata raises the upper incarnation bits and is sent in full, unless it is invalid`()
         throws
     {
         var bench = try Bench(peers: [2])
@@ -90,7 +90,7 @@ struct OwnWordTests {
         #expect(bench.node.own.name == "other")
     }
 
-    @Test func `after the last step in the upper half metadata stays, as others would take the next for old`() throws {
+    @Test func `metadata cannot change once the upper incarnation bits are exhausted`() throws {
         var bench = try Bench(peers: [2])
         bench.node.local.raiseIncarnation(above: 0xFFFE_0000, at: bench.now)
         var metadata = bench.node.own.metadata
@@ -103,7 +103,7 @@ struct OwnWordTests {
 
     // MARK: Leaving
 
-    @Test func `a node that leaves writes down whom it knows, tells all, and is gone a period later`() throws {
+    @Test func `a leaving node persists its members, broadcasts the leave and stops a period later`() throws {
         var bench = try Bench(peers: [2, 3])
         bench.startProbe(of: Self.two, for: .challenge, at: bench.now)
         settle(&bench)
@@ -120,7 +120,7 @@ struct OwnWordTests {
         #expect(bench.handle(.exchangeRequested(token: 5, [])) == [.answerExchange(token: 5, nil)])
     }
 
-    @Test func `a node that leaves answers no exchange, and one that never joined is gone at once`() throws {
+    @Test func `a leaving node answers no exchange, and one that never joined stops at once`() throws {
         var bench = try Bench(peers: [2])
         let state = StateMessage(sender: Self.two, bootID: 10, entries: []).encoded()
         #expect(
@@ -134,7 +134,7 @@ struct OwnWordTests {
 
     // MARK: User records
 
-    @Test func `an urgent record is pushed after 15 ms and each 40 ms, another after 250 ms, with its like`() throws {
+    @Test func `an urgent record is pushed after 15 ms and every 40 ms, and others in a batch after 250 ms`() throws {
         for (isUrgent, expected) in [(true, [15, 55, 95, 135]), (false, [250, 290])] as [(Bool, [Int64])] {
             var bench = try Bench(peers: [2, 3])
             _ = bench.run(for: .milliseconds(400))
@@ -153,7 +153,7 @@ struct OwnWordTests {
         }
     }
 
-    @Test func `a push has no more than 8 datagrams for each of two members`() throws {
+    @Test func `a push sends at most 8 datagrams to each of two members`() throws {
         var bench = try Bench(peers: [2, 3, 4])
         for number in 0..<40 {
             _ = bench.handle(.publish([UInt8](repeating: UInt8(number), count: 900), isUrgent: true))
@@ -165,7 +165,7 @@ struct OwnWordTests {
         #expect(counts.count == 2 && counts.values.allSatisfy { $0 == 8 })
     }
 
-    @Test func `a push that is due is not put off by a later one, and what only rides asks for none`() throws {
+    @Test func `a later broadcast does not postpone a due push, and piggybacking schedules none`() throws {
         var bench = try Bench(peers: [2])
         settle(&bench)
         _ = bench.handle(.publish([7], isUrgent: true))
@@ -177,7 +177,7 @@ struct OwnWordTests {
         load.platform = 3
         _ = bench.handle(.loadChanged(load))
         #expect(bench.node.local.outbox.nextPushAt == nil && bench.node.local.outbox.dissemination.counts[1] == 1)
-        // Numbers of records go on.
+        // The sequence numbers continue.
         #expect(bench.node.local.publishedSequence == 2)
     }
 
@@ -193,7 +193,7 @@ struct OwnWordTests {
         effects.compactMap { if case .bootIDNeeded(let above) = $0 { above } else { nil } }
     }
 
-    @Test func `a higher boot of this identity is answered with one higher yet, asked for once`() throws {
+    @Test func `a clone's higher boot ID causes one request for an even higher one`() throws {
         var bench = try Bench(peers: [2])
         #expect(wanted(bench.receive([.alive(Self.alive(boot: 12))], from: 2)) == [12])
         #expect(wanted(bench.receive([.alive(Self.alive(boot: 12))], from: 2)).isEmpty)
@@ -207,14 +207,14 @@ struct OwnWordTests {
         #expect(bench.node.own.bootID == 13 && bench.node.own.incarnation == 0)
         #expect(bench.node.local.publishedSequence == 0 && bench.node.identityConflict.bootIDNeededAbove == nil)
         #expect(bench.node.local.outbox.dissemination.counts[0] == 1)
-        // Whoever refutes for this boot has to tell its metadata too.
+        // A refutation for this boot must include the metadata.
         settle(&bench)
         bench.node.local.raiseIncarnation(above: 0, at: bench.now)
         let told = try bench.run(for: .milliseconds(16)).flatMap { try records([$0.effect], to: 2) }
         #expect(told.contains(.alive(AliveRecord(bench.node.own))))
     }
 
-    @Test func `only a record that this process cannot have written is of a twin`() throws {
+    @Test func `only a record that this process cannot have written reveals a clone`() throws {
         var bench = try Bench(peers: [2])
         bench.node.local.raiseIncarnation(above: 3, at: bench.now)
         #expect(!bench.node.local.isFromClone(Self.alive(boot: 10, incarnation: 3)))
@@ -223,13 +223,14 @@ struct OwnWordTests {
         #expect(!bench.node.local.isFromClone(Self.alive(boot: 11, incarnation: 4)))
     }
 
-    /// Age in periods, whether the boot is shared, whether the place was taken before, whether the address is lower.
+    /// The age in periods, whether the boot ID is shared, whether the identity was in use, and whether the address is
+    /// lower.
     @Test(
         arguments: [
             (59, true, false, true, .giveUp), (60, true, false, true, .defend), (59, false, true, true, .giveUp),
             (60, false, true, true, .defend), (59, false, false, false, .defend),
         ] as [(Int64, Bool, Bool, Bool, IdentityConflict.Answer)])
-    func `a newcomer gives way to whom it copied, anybody else defends itself`(
+    func `a freshly started clone yields, and any other process defends its identity`(
         age: Int64, sharesBoot: Bool, wasBefore: Bool, isLower: Bool, expected: IdentityConflict.Answer
     ) {
         var identityConflict = IdentityConflict(startedAt: .zero)
@@ -243,11 +244,11 @@ struct OwnWordTests {
         #expect(answer == expected)
     }
 
-    @Test func `two that both defend themselves leave the lower address, within 600 periods`() {
+    @Test func `if both processes defend within 600 periods, the lower address wins`() {
         func answers(_ isLower: Bool, _ seconds: [Int64]) -> [IdentityConflict.Answer] {
             var identityConflict = IdentityConflict(startedAt: .zero)
             return seconds.map { second in
-                // Where it was after a defence is the copy's.
+                // An address that is reported after a defence is the clone's.
                 defer { identityConflict.recordPreviousAddress(Bench.address(9)) }
                 return identityConflict.answer(
                     to: Bench.address(9), sharesBoot: false, ownsLowerAddress: isLower, at: .zero + .seconds(second),
@@ -259,7 +260,7 @@ struct OwnWordTests {
         #expect(answers(false, [100, 700, 1_299]) == [.defend, .defend, .giveUp])
     }
 
-    @Test func `the member that keeps the lower address is the one whose address is lower`() throws {
+    @Test func `the winner of a conflict is determined by comparing the two addresses`() throws {
         for (other, givesUp) in [(UInt64(9), false), (0, true)] {
             var bench = try Bench(peers: [2])
             bench.now = bench.now + .seconds(100)
@@ -271,7 +272,7 @@ struct OwnWordTests {
         }
     }
 
-    @Test func `where others held this identity for before is where its original is`() throws {
+    @Test func `the address that peers had for this identity identifies the original`() throws {
         for (before, isNewcomer) in [(UInt64(9), true), (8, false)] {
             var bench = try Bench(peers: [2])
             _ = bench.receive([.alive(Self.alive(boot: 9, at: before))], from: 2)

@@ -3,8 +3,8 @@ import Testing
 
 @testable import Gossip
 
-/// Which changes of a load are told beyond pings and acks.
-struct LoadNewsTests {
+/// The load changes that are broadcast in addition to pings and acks.
+struct LoadBroadcastTests {
     private static func load(_ change: (inout LoadRecord) -> Void = { _ in }) -> LoadRecord {
         var load = LoadRecord()
         (load.slots, load.running, load.diskFree) = (4, 1, 8 << 30)
@@ -12,7 +12,7 @@ struct LoadNewsTests {
         return load
     }
 
-    @Test func `processors, memory and disk are told in pings alone, unless the class changes`() throws {
+    @Test func `changes of CPU, memory and disk are not broadcast unless the load class changes`() throws {
         let changes: [((inout LoadRecord) -> Void, differsSignificantly: Bool)] = [
             ({ $0.cpuBusy = 200 }, false), ({ $0.memoryFree = 1 << 30 }, false), ({ $0.diskFree = 2 << 30 }, false),
             ({ $0.diskFree = 1 << 20 }, true), ({ $0.running = 2 }, true), ({ $0.queued = 1 }, true),
@@ -27,7 +27,7 @@ struct LoadNewsTests {
             #expect(bench.node.local.outbox.dissemination.counts[1] == (differsSignificantly ? 1 : 0), "own change \(index)")
             #expect(bench.node.local.payload(1).load.sequence == told &+ 1)
 
-            // What is heard of another one is passed on by the same rule.
+            // A peer's load is forwarded by the same rule.
             let two = PeerID(rawValue: 2)
             var (before, after) = (Self.load(), Self.load(change))
             (before.sequence, after.sequence) = (1, 2)
