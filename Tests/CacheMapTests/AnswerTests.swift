@@ -3,9 +3,9 @@ import Testing
 
 @testable import CacheMap
 
-/// What an owner sends to whom: deltas, the pages that changed, or all.
+/// The responses of a digest's owner: deltas, changed pages, or all pages.
 struct AnswerTests {
-    @Test func `who is up to date gets nothing, who is of another history or ahead gets all`() throws {
+    @Test func `an up-to-date reader gets nothing, and one that is ahead or in another epoch gets all`() throws {
         var owner = try digest(keys: 0..<2_000)
         owner.add(entry(5_000))
         _ = owner.flush(at: start)
@@ -22,9 +22,9 @@ struct AnswerTests {
         #expect(delta.flatMap(\.deltas).map(\.sequence) == [1] && delta.flatMap(\.pages).isEmpty)
     }
 
-    @Test func `deltas are sent while they are no longer than the pages that changed`() throws {
+    @Test func `deltas are sent as long as they are no larger than the changed pages`() throws {
         var owner = try digest(keys: 0..<5) { $0.pageBytes = 190 }
-        // One new key is a delta of 19 bytes, and all are in one page of 190.
+        // One new key is a delta of 19 bytes, and all keys fit one page of 190.
         for number in 0..<11 {
             owner.add(entry(100 + number))
             let sizes = owner.flush(at: start).map(\.byteCount)
@@ -36,7 +36,7 @@ struct AnswerTests {
         #expect(eleven.flatMap(\.deltas).isEmpty && eleven.flatMap(\.pages).count == 1)
     }
 
-    @Test func `pages that did not change make no deltas worth sending`() throws {
+    @Test func `unchanged pages do not count when deltas are compared with pages`() throws {
         var owner = try digest(keys: 0..<3_000)
         #expect(owner.pages().count >= 4)
         let hashKey = try hashKey()
@@ -53,7 +53,7 @@ struct AnswerTests {
         #expect(later.flatMap(\.deltas).count == 52, "988 bytes for a page of 1,000")
     }
 
-    @Test(arguments: [60, 61, 64, 70, 99]) func `no delta is longer than a page`(pageBytes: Int) throws {
+    @Test(arguments: [60, 61, 64, 70, 99]) func `no delta is larger than a page`(pageBytes: Int) throws {
         for count in 20..<60 {
             var owner = try digest(keys: 0..<100) { $0.pageBytes = pageBytes }
             for number in 0..<count { owner.add(entry(5_000 + number)) }
@@ -75,13 +75,13 @@ struct AnswerTests {
         #expect(beyond.flatMap(\.deltas).isEmpty && !beyond.flatMap(\.pages).isEmpty)
     }
 
-    @Test func `what changed in a page raises its version, through splits and merges, and only what changed is sent`()
+    @Test func `only changed pages get a new version and are sent, also across splits and merges`()
         throws
     {
         var owner = try digest(keys: 0..<3_000) { $0.pageBytes = 300 }
         #expect(owner.pages().allSatisfy { $0.version == 0 })
         var counts: [Int] = []
-        /// Flushes, and compares with the pages before: each is the same or newer.
+        /// Flushes, and checks that each page is unchanged or has a newer version.
         func step() {
             let (sequence, before) = (owner.sequence, owner.pages())
             #expect(!owner.flush(at: start).isEmpty)
@@ -113,7 +113,7 @@ struct AnswerTests {
         #expect(owner.epoch == 1 && (counts.last ?? most) < counts[0], "pages were merged")
     }
 
-    @Test func `more pages than one message takes come in parts, of which the last says so`() throws {
+    @Test func `pages that exceed one message are sent in parts, and the last part is marked`() throws {
         var owner = try digest(keys: 0..<32_000) { $0.pageBytes = 60 }
         let count = owner.pages().count
         #expect(count > 1_400 && count <= 2_100)
@@ -128,7 +128,7 @@ struct AnswerTests {
         #expect((0..<32_000).allSatisfy { view.mayHold(peer, mapKey($0)) })
     }
 
-    @Test func `a restarted owner's pages are as new as its history: who missed some of it gets them`() throws {
+    @Test func `after a restart, a reader that missed deltas receives the owner's pages`() throws {
         var owner = try digest(keys: 0..<500)
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)
@@ -147,7 +147,7 @@ struct AnswerTests {
         #expect(known.flatMap(\.pages).isEmpty)
     }
 
-    @Test func `a history goes on for equal content and rate only, and a new one is above all before`() throws {
+    @Test func `an epoch continues only with equal content and rate, and a new one is higher`() throws {
         let owner = try digest(keys: 0..<50)
         let saved = SavedPosition(
             position: MapPosition(epoch: 7, sequence: 3, root: owner.root), rate: FalseHitRate(oneIn: 640))
@@ -187,7 +187,7 @@ struct AnswerTests {
             entries: (Array(gone..<held) + [9_000]).map { entry($0) })
         #expect(owner.root == same.root)
         #expect(owner.announcedKeyCount == held - gone + 1)
-        // The log is that of this history.
+        // The log belongs to the new epoch.
         owner.add(entry(9_001))
         let sequence = owner.sequence
         let next = owner.flush(at: start)
@@ -196,13 +196,13 @@ struct AnswerTests {
         #expect(answer.flatMap(\.deltas) == next)
         if epoch == 2 {
             #expect(answer[0].position == MapPosition(epoch: 2, sequence: 1, root: owner.root))
-            // What was announced then is what half is counted of.
+            // Half is computed from the keys that were announced at that point.
             for number in 0..<40 { owner.add(entry(20_000 + number)) }
             #expect(owner.flush(at: start).count == 1)
         }
     }
 
-    @Test func `a key that went and came back before the flush is announced still`() throws {
+    @Test func `a key that is removed and added again before the flush stays announced`() throws {
         var owner = try digest(keys: 0..<10)
         owner.remove(mapKey(3))
         #expect(owner.announcedKeyCount == 9)

@@ -4,11 +4,11 @@ import Testing
 
 @testable import CacheMap
 
-/// Bounds of messages, questions and leases, to the last one that is taken.
+/// The exact limits of messages, queries and leases.
 struct BoundsTests {
     private let other = PeerID(rawValue: 8)
 
-    /// A message of pages, as a peer that keeps to no bound would send it.
+    /// Encodes a message of pages, as a peer that ignores the limits would.
     private func pages(
         _ pages: Int, deltas: Int = 0, epoch: UInt32 = 1, oneIn: Int = 160, flags: UInt8 = 7, padding: Int = 0
     ) -> [UInt8] {
@@ -20,7 +20,7 @@ struct BoundsTests {
         writer.appendVarint(pages)
         var rest = padding
         for _ in 0..<pages {
-            // Longer numbers of a version fill the message up to the byte.
+            // Longer version varints pad the message to the exact size.
             let extra = min(4, rest)
             rest -= extra
             writer.append(UInt8(0))
@@ -37,7 +37,7 @@ struct BoundsTests {
         return writer.bytes
     }
 
-    @Test func `an answer has 700 pages and 1,024 deltas at most, of a real history and rate`() throws {
+    @Test func `a response has at most 700 pages and 1,024 deltas, with a valid epoch and rate`() throws {
         for (bytes, isFine) in [
             (pages(700), true), (pages(701), false), (pages(0, deltas: 1_024), true),
             (pages(0, deltas: 1_025), false), (pages(1, epoch: 0), false), (pages(1, oneIn: 2), true),
@@ -48,7 +48,7 @@ struct BoundsTests {
         }
     }
 
-    @Test func `a message has 1,000,000 bytes at most`() throws {
+    @Test func `a message has at most 1,000,000 bytes`() throws {
         let deltas = 780
         let padding = 1_000_000 - pages(700, deltas: deltas, padding: 1).count + 1
         let most = pages(700, deltas: deltas, padding: padding)
@@ -58,7 +58,7 @@ struct BoundsTests {
         #expect(throws: CodecError.outOfRange(field: "digest message")) { try DigestMessage(decoding: more) }
     }
 
-    @Test func `a message of summaries names 16,384 members at most, all of them there`() throws {
+    @Test func `a summaries message lists at most 16,384 members, and must contain all it declares`() throws {
         let summary = MapSummary(owner: peer, position: MapPosition(epoch: 1, sequence: 1, root: 1))
         let most = DigestMessage.summaries(Array(repeating: summary, count: 16_384)).encoded()
         #expect(try DigestMessage(decoding: most).encoded() == most)
@@ -72,7 +72,7 @@ struct BoundsTests {
         #expect(throws: CodecError.self) { try DigestMessage(decoding: [4] + [UInt8](repeating: 0, count: 16)) }
     }
 
-    @Test func `a delta is of a real place, has changes, and its hashes in one form`() throws {
+    @Test func `a delta needs a valid position, at least one change and canonical hashes`() throws {
         func delta(epoch: UInt32 = 1, sequence: UInt32 = 1, flags: UInt8 = 0, _ lists: [UInt8]) throws -> MapDelta {
             var writer = ByteWriter()
             writer.append(epoch)
@@ -87,9 +87,9 @@ struct BoundsTests {
         #expect(try delta(flags: 1, one).isPartial)
         for broken in [
             try? delta(epoch: 0, one), try? delta(sequence: 0, one), try? delta(flags: 2, one), try? delta([0, 0]),
-            // Two hashes of which the first is the last that there is.
+            // Two hashes, of which the first is already the maximum.
             try? delta([2, 255, 255, 255, 255, 0, 1, 0, 0]),
-            // A parameter that nobody would choose.
+            // A non-optimal parameter.
             try? delta([2, 0, 0, 0, 9, 1, 1, 0, 0]),
         ] { #expect(broken == nil) }
         #expect(try delta([2, 0, 0, 0, 9, 0, 1, 0, 0]).adds == [9, 10])
@@ -101,7 +101,7 @@ struct BoundsTests {
         #expect(try MapDelta(decoding: writer.bytes) == far && writer.bytes.count == far.byteCount)
     }
 
-    @Test func `as many hashes go into a delta as fit, to the byte`() throws {
+    @Test func `a delta holds exactly as many hashes as fit`() throws {
         var random = SplitMix64(seed: 3)
         let list = Set((0..<600).map { _ in UInt32(truncatingIfNeeded: random.next()) }).sorted()
         for bytes in 10..<120 {
@@ -115,7 +115,7 @@ struct BoundsTests {
         }
     }
 
-    @Test func `a question has as many keys as fit its datagram, 35 at most`() {
+    @Test func `a query has as many keys as fit its datagram, and at most 35`() {
         for (bytes, count) in [(0, 0), (5, 0), (37, 0), (38, 1), (1_125, 34), (1_126, 35), (9_000, 35)] {
             #expect(HaveQuery.keysPerDatagram(bytes: bytes) == count, "\(bytes)")
         }
@@ -127,7 +127,7 @@ struct BoundsTests {
         }
     }
 
-    @Test func `a message asks for 8,192 keys at most, and says as many as it has`() throws {
+    @Test func `a query has at most 8,192 keys, and must contain all it declares`() throws {
         let most = HaveQuery(number: 1, keys: Array(repeating: mapKey(1), count: 8_192)).encoded()
         #expect(try HaveQuery(decoding: most).keys.count == 8_192)
         var more = [UInt8](most[..<4])
@@ -143,7 +143,7 @@ struct BoundsTests {
         #expect(throws: CodecError.invalid(field: "bitmap")) { try HaveResponse(decoding: filled) }
     }
 
-    @Test func `1,024 questions are under way, 100 ms each, and an answer says as much as was asked`() {
+    @Test func `at most 1,024 queries are outstanding for 100 ms each, and responses must match in length`() {
         var exchange = HaveExchange(first: 7)
         for number in 0..<1_024 {
             let (_, effects) = exchange.ask(
@@ -177,7 +177,7 @@ struct BoundsTests {
 
     private func layer(_ number: Int) -> Digest { mapKey(number).digest }
 
-    @Test func `a lease holds for 30 s and not longer, for each layer of the grant`() {
+    @Test func `a lease lasts exactly 30 s for each granted layer`() {
         var leases = LeaseTable()
         let granted = leases.grant([layer(1), layer(2), layer(3)], at: start)
         #expect(granted)
@@ -190,7 +190,7 @@ struct BoundsTests {
         #expect(leases.isEvicting(layer(4)) && !leases.isEvicting(layer(1)))
         let late = leases.beginEviction([layer(1), layer(4)], at: start + .seconds(30))
         #expect(late == [layer(1)], "the other is being collected already")
-        // One of them is going: none is promised.
+        // One of them is being evicted, so none is leased.
         let mixed = leases.grant([layer(5), layer(4)], at: start)
         #expect(!mixed && !leases.isPinned(layer(5), at: start))
         leases.finish([layer(4)])
@@ -198,7 +198,7 @@ struct BoundsTests {
         #expect(after && leases.isEvicting(layer(1)) && !leases.isEvicting(layer(4)))
     }
 
-    @Test func `a collected layer has no lease left from before`() {
+    @Test func `an evicted layer keeps no earlier lease`() {
         var leases = LeaseTable()
         _ = leases.grant([layer(1)], at: start)
         let gone = leases.beginEviction([layer(1)], at: start + .seconds(30))
@@ -206,7 +206,7 @@ struct BoundsTests {
         #expect(gone == [layer(1)] && !leases.isPinned(layer(1), at: start))
     }
 
-    @Test func `262,144 layers are leased at once, and those that are over make room`() {
+    @Test func `at most 262,144 layers are leased, and expired leases make space`() {
         var leases = LeaseTable()
         func layers(_ range: Range<Int>) -> [Digest] {
             range.compactMap { number in

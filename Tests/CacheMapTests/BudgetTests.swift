@@ -3,9 +3,9 @@ import Testing
 
 @testable import CacheMap
 
-/// What is published of more keys than the budget pays for: to the key.
+/// The keys that are published when the budget is exceeded.
 struct BudgetTests {
-    /// A digest whose budget pays for exactly 100 keys; each costs a second more than the one before.
+    /// Creates a digest with a budget of exactly 100 keys; each key costs a second more than the previous one.
     private func digest(keys: Range<Int>, step: Double = 1) throws -> CacheMapDigest {
         var settings = CacheMapDigest.Settings()
         let perPage = DigestPage.capacity(
@@ -21,7 +21,7 @@ struct BudgetTests {
         keys.filter { owner.isPublished(mapKey($0)) }
     }
 
-    @Test func `as many keys as the budget pays for are published, with one more the best nine tenths`() throws {
+    @Test func `all keys within the budget are published, and with one more only the best nine tenths`() throws {
         var owner = try digest(keys: 0..<100)
         #expect(!owner.isPartial && owner.publishedCount == 100)
         owner.add(costly(100))
@@ -34,21 +34,21 @@ struct BudgetTests {
         #expect(!grown.isPartial && grown.publishedCount == 100)
     }
 
-    @Test func `what is worth as much as the least that is published is published, what is worth less is held`() throws
+    @Test func `a key is published only if it ranks at least as high as the lowest published one`() throws
     {
         var owner = try digest(keys: 0..<101)
         owner.add(entry(500, cost: 12))
         #expect(owner.publishedCount == 91 && owner.isPublished(mapKey(500)))
         owner.add(entry(501, cost: 11.9))
         #expect(owner.publishedCount == 91 && !owner.isPublished(mapKey(501)) && owner.count == 103)
-        // Room is used up to the budget, and not beyond.
+        // The budget is used up but not exceeded.
         for number in 600..<609 { owner.add(entry(number, cost: 500)) }
         #expect(owner.publishedCount == 100)
         owner.add(entry(609, cost: 500))
         #expect(owner.publishedCount == 90 && published(owner, of: 600..<610).count == 10)
     }
 
-    @Test func `below seven tenths of the budget the next best are published again`() throws {
+    @Test func `below seven tenths of the budget, the next best keys are published again`() throws {
         var owner = try digest(keys: 0..<300)
         #expect(published(owner, of: 0..<300) == Array(210..<300))
         for number in 280..<300 { owner.remove(mapKey(number)) }
@@ -62,7 +62,7 @@ struct BudgetTests {
         #expect(!owner.isPartial && owner.publishedCount == 85)
     }
 
-    @Test func `a result is worth its cost, halved each day that nobody used it`() {
+    @Test func `a result's value is its cost, halved for each day without use`() {
         let day: Int64 = 86_400
         #expect(abs(entry(1, cost: 4, lastUsed: 0).rank - entry(1, cost: 1, lastUsed: 2 * day).rank) < 1e-9)
         #expect(entry(1, cost: 4.01, lastUsed: 0).rank > entry(1, cost: 1, lastUsed: 2 * day).rank)
@@ -73,7 +73,7 @@ struct BudgetTests {
         #expect(entry(1, cost: 1e9).rank > entry(1, cost: 1e8).rank)
     }
 
-    @Test func `a key is worth the most that was ever said of it`() throws {
+    @Test func `a key keeps the highest rank that it was ever given`() throws {
         var owner = try digest(keys: 0..<101)
         owner.add(entry(100, cost: 0.1))
         owner.add(entry(0, cost: 1_000))
@@ -83,7 +83,7 @@ struct BudgetTests {
         #expect(owner.isPublished(mapKey(100)) && owner.isPublished(mapKey(0)))
     }
 
-    @Test func `a key that is added again is published once and gone with its removal`() throws {
+    @Test func `a key that is added twice is published once and needs one removal`() throws {
         var owner = try digest(keys: 0..<10)
         owner.add(costly(3))
         #expect(owner.publishedCount == 10 && !owner.hasChanges)
@@ -94,7 +94,7 @@ struct BudgetTests {
         #expect(!owner.hasChanges)
     }
 
-    @Test func `finer pages hold fewer keys: the digest is cut again, and the root is that of what is left`() throws {
+    @Test func `a lower false hit rate fits fewer keys, and the root matches the remaining ones`() throws {
         var owner = try digest(keys: 0..<100)
         owner.setRate(FalseHitRate(clusterSize: 128))
         #expect(owner.isPartial && owner.publishedCount < 90 && owner.epoch == 2 && owner.sequence == 0)
@@ -108,7 +108,7 @@ struct BudgetTests {
         #expect(owner.epoch == 3, "the same rate is nothing new")
     }
 
-    @Test func `finer pages that hold as many keys as there are hold them all`() throws {
+    @Test func `a lower false hit rate keeps all keys if they still fit`() throws {
         var settings = CacheMapDigest.Settings()
         settings.budget = try digest(keys: 0..<0).settings.budget
         for (count, published) in [(100, 100), (101, 90)] {
@@ -125,32 +125,32 @@ struct BudgetTests {
 
     private static let day: Int64 = 86_400
 
-    @Test func `a key that is used is published once it is worth twice the least that is`() throws {
+    @Test func `a used key is published once it is worth twice the lowest published one`() throws {
         var owner = try digest(keys: 0..<101)
         #expect(!owner.isPublished(mapKey(5)) && owner.isPublished(mapKey(11)))
-        // It cost half as much as the least: two days make it worth twice as much.
+        // It cost half as much as the lowest, so two days make it worth twice as much.
         owner.use(entry(5, cost: 6, lastUsed: 2 * Self.day - 60))
         #expect(!owner.isPublished(mapKey(5)) && !owner.hasChanges)
         owner.use(entry(5, cost: 6, lastUsed: 2 * Self.day + 60))
         #expect(owner.isPublished(mapKey(5)) && owner.publishedCount == 91)
-        // What was removed meanwhile does not come back by its use.
+        // A key that was removed meanwhile is not restored by a use.
         owner.use(entry(999, cost: 500, lastUsed: 90 * Self.day))
         #expect(!owner.isPublished(mapKey(999)) && owner.count == 101)
     }
 
-    @Test func `a key in use stays published while newer ones come that nobody uses`() throws {
+    @Test func `a key in use stays published while newer unused keys are added`() throws {
         var owner = try digest(keys: 0..<101)
         owner.use(entry(11, cost: 12, lastUsed: 30 * Self.day))
         for number in 1_000..<1_300 { owner.add(entry(number, cost: 12, lastUsed: 20 * Self.day)) }
         #expect(owner.isPublished(mapKey(11)) && !owner.isPublished(mapKey(12)) && owner.publishedCount <= 100)
-        // One that waited for its gain is chosen with the best when the budget is exceeded.
+        // A key that has not gained enough is selected with the best when the budget is exceeded.
         owner.use(entry(12, cost: 13, lastUsed: 20 * Self.day + Self.day / 2))
         #expect(!owner.isPublished(mapKey(12)))
         for number in 2_000..<2_020 { owner.add(entry(number, cost: 12, lastUsed: 20 * Self.day)) }
         #expect(owner.isPublished(mapKey(12)))
     }
 
-    @Test func `keys that are used in turn, more than the budget pays for, do not take each other's place`() throws {
+    @Test func `a working set larger than the budget does not cause keys to replace each other`() throws {
         var owner = CacheMapDigest(
             epoch: 1, hashKey: try hashKey(), clusterSize: 64, entries: (0..<300).map { entry($0) },
             settings: try digest(keys: 0..<0).settings)
@@ -165,7 +165,7 @@ struct BudgetTests {
         #expect(owner.flush(at: start).isEmpty)
     }
 
-    @Test func `what a use publishes is told with the next batch`() throws {
+    @Test func `a key that a use publishes is announced with the next batch`() throws {
         var exchange = MapExchange(selfID: ownID, own: try digest(keys: 0..<101), hashKey: try hashKey())
         let quiet = exchange.handle(.used([costly(50), costly(3)]), at: start)
         #expect(quiet.isEmpty)
@@ -176,7 +176,7 @@ struct BudgetTests {
         #expect(exchange.counters.deltasPublished == 1 && exchange.own.isPublished(mapKey(3)))
     }
 
-    /// What the root of a digest should be: of each published key once.
+    /// Returns the expected root of a digest, in which each published key counts once.
     private func root(_ owner: CacheMapDigest, of keys: Range<Int>) throws -> UInt64 {
         let hashKey = try hashKey()
         return published(owner, of: keys).reduce(0) {

@@ -5,7 +5,7 @@ import Testing
 
 @testable import Simulation
 
-/// The checker of invariant 9 notices what it is there for.
+/// The cache map's invariant checker detects violations.
 struct CacheMapCheckerTests {
     private static let nodes = 6
     private static let keysPerNode = 50
@@ -27,14 +27,14 @@ struct CacheMapCheckerTests {
         return simulation
     }
 
-    @Test func `a replica that still shows removed keys after 3 periods is late, until it has heard`() throws {
+    @Test func `a replica that still shows removed keys after 3 periods is late until it is updated`() throws {
         var simulation = try formed(seed: 11)
         simulation.network.datagramBlocked = [4]
         simulation.remove(Array(100..<120), at: 2)
         simulation.run(for: .milliseconds(3_100))
         let removed = checker.removedStillSeen(simulation)
         #expect(removed.asked == 5 * 20 && removed.replicas == 5, "\(removed)")
-        // Some of the 20 may share their place with a key that is held.
+        // Some of the 20 may collide with a held key.
         #expect(removed.late >= 1 && removed.hits >= 15, "\(removed)")
         #expect(checker.violations(of: removed, loss: 0).count == 1)
         #expect(checker.violations(simulation).contains { $0.contains("removed keys are still seen") })
@@ -49,7 +49,7 @@ struct CacheMapCheckerTests {
     @Test(arguments: [
         (0.0, 11, true), (0.0, 12, false), (0.3, 83, true), (0.3, 84, false), (0.5, 504, true),
     ])
-    func `as many replicas of 504 may be late after 3 periods as the loss explains`(
+    func `of 504 replicas, only as many may be late after 3 periods as packet loss explains`(
         loss: Double, late: Int, isAllowed: Bool
     ) {
         var removed = CacheMapChecker.RemovedKeys()
@@ -58,14 +58,14 @@ struct CacheMapCheckerTests {
         #expect(checker.violations(of: removed, loss: loss).isEmpty == isAllowed)
     }
 
-    @Test func `keys that their owner goes on to publish after it removed them are found`() throws {
+    @Test func `the checker finds keys that their owner still publishes after removing them`() throws {
         var simulation = try formed(seed: 12)
         simulation.forgetToRemove(Array(100..<120), at: 2)
         simulation.run(for: .seconds(4))
         #expect(checker.violations(simulation).contains { $0.hasPrefix("owners still publish 20 removed keys") })
     }
 
-    @Test func `a reader that uses what a dead boot said is found`() throws {
+    @Test func `the checker finds a reader that uses the digest of a previous boot`() throws {
         var simulation = try formed(seed: 13)
         simulation.crash(2)
         simulation.run(for: .seconds(1))
@@ -78,7 +78,7 @@ struct CacheMapCheckerTests {
         simulation.run(for: .seconds(4))
         #expect(checker.violations(simulation).isEmpty, "\(checker.violations(simulation))")
         #expect(checker.removedStillSeen(simulation).hits == 0)
-        // As if what they have were of the boot before.
+        // Pretend that their replicas belong to the previous boot.
         simulation.bootEpochs[2] += 1
         #expect(checker.readersOfDeadBoot(simulation, of: 2) == [0, 1, 3, 4, 5])
     }

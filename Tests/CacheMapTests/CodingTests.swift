@@ -3,13 +3,13 @@ import Testing
 
 @testable import CacheMap
 
-/// Codes, hashes and bounds to the bit: nodes of two releases have to agree on them.
+/// Exact encodings, hashes and limits, on which nodes of different releases must agree.
 struct CodingTests {
     @Test(
         arguments: [
             (0, 0x726F_DB47_DD0E_0E31), (7, 0xAB02_00F5_8B01_D137), (8, 0x93F5_F579_9A93_2462),
             (16, 0x3F2A_CC7F_57C2_9BDB), (32, 0x7127_512F_72F2_7CCE), (63, 0x958A_324C_EB06_4572),
-        ] as [(Int, UInt64)]) func `SipHash agrees with its authors' vectors, whole words and parts`(
+        ] as [(Int, UInt64)]) func `SipHash matches the reference vectors for whole and partial words`(
             length: Int, hash: UInt64
         ) throws
     {
@@ -17,7 +17,7 @@ struct CodingTests {
         #expect(MapHashKey(bytes: [UInt8](repeating: 0, count: 17)) == nil)
     }
 
-    @Test func `a Bloom page has k = log2(1/ε) functions and as many bits as keep the rate`() {
+    @Test func `a Bloom page has k = log2(1/ε) functions and enough bits for its rate`() {
         for (oneIn, functions, bytes) in [(2, 1, 183), (160, 7, 1_335), (640, 9, 1_699), (655_360, 19, 3_520)] {
             let rate = FalseHitRate(oneIn: oneIn)
             #expect(BloomFilter.functions(for: rate) == functions)
@@ -26,12 +26,12 @@ struct CodingTests {
         #expect(BloomFilter.byteCount(keys: 0, rate: FalseHitRate(oneIn: 640)) == 0)
     }
 
-    @Test func `the Golomb-Rice parameter is the cheapest one for the mean gap`() {
+    @Test func `the Golomb-Rice parameter is optimal for the mean gap`() {
         let best: [(Double, Int)] = [(1, 0), (2, 0), (10, 3), (640, 9), (1_280, 10), (1e6, 19), (4_294_967_294, 31)]
         for (mean, parameter) in best { #expect(RiceCoding.best(mean: mean).parameter == parameter, "\(mean)") }
     }
 
-    @Test func `Golomb-Rice codes that fill their bytes to the last bit are read, and nothing behind them`() {
+    @Test func `Golomb-Rice codes that exactly fill their bytes are read, and trailing data is refused`() {
         // Eight gaps of zero: eight bits.
         #expect(RiceCoding.encode(0..<8, base: 0, parameter: 0) == [0])
         #expect(RiceCoding.decode([0], count: 8, base: 0, end: 8, parameter: 0) == Array(0..<8))
@@ -46,7 +46,7 @@ struct CodingTests {
         #expect(RiceCoding.decode([0, 0, 0, 0, 0], count: 1, base: 0, end: 99, parameter: 32) == nil)
     }
 
-    @Test func `prefixes are as long as their bound and have no bits behind them`() throws {
+    @Test func `prefixes are limited in length and must have no trailing bits`() throws {
         #expect(try DigestPage(decoding: [24, 1, 2, 3, 1, 0]).prefix.depth == 24)
         #expect(throws: CodecError.outOfRange(field: "page depth")) {
             try DigestPage(decoding: [25, 1, 2, 3, 0, 1, 0])
@@ -57,7 +57,7 @@ struct CodingTests {
         #expect(low.overlaps(lowHigh) && lowHigh.overlaps(low) && !high.overlaps(lowHigh) && !lowLow.overlaps(lowHigh))
     }
 
-    @Test func `a Bloom page of a peer has 1 to 24 functions and 1 to 1,400 bytes`() throws {
+    @Test func `a peer's Bloom page has 1 to 24 functions and 1 to 1,400 bytes`() throws {
         func page(_ functions: UInt8, _ count: Int) throws -> DigestPage {
             var writer = ByteWriter()
             for byte in [0, 1, 1, functions] as [UInt8] { writer.append(byte) }
@@ -71,7 +71,7 @@ struct CodingTests {
         }
     }
 
-    @Test func `a Golomb-Rice page of a peer holds what 1,400 bytes can, in one form`() throws {
+    @Test func `a peer's Golomb-Rice page is canonical and at most 1,400 bytes`() throws {
         func page(_ count: Int, range: Int, parameter: UInt8, _ codes: [UInt8]) throws -> DigestPage {
             var writer = ByteWriter()
             for byte in [0, 1, 2] as [UInt8] { writer.append(byte) }
@@ -93,7 +93,7 @@ struct CodingTests {
         }
     }
 
-    @Test func `hashes at the very edges of pages are found in their own page`() throws {
+    @Test func `hashes at page boundaries are found in their own page`() throws {
         let edges: [UInt64] = [0, (1 << 62) - 1, 1 << 62, (1 << 63) - 1, 1 << 63, .max]
         for encoding in [DigestPage.Encoding.bloom, .rice] {
             let (low, high) = DigestPrefix.whole.halves
@@ -105,7 +105,7 @@ struct CodingTests {
             }
             let table = try #require(PageTable(pages))
             for hash in edges { #expect(table.mayContain(hash), "\(hash)") }
-            // One page again in the place of two, and two in the place of one.
+            // Replace two pages with one, and one with two.
             let merged = DigestPage(
                 of: edges.filter(low.contains)[...], prefix: low, version: 2, rate: FalseHitRate(oneIn: 640),
                 encoding: encoding)
@@ -117,7 +117,7 @@ struct CodingTests {
         }
     }
 
-    @Test func `a position says who, which history, how far and what`() {
+    @Test func `a position's contribution to the root depends on owner, epoch, sequence and root`() {
         let position = MapPosition(epoch: 3, sequence: 9, root: 77)
         let contribution = position.contribution(of: peer)
         let others = [
@@ -134,7 +134,7 @@ struct CodingTests {
         #expect(!MapPosition(epoch: 4, sequence: 1, root: 0).isBehind(position))
     }
 
-    @Test func `the promised rate is 1 in ten times the next power of two, from 16 to 65,536 nodes`() {
+    @Test func `the false hit rate is 1 in ten times the next power of two, for 16 to 65,536 nodes`() {
         for (size, oneIn) in [
             (1, 160), (16, 160), (17, 320), (32, 320), (33, 640), (65_536, 655_360), (90_000, 655_360),
         ] {
@@ -145,11 +145,11 @@ struct CodingTests {
         for (size, oneIn) in [(64, 640), (65, 1_280), (17, 640), (16, 160)] {
             #expect(made.following(clusterSize: size).oneIn == oneIn, "\(size)")
         }
-        // The smallest rate is for 16 nodes and fits fewer as well.
+        // The smallest rate is for 16 nodes and also covers fewer.
         #expect(FalseHitRate(clusterSize: 16).following(clusterSize: 1).oneIn == 160)
     }
 
-    @Test func `a saved position is of a real history and rate`() throws {
+    @Test func `a saved position needs a valid epoch and rate`() throws {
         func bytes(epoch: UInt32, oneIn: UInt64) -> [UInt8] {
             var writer = ByteWriter()
             writer.append(UInt8(1))

@@ -9,7 +9,7 @@ extension [MapExchange.Effect] {
     }
 }
 
-/// How nodes find out that they know different things, and how often they look.
+/// How nodes detect that their replicas differ, and how often they check.
 struct DifferenceTests {
     private let one = PeerID(rawValue: 1)
 
@@ -20,7 +20,7 @@ struct DifferenceTests {
         }
     }
 
-    @Test func `differing roots are looked into each quarter of a period, by stream when they last two periods`() throws
+    @Test func `differing roots are checked every quarter period, and by stream after two periods`() throws
     {
         var exchange = try mapExchange(keys: 0..<10)
         join(&exchange, 1...1)
@@ -33,7 +33,7 @@ struct DifferenceTests {
         #expect(asked == [1, 0, 1, 0, 1])
         let lasting = [1_000, 2_000, 2_001, 4_000, 6_000, 8_000, 10_000, 10_001, 10_002].map { differs($0).streams }
         #expect(lasting == [0, 0, 1, 0, 0, 0, 0, 1, 0], "at once after two periods, and then each eight")
-        // After more than two periods without a difference, it is a new one.
+        // After more than two periods without a difference, the next one counts as new.
         let anew = [12_003, 14_003, 14_004].map { differs($0).streams }
         #expect(anew == [0, 0, 0])
         let much = [18_500, 20_500, 20_501].map { differs($0).streams }
@@ -41,7 +41,7 @@ struct DifferenceTests {
         #expect(exchange.counters.rootDifferences == 20)
     }
 
-    @Test func `who has the same buckets gets no answer, who differs the summaries in turn`() throws {
+    @Test func `equal buckets get no response, and differing ones get their summaries in rotation`() throws {
         var exchange = try mapExchange(keys: 0..<10)
         join(&exchange, 1...100)
         for id in 1...100 as ClosedRange<UInt64> {
@@ -63,7 +63,7 @@ struct DifferenceTests {
             heard.formUnion(summaries.map(\.owner))
             #expect(heard.count == min(101, round * 41))
         }
-        // Of one bucket, only its members.
+        // For one differing bucket, only its members are sent.
         var one = exchange.bucketRoots()
         one[MapExchange.bucket(of: ownID)] ^= 1
         let few = exchange.handle(
@@ -77,7 +77,7 @@ struct DifferenceTests {
         #expect(summaries.contains { $0.owner == ownID } && summaries.count < 41)
     }
 
-    @Test func `what is no question is reset and counted`() throws {
+    @Test func `a stream message that is not a request is reset and counted`() throws {
         var exchange = try mapExchange()
         for (token, bytes) in [(1, [99]), (2, DigestMessage.summaries([]).encoded())] as [(UInt64, [UInt8])] {
             let effects = exchange.handle(.requested(token: token, bytes), at: start)
@@ -91,7 +91,7 @@ struct DifferenceTests {
         #expect(exchange.counters.malformed == 6)
     }
 
-    @Test func `the root is over what was published by live nodes, and is told when it changes`() throws {
+    @Test func `the root covers the keys published by live nodes, and changes are reported`() throws {
         var empty = try mapExchange()
         #expect(empty.mapRoot == 0)
         let position = MapPosition(epoch: 1, sequence: 0, root: 0)

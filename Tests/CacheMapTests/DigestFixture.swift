@@ -9,7 +9,7 @@ let start = MonotonicInstant(nanoseconds: 1_000_000_000_000)
 
 func hashKey() throws -> MapHashKey { try #require(MapHashKey(bytes: (0..<16).map(UInt8.init))) }
 
-/// Distinct keys without hashing: digests of 32 mixed bytes.
+/// Returns distinct keys without hashing: digests of 32 mixed bytes.
 func mapKey(_ number: Int) -> CacheKey {
     var bytes: [UInt8] = []
     for word in 0..<4 {
@@ -38,7 +38,7 @@ func digest(
 }
 
 extension PeerDigests {
-    /// Fetches what `request` lacks; every message goes through its encoding.
+    /// Fetches what `request` lacks; every message is encoded and decoded.
     mutating func repair(from owner: inout CacheMapDigest, _ request: DigestRequest) throws {
         beginFetch(from: peer)
         for answer in owner.answer(request, at: start) {
@@ -68,7 +68,8 @@ extension PeerDigests {
     func falseHits(_ questions: Range<Int>) -> Int { questions.count { mayHold(peer, mapKey($0)) } }
 }
 
-/// The most false hits that `rate` explains in so many questions: 10 % and three standard deviations of a count.
+/// Returns the most false hits that `rate` explains in that many lookups: the mean plus 10 % and three standard
+/// deviations.
 func falseHitsMax(_ rate: Double, _ questions: Int) -> Double {
     let expected = rate * Double(questions)
     return 1.1 * expected + 3 * expected.squareRoot()
@@ -76,7 +77,7 @@ func falseHitsMax(_ rate: Double, _ questions: Int) -> Double {
 
 let ownID = PeerID(rawValue: 1_000)
 
-/// What node `ownID` says and hears of maps, with an own digest of fixed false-hit rate.
+/// Creates the exchange of node `ownID`, whose own digest has a fixed false hit rate.
 func mapExchange(keys: Range<Int> = 0..<0) throws -> MapExchange {
     MapExchange(
         selfID: ownID,

@@ -5,7 +5,7 @@ import Testing
 
 struct DigestTests {
     @Test(arguments: DigestPage.Encoding.allCases, [(8, 1), (64, 500), (64, 20_000), (512, 5_000)])
-    func `no false negatives, and false hits within the promise`(
+    func `there are no false negatives, and false hits stay within the guaranteed rate`(
         encoding: DigestPage.Encoding, shape: (clusterSize: Int, count: Int)
     ) throws {
         var owner = try digest(keys: 0..<shape.count, clusterSize: shape.clusterSize) { $0.encoding = encoding }
@@ -38,7 +38,7 @@ struct DigestTests {
     }
 
     @Test(arguments: UInt64(0)..<12)
-    func `a replica that gets the deltas equals its owner, key by key, through splits and merges`(seed: UInt64) throws {
+    func `a replica that receives all deltas equals its owner across splits and merges`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         var owner = try digest(keys: 0..<0) { $0.pageBytes = 420 }
         var view = PeerDigests(hashKey: try hashKey())
@@ -85,7 +85,7 @@ struct DigestTests {
         #expect(owner.root == 0)
     }
 
-    /// Two numbers whose keys share 32 bits of their hash: some 60,000 keys have such a pair.
+    /// Returns two numbers whose keys share 32 hash bits; about 60,000 keys contain such a pair.
     private func twins() throws -> (Int, Int) {
         var seen: [UInt32: Int] = [:]
         let hashKey = try hashKey()
@@ -98,7 +98,7 @@ struct DigestTests {
         return (0, 0)
     }
 
-    @Test func `what came and went within one batch is not told`() throws {
+    @Test func `a key that is added and removed within one batch is not announced`() throws {
         var owner = try digest(keys: 0..<10)
         owner.add(entry(50))
         owner.remove(mapKey(50))
@@ -107,7 +107,7 @@ struct DigestTests {
         #expect(owner.flush(at: start).isEmpty)
     }
 
-    @Test func `a gap is noticed, and what waited is applied`() throws {
+    @Test func `a gap is detected, and buffered deltas are applied when it closes`() throws {
         var owner = try digest(keys: 0..<10)
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)
@@ -133,7 +133,7 @@ struct DigestTests {
         #expect(again == .ignored)
     }
 
-    @Test func `a delta applied twice, or a remove that is lost, is noticed by the root`() throws {
+    @Test func `the root detects a duplicated delta or a lost removal`() throws {
         var owner = try digest(keys: 0..<100)
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)
@@ -158,7 +158,7 @@ struct DigestTests {
         #expect(second == .unusable(.damaged))
     }
 
-    @Test func `a gap beyond the log is repaired by the pages that changed`() throws {
+    @Test func `a gap beyond the log is repaired with the changed pages`() throws {
         var owner = try digest(keys: 0..<9_000)
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)
@@ -177,7 +177,7 @@ struct DigestTests {
         #expect(view.falseHits(0..<rounds) < 10)
     }
 
-    @Test func `deltas older than their lifetime are pages`() throws {
+    @Test func `pages are sent instead of expired deltas`() throws {
         var owner = try digest(keys: 0..<3_000)
         owner.add(entry(5_000))
         _ = owner.flush(at: start)
@@ -187,7 +187,7 @@ struct DigestTests {
         #expect(late.flatMap(\.pages).count == 1 && late.flatMap(\.deltas).isEmpty)
     }
 
-    @Test func `most of a digest gone begins a new epoch`() throws {
+    @Test func `removing most of a digest starts a new epoch`() throws {
         var owner = try digest(keys: 0..<2_000)
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)
@@ -201,7 +201,7 @@ struct DigestTests {
         #expect(view.falseHits(0..<1_800) < 10)
     }
 
-    @Test func `a restart with equal content goes on, one with other content begins anew`() throws {
+    @Test func `a restart with equal content continues the epoch, and other content starts a new one`() throws {
         var owner = try digest(keys: 0..<500)
         owner.add(entry(600))
         _ = owner.flush(at: start)
@@ -215,7 +215,7 @@ struct DigestTests {
         #expect(other.epoch == 2 && other.sequence == 0)
     }
 
-    @Test func `above the budget the most valuable keys are published, and the digest says so`() throws {
+    @Test func `above the budget the most valuable keys are published, and the digest is marked partial`() throws {
         var owner = try digest(keys: 0..<0) { $0.budget = 4_000 }
         for number in 0..<6_000 { owner.add(entry(number, cost: Double(number + 1))) }
         let deltas = owner.flush(at: start)
@@ -235,7 +235,7 @@ struct DigestTests {
         #expect(!owner.isPartial && owner.isPublished(mapKey(0)))
     }
 
-    @Test func `holders are the live peers whose present boot has spoken, sorted`() throws {
+    @Test func `holders are the live peers whose current boot has announced its digest, sorted`() throws {
         var owner = try digest(keys: 0..<5)
         var view = PeerDigests(hashKey: try hashKey())
         for id in [9, 3, 5] as [UInt64] {
@@ -255,7 +255,7 @@ struct DigestTests {
         #expect(view.holders(of: mapKey(1)).map(\.rawValue) == [5, 9])
     }
 
-    @Test func `pages that do not cover everything are refused`() throws {
+    @Test func `pages that do not cover the hash space are refused`() throws {
         var owner = try digest(keys: 0..<3_000)
         let whole = try #require(owner.answer(.everything, at: start).first)
         var view = PeerDigests(hashKey: try hashKey())
@@ -269,7 +269,7 @@ struct DigestTests {
         }
     }
 
-    @Test func `a peer that denies too much is noticed after 200 answers`() throws {
+    @Test func `a peer that denies too many hits is detected after 200 responses`() throws {
         var owner = try digest(keys: 0..<500)
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)

@@ -20,7 +20,7 @@ private struct Pair {
         reader.handle(.member(ownerID, isLive: true, bootID: boot, clusterSize: 2), at: now)
     }
 
-    /// Lets the reader's wakes come, and answers its fetches until it wants nothing more.
+    /// Delivers the reader's timers and answers its fetches until it is idle.
     mutating func settle(_ effects: [MapExchange.Effect]) {
         var queue = effects
         for _ in 0..<50 where !queue.isEmpty {
@@ -45,14 +45,14 @@ private struct Pair {
 }
 
 struct ExchangeTests {
-    @Test func `a new member's digest is fetched, and then both have one root for it`() throws {
+    @Test func `a new member's digest is fetched, after which both nodes have the same root`() throws {
         var pair = try Pair(keys: 0..<3_000)
         pair.settle(pair.meet())
         #expect((0..<3_000).allSatisfy { pair.reader.digests.mayHold(pair.ownerID, mapKey($0)) })
         #expect(pair.reader.mapRoot == pair.owner.mapRoot)
     }
 
-    @Test func `changes are batched for a second, filled packets and costly results are not`() throws {
+    @Test func `changes are batched for a second, except for full packets and expensive results`() throws {
         var pair = try Pair(keys: 0..<0)
         let first = pair.owner.handle(.added([entry(1)]), at: start)
         #expect(pair.published(first).isEmpty)
@@ -67,13 +67,13 @@ struct ExchangeTests {
         #expect(pair.published(full).count == 1 || pair.published(full).count == 2)
     }
 
-    @Test func `removals are told at once`() throws {
+    @Test func `removals are announced at once`() throws {
         var pair = try Pair(keys: 0..<100)
         let effects = pair.owner.handle(.removed([mapKey(3)]), at: start)
         #expect(pair.published(effects).count == 1)
     }
 
-    @Test func `a lost delta is found by the root and fetched from its owner`() throws {
+    @Test func `a lost delta is detected by the root and fetched from its owner`() throws {
         var pair = try Pair(keys: 0..<100)
         pair.settle(pair.meet())
         _ = pair.owner.handle(.member(pair.readerID, isLive: true, bootID: 1, clusterSize: 2), at: start)
@@ -90,7 +90,7 @@ struct ExchangeTests {
         #expect(pair.reader.counters.fetches == 2)
     }
 
-    @Test func `a difference that lasts is looked into by stream`() throws {
+    @Test func `a persistent root difference is checked by stream`() throws {
         var pair = try Pair(keys: 0..<10)
         pair.settle(pair.meet())
         var streams = 0
@@ -103,7 +103,7 @@ struct ExchangeTests {
         #expect(streams == 1)
     }
 
-    @Test func `a dead peer's digest is kept and not used, and a new boot has to speak first`() throws {
+    @Test func `a dead peer's digest is kept but unused until its new boot announces a position`() throws {
         var pair = try Pair(keys: 0..<100)
         pair.settle(pair.meet())
         _ = pair.reader.handle(.member(pair.ownerID, isLive: false, bootID: 1, clusterSize: 1), at: pair.now)
@@ -113,11 +113,11 @@ struct ExchangeTests {
         let whole = pair.reader.counters.wholeDigests
         pair.settle(back)
         #expect(pair.reader.digests.holders(of: mapKey(1)) == [pair.ownerID])
-        // Equal content: nothing was sent again.
+        // The content is equal, so nothing was sent again.
         #expect(pair.reader.counters.wholeDigests == whole)
     }
 
-    @Test func `garbage, pages that do not cover and endless answers are counted and given up`() throws {
+    @Test func `garbage, incomplete pages and endless responses are counted and abandoned`() throws {
         var pair = try Pair(keys: 0..<3_000)
         _ = pair.meet()
         func open(_ reader: inout MapExchange, at now: MonotonicInstant) -> MapExchange.FetchID? {
@@ -143,13 +143,13 @@ struct ExchangeTests {
         #expect(pair.reader.counters.malformed == 1 && pair.reader.counters.refused == 1)
         let effects = pair.reader.handle(.delivered([9, 9], from: pair.ownerID), at: start)
         #expect(effects.contains { if case .notice(.malformed) = $0 { true } else { false } })
-        // It is tried again, later each time, and heals.
+        // The fetch is retried with backoff, and succeeds.
         pair.now = start + .seconds(10)
         pair.settle(pair.reader.handle(.timer, at: pair.now))
         #expect(pair.reader.digests.mayHold(pair.ownerID, mapKey(1)))
     }
 
-    @Test func `a cluster that stays larger gets finer pages once, and everybody is told`() throws {
+    @Test func `a cluster that stays larger lowers its false hit rate once and announces it`() throws {
         var pair = try Pair(keys: 0..<1_000)
         let before = pair.owner.own.rate
         for size in [65, 64, 65, 64] {

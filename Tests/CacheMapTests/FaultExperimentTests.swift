@@ -7,7 +7,7 @@ import Testing
 /// Runs of `scripts/simulate cachemap` with faults.
 struct FaultExperimentTests {
     @Test(arguments: [0, 30])
-    func `halves that added keys while they were cut apart know them all after the heal, and restarts mislead nobody`(
+    func `keys added during a partition are known everywhere after it heals, despite restarts`(
         loss: Int
     ) throws {
         var experiment = CacheMapExperiment()
@@ -22,7 +22,7 @@ struct FaultExperimentTests {
         #expect(report.healedAfter != nil)
     }
 
-    @Test func `keys that are not known by all after the heal are a violation`() throws {
+    @Test func `keys that are not known everywhere after a partition heals are a violation`() throws {
         var experiment = CacheMapExperiment()
         experiment.nodes = 4
         experiment.cutPeriods = 4
@@ -33,7 +33,7 @@ struct FaultExperimentTests {
             simulation.run(for: .milliseconds(5))
         }
         simulation.run(for: .seconds(5))
-        // It hears of nothing any more, and the experiment does not know.
+        // The node receives nothing more, and the experiment does not know that.
         simulation.crash(3)
         var next = 4
         var report = CacheMapReport(experiment: experiment)

@@ -4,7 +4,7 @@ import Testing
 @testable import CacheMap
 
 extension [MapExchange.Effect] {
-    /// Records for everybody, and whether they are urgent.
+    /// The gossiped records, and whether they are urgent.
     fileprivate var published: [(bytes: [UInt8], isUrgent: Bool)] {
         compactMap { if case .publish(let bytes, let isUrgent) = $0 { (bytes, isUrgent) } else { nil } }
     }
@@ -12,7 +12,7 @@ extension [MapExchange.Effect] {
     fileprivate var saved: [SavedPosition] { compactMap { if case .save(let saved) = $0 { saved } else { nil } } }
 }
 
-/// When a node tells what it holds, and how.
+/// When and how a node announces its keys.
 struct FlushTests {
     private let one = PeerID(rawValue: 1)
     private let other = PeerID(rawValue: 2)
@@ -23,7 +23,7 @@ struct FlushTests {
         MapExchange(selfID: one, own: try digest(keys: keys, change), hashKey: try hashKey())
     }
 
-    @Test func `a result of ten seconds is told at once, a cheaper one waits, and so does the next cheap one`() throws {
+    @Test func `a ten-second result is announced at once, while cheaper ones are batched`() throws {
         var exchange = try exchange()
         let cheap = exchange.handle(.added([entry(1, cost: 9.99)]), at: start)
         #expect(cheap.published.isEmpty && cheap.wakes == [start + .seconds(1)])
@@ -37,14 +37,14 @@ struct FlushTests {
         #expect(exchange.counters.deltasPublished == 2)
     }
 
-    @Test func `what is held already is not told`() throws {
+    @Test func `a key that is already held is not announced again`() throws {
         var exchange = try exchange(keys: 0..<10)
         let effects = exchange.handle(.added([entry(3, cost: 60)]), at: start)
         #expect(effects.isEmpty)
     }
 
-    @Test func `a batch goes when it fills a delta, not before`() throws {
-        // Four bytes a hash are reckoned, and a thousand are a delta.
+    @Test func `a batch is sent when it fills a delta, and not before`() throws {
+        // A hash counts as four bytes, and a delta holds a thousand bytes.
         var exchange = try exchange()
         let short = exchange.handle(.added((0..<249).map { entry($0) }), at: start)
         #expect(short.published.isEmpty)
@@ -53,7 +53,7 @@ struct FlushTests {
     }
 
     @Test(arguments: [(2, 1_000), (16, 1_000), (24, 1_500), (48, 3_000), (80, 5_000), (4_096, 5_000)])
-    func `the larger the cluster, the longer changes wait, from one second to five`(
+    func `the batching delay grows with the cluster, from one second to five`(
         size: Int, milliseconds: Int64
     )
         throws
@@ -69,17 +69,17 @@ struct FlushTests {
         #expect(due.published.count == 1 && due.wakes.isEmpty)
     }
 
-    @Test func `a wake is asked for once, and never in the past`() throws {
+    @Test func `a wake is requested once, and never in the past`() throws {
         var exchange = try exchange()
         let first = exchange.handle(.added([entry(1)]), at: start)
         let second = exchange.handle(.added([entry(2)]), at: start + .milliseconds(10))
         #expect(first.wakes.count == 1 && second.wakes.isEmpty)
-        // The wake came late, for something else that is due still.
+        // The timer fired late, and something else is still due.
         let late = exchange.handle(.rootDiffers(other), at: start + .seconds(9))
         #expect(late.wakes.allSatisfy { $0 >= start + .seconds(9) })
     }
 
-    @Test func `128 deltas of one flush are gossiped, of more only that there is something to fetch`() throws {
+    @Test func `up to 128 deltas per flush are gossiped, and more only announce a new position`() throws {
         func deltas(_ count: Int) throws -> Int {
             var copy = try self.exchange { $0.pageBytes = 60 }.own
             for number in 0..<count { copy.add(entry(number)) }
@@ -101,7 +101,7 @@ struct FlushTests {
         #expect(moved.saved == [larger.own.saved])
     }
 
-    @Test func `most of a digest gone is told as a new history, urgently`() throws {
+    @Test func `removing most of a digest is announced urgently as a new epoch`() throws {
         var exchange = try exchange(keys: 0..<1_000)
         let effects = exchange.handle(.removed((0..<900).map(mapKey)), at: start)
         #expect(exchange.own.epoch == 2)
@@ -109,7 +109,7 @@ struct FlushTests {
         #expect(effects.published.map(\.isUrgent) == [true])
     }
 
-    @Test func `a removal is told in the same step, before anything can be deleted, with what waited`() throws {
+    @Test func `a removal is announced immediately, together with pending changes`() throws {
         var exchange = try exchange(keys: 0..<100)
         _ = exchange.handle(.added([entry(500)]), at: start)
         let effects = exchange.handle(.removed([mapKey(3), mapKey(4)]), at: start)
@@ -126,7 +126,7 @@ struct FlushTests {
         #expect(due.published.isEmpty, "nothing is left to tell")
     }
 
-    @Test func `a question is answered with what waited`() throws {
+    @Test func `a response includes pending changes`() throws {
         var exchange = try exchange(keys: 0..<100)
         _ = exchange.handle(.added([entry(500)]), at: start)
         let request = DigestMessage.request(.everything).encoded()
@@ -142,7 +142,7 @@ struct FlushTests {
     }
 
     @Test(arguments: UInt64(1)...8)
-    func `another size of the cluster makes new pages after five periods and before fifteen, at its own time`(
+    func `a new cluster size rebuilds the pages after five to fifteen periods`(
         id: UInt64
     ) throws {
         var exchange = MapExchange(
@@ -155,14 +155,14 @@ struct FlushTests {
         let due = try #require(grown.wakes.first)
         #expect(due == start + .seconds(5) + exchange.jitter(PeerID(rawValue: id), within: .seconds(10)))
         #expect(due >= start + .seconds(5) && due < start + .seconds(15))
-        // It fits again for a moment: the wait begins anew.
+        // The size fits again briefly, so the wait restarts.
         _ = size(64, 4, at: start + .seconds(2))
         let calledOff = exchange.handle(.timer, at: due)
         #expect(calledOff.published.isEmpty && exchange.own.rate.oneIn == 640)
         let again = size(65, 6, at: due)
         let later = try #require(again.wakes.first)
         #expect(later - due == due - start)
-        // A further word does not move it.
+        // A further event does not move the deadline.
         _ = size(66, 8, at: later + .seconds(-1))
         _ = exchange.handle(.added([entry(700)]), at: later + .milliseconds(-100))
         let early = exchange.handle(.timer, at: later + .nanoseconds(-1))
@@ -171,14 +171,14 @@ struct FlushTests {
         #expect(exchange.own.rate.oneIn == 1_280 && exchange.own.epoch == 2)
         #expect(effects.published.last?.bytes == DigestMessage.moved(exchange.own.position).encoded())
         #expect(effects.saved.last == exchange.own.saved)
-        // What waited was told under the old pages and is in the new ones.
+        // Pending changes were announced in the old epoch and are in the new pages.
         #expect(effects.published.count == 2)
         let same = CacheMapDigest(
             epoch: 1, hashKey: try hashKey(), clusterSize: 65, entries: (Array(0..<50) + [700]).map { entry($0) })
         #expect(exchange.own.root == same.root)
     }
 
-    @Test func `a size that fits again calls the new pages off: the next one waits as long again`() throws {
+    @Test func `a size that fits again cancels the rebuild, and the next change waits in full`() throws {
         var exchange = try exchange(keys: 0..<50) { _ in }
         func size(_ size: Int, _ boot: UInt64, _ seconds: Int64) -> [MonotonicInstant] {
             exchange.handle(
@@ -190,7 +190,7 @@ struct FlushTests {
         #expect(size(65, 3, 3) == [due + .seconds(3)])
     }
 
-    @Test func `nodes make new pages at different times`() throws {
+    @Test func `nodes rebuild their pages at different times`() throws {
         let waits = try (1...8 as ClosedRange<UInt64>).map { id in
             var exchange = MapExchange(
                 selfID: PeerID(rawValue: id), own: try digest(keys: 0..<50), hashKey: try hashKey())

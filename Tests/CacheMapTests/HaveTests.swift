@@ -26,7 +26,7 @@ struct HaveTests {
         #expect(retained && leases.isPinned(layers[0], at: .zero))
     }
 
-    @Test func `an answer counts once, from the peer that was asked, about as many keys`() {
+    @Test func `a response counts once, and only from the queried peer with the right number of keys`() {
         var exchange = HaveExchange(first: 40)
         let (id, effects) = exchange.ask([mapKey(1), mapKey(2)], peer, datagramBytesMax: 1_100, at: start)
         #expect(effects == [.send(HaveQuery(number: 41, keys: [mapKey(1), mapKey(2)]), to: peer)])
@@ -40,7 +40,7 @@ struct HaveTests {
         #expect(again.isEmpty && exchange.nextAt == nil)
     }
 
-    @Test func `a lost question goes to a stream after its limit, one that is too big at once`() {
+    @Test func `a lost query falls back to a stream after its timeout, and an oversized one at once`() {
         var exchange = HaveExchange(first: 0)
         let (id, _) = exchange.ask([mapKey(1)], peer, datagramBytesMax: 1_100, at: start)
         let early = exchange.expire(at: start + .milliseconds(99))
@@ -55,7 +55,7 @@ struct HaveTests {
         #expect(refused == [.unanswered(tight, by: peer)])
     }
 
-    @Test func `a lease pins layers for 30 s, and what is being collected is not leased`() {
+    @Test func `a lease pins layers for 30 s, and layers being evicted cannot be leased`() {
         var leases = LeaseTable()
         let (one, two) = (Digest.of([1]), Digest.of([2]))
         let granted = leases.grant([one], at: start)

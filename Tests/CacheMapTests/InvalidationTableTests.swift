@@ -35,7 +35,7 @@ import Testing
         }
     }
 
-    @Test func `a node whose clock is behind still makes the newest generation`() {
+    @Test func `a node whose clock is behind still creates the newest generation`() {
         var table = InvalidationTable()
         _ = table.merge([Self.entry(1, 1_000_000)])
         #expect(table.nextGeneration(now: 5, jitter: 0) == 1_000_001)
@@ -62,7 +62,7 @@ import Testing
         #expect(replicas.allSatisfy { $0.buckets(differingFrom: all.checksums).isEmpty })
     }
 
-    @Test func `a full table drops its oldest entries and does not take them back`() {
+    @Test func `a full table drops its oldest entries and does not accept them again`() {
         var (table, kept) = (InvalidationTable(capacity: 8), InvalidationTable())
         _ = table.merge((1...9).map { Self.entry($0, Int64($0)) })
         _ = kept.merge((4...9).map { Self.entry($0, Int64($0)) })

@@ -3,7 +3,7 @@ import Testing
 
 @testable import CacheMap
 
-/// A fault of this node's own ends the process: it would spread as wrong digests and lost layers.
+/// A violated internal invariant ends the process, because it would otherwise spread as wrong digests and lost layers.
 struct InvariantTests {
     @Test func `a delta is never applied to the digest of another epoch`() async {
         await #expect(processExitsWith: .failure) {
@@ -12,7 +12,7 @@ struct InvariantTests {
         }
     }
 
-    @Test func `a collection ends only after it was begun`() async {
+    @Test func `an eviction can only finish after it has started`() async {
         await #expect(processExitsWith: .failure) {
             var leases = LeaseTable()
             leases.finish([Digest.of([1])])

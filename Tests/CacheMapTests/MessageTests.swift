@@ -24,7 +24,7 @@ struct MessageTests {
         return messages + others.map { $0.encoded() }
     }
 
-    @Test func `messages survive their encoding and no truncation is read`() throws {
+    @Test func `messages survive a round trip, and every truncation is refused`() throws {
         for bytes in try messages() {
             #expect(try DigestMessage(decoding: bytes).encoded() == bytes)
             for count in 0..<bytes.count {
@@ -34,7 +34,7 @@ struct MessageTests {
         }
     }
 
-    @Test func `flipped bits never trap, neither in the codec nor in the replica`() throws {
+    @Test func `flipped bits never trap in the codec or in the replica`() throws {
         var owner = try digest(keys: 0..<700)
         var replica = PeerDigests(hashKey: try hashKey())
         try replica.repair(from: &owner, .everything)
@@ -54,7 +54,7 @@ struct MessageTests {
         }
     }
 
-    @Test func `a delta carries many hashes in a packet and comes back as it was`() throws {
+    @Test func `a delta carries many hashes in one packet and survives a round trip`() throws {
         var owner = try digest(keys: 0..<20_000)
         for number in 0..<4_000 { owner.remove(mapKey(number)) }
         let deltas = owner.flush(at: start)
@@ -68,7 +68,7 @@ struct MessageTests {
         }
     }
 
-    @Test func `questions about exact keys survive their encoding and fit a datagram`() throws {
+    @Test func `key queries survive a round trip and fit a datagram`() throws {
         let request = HaveQuery(number: 9, keys: (0..<HaveQuery.keysPerDatagramMax).map(mapKey))
         let bytes = request.encoded()
         #expect(bytes.count <= 1_126)

@@ -9,7 +9,7 @@ struct PageTests {
         return (0..<count).map { _ in random.next() }.sorted()
     }
 
-    @Test func `SipHash agrees with the paper`() throws {
+    @Test func `SipHash matches the paper's test vector`() throws {
         // Appendix A: key 00…0f, message 00…0e.
         #expect(try hashKey().hash((0..<15).map(UInt8.init)) == 0xA129_CA61_49BE_45E5)
         #expect(MapHashKey(bytes: [1, 2]) == nil)
@@ -21,7 +21,7 @@ struct PageTests {
         #expect(abs(Logarithms.binary(8) - 3) < 1e-12)
     }
 
-    @Test(arguments: UInt64(0)..<32) func `bits come back as they went in`(seed: UInt64) {
+    @Test(arguments: UInt64(0)..<32) func `bits survive a round trip`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         var writer = BitWriter()
         var written: [(value: UInt32, width: Int)] = []
@@ -42,7 +42,7 @@ struct PageTests {
     }
 
     @Test(arguments: DigestPage.Encoding.allCases, [(10, 1), (100, 900), (1_000, 600), (640, 1), (5_120, 30)])
-    func `a page has every key, keeps its rate and comes back from its bytes`(
+    func `a page contains every key, meets its rate and survives a round trip`(
         encoding: DigestPage.Encoding, shape: (oneIn: Int, count: Int)
     ) throws {
         let rate = FalseHitRate(oneIn: shape.oneIn)
@@ -66,7 +66,7 @@ struct PageTests {
     }
 
     @Test(arguments: [(100, 9.0), (1_000, 12.5)])
-    func `a full page takes at most the promised bits per key with its frame`(oneIn: Int, bitsMax: Double) {
+    func `a full page, including its frame, stays within the guaranteed bits per key`(oneIn: Int, bitsMax: Double) {
         let rate = FalseHitRate(oneIn: oneIn)
         for bytes in [420, 1_000, 1_300] {
             let count = DigestPage.capacity(bytes: bytes, rate: rate, encoding: .smaller)
@@ -91,7 +91,7 @@ struct PageTests {
         }
     }
 
-    @Test func `every truncation and appendix of a page is refused, and a flipped bit never traps`() throws {
+    @Test func `a truncated or extended page is refused, and a flipped bit never traps`() throws {
         for encoding in [DigestPage.Encoding.bloom, .rice] {
             let inside = hashes(60, seed: 1)
             let half = DigestPrefix.whole.halves.1.halves.0
@@ -108,25 +108,25 @@ struct PageTests {
                 broken[bit / 8] ^= 1 << UInt8(bit % 8)
                 guard let read = try? DigestPage(decoding: broken) else { continue }
                 _ = inside.count(where: read.mayContain)
-                // What is accepted has one form only.
+                // Only the canonical form is accepted.
                 #expect(read.encoded() == broken)
             }
         }
     }
 
-    @Test func `a page that claims four gigabytes is an error before any memory is taken`() {
+    @Test func `a page that declares four gigabytes is refused before memory is allocated`() {
         let length: [UInt8] = [0xFF, 0xFF, 0xFF, 0xFF, 0x0F]
         #expect(throws: CodecError.self) { try DigestPage(decoding: [0, 1, 1, 4] + length) }
         #expect(throws: CodecError.self) { try DigestPage(decoding: [0, 1, 2] + length + length + [3] + length) }
         #expect(throws: CodecError.self) { try DigestMessage(decoding: [5] + length) }
-        // A long run of ones is a gap beyond the range, not a loop.
+        // A long run of ones is a gap beyond the range, not an endless loop.
         let run = [UInt8](repeating: 0xFF, count: 1_300)
         #expect(throws: CodecError.self) {
             try DigestPage(decoding: [0, 1, 2, 2, 0xFF, 0xFF, 3, 31, 0x94, 0x0A] + run)
         }
     }
 
-    @Test func `the rate follows the cluster and does not flap`() {
+    @Test func `the false hit rate follows the cluster size and does not flap`() {
         var rate = FalseHitRate(clusterSize: 1)
         #expect(rate.oneIn == 160)
         for size in [16, 17, 64, 65, 17, 33, 128] {

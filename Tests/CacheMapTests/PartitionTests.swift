@@ -3,9 +3,9 @@ import Testing
 
 @testable import CacheMap
 
-/// How a hash space is cut into pages: to the hash.
+/// The exact division of a hash space into pages.
 struct PartitionTests {
-    /// Short hashes in the half, or the quarter, that the top bits name.
+    /// Returns short hashes in the half or quarter that the top bits select.
     private func shorts(_ top: UInt32, _ bits: UInt32, _ count: UInt32, from first: UInt32 = 0) -> [UInt32] {
         (first..<first + count).map { top << (32 - bits) | $0 }
     }
@@ -13,7 +13,7 @@ struct PartitionTests {
     private func counts(_ partition: DigestPartition) -> [Int] { partition.parts.map(\.count) }
     private func versions(_ partition: DigestPartition) -> [UInt32] { partition.parts.map(\.version) }
 
-    @Test func `a part holds its capacity and is split with one more, at its middle`() {
+    @Test func `a part holds its capacity, and one more hash splits it in the middle`() {
         let (low, high) = (shorts(0, 1, 2), shorts(1, 1, 2))
         let full = DigestPartition(of: low + high, capacity: 4, version: 7)
         #expect(counts(full) == [4] && versions(full) == [7])
@@ -33,21 +33,21 @@ struct PartitionTests {
         #expect(placed.parts[0].version == 0 && placed.parts.dropFirst().allSatisfy { $0.version == 5 })
     }
 
-    @Test func `a change raises the version of its own part only, a full one that is not split keeps its own`() {
+    @Test func `a change only raises the version of its own part`() {
         let (low, high) = (shorts(0, 1, 4), shorts(1, 1, 4))
         var partition = DigestPartition(of: low + high, capacity: 4, version: 1)
         #expect(counts(partition) == [4, 4])
         let extra = shorts(1, 1, 1, from: 1 << 30)
         partition.change(adds: extra, removes: [], version: 2) { low + high + extra }
         #expect(counts(partition) == [4, 4, 1] && versions(partition) == [1, 2, 2])
-        // What went makes room for what comes.
+        // Removals make space for additions.
         partition.change(adds: [], removes: [low[0]], version: 3) { Array(low.dropFirst()) + high + extra }
         #expect(counts(partition) == [3, 4, 1] && versions(partition) == [3, 2, 2])
         partition.change(adds: [low[0]], removes: [], version: 4) { low + high + extra }
         #expect(counts(partition) == [4, 4, 1] && versions(partition) == [4, 2, 2])
     }
 
-    @Test func `two halves become one page when they fill six tenths of it`() {
+    @Test func `two halves are merged when they fill six tenths of a page`() {
         let (low, high) = (shorts(0, 1, 6), shorts(1, 1, 6))
         var partition = DigestPartition(of: low + high, capacity: 10, version: 1)
         #expect(counts(partition) == [6, 6])

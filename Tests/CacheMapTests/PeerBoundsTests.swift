@@ -3,11 +3,11 @@ import Testing
 
 @testable import CacheMap
 
-/// What peers can make a node keep, and what it makes of their words: to the last one that is taken.
+/// The exact limits on what peers can make a node store, and the handling of their messages.
 struct PeerBoundsTests {
     private func id(_ number: Int) -> PeerID { PeerID(rawValue: UInt64(number + 1)) }
 
-    /// Empty pages that cover the hash space: 2^`depth` of them, and with `extra` one more.
+    /// Returns 2^`depth` empty pages that cover the hash space, and one more with `extra`.
     private func cover(_ depth: UInt8, extra: Bool = false) -> [DigestPage] {
         var prefixes = [DigestPrefix.whole]
         for _ in 0..<depth { prefixes = prefixes.flatMap { [$0.halves.0, $0.halves.1] } }
@@ -24,7 +24,7 @@ struct PeerBoundsTests {
             isPartial: false, pages: pages, deltas: deltas)
     }
 
-    /// The first deltas of a digest that was empty, each with one new hash.
+    /// Returns the first deltas of an empty digest, each with one new hash.
     private func deltas(_ count: Int, epoch: UInt32 = 1) -> [MapDelta] {
         var root: UInt64 = 0
         return (1...UInt32(count)).map { number in
@@ -35,7 +35,7 @@ struct PeerBoundsTests {
         }
     }
 
-    @Test func `a peer has 4,096 pages and no more, in one part or in many`() throws {
+    @Test func `a peer has at most 4,096 pages, in one part or in many`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         let (most, more) = (cover(12), cover(12, extra: true))
         #expect(most.count == 4_096 && more.count == 4_097)
@@ -50,7 +50,7 @@ struct PeerBoundsTests {
             let stray = view.apply(answer(Array(pages[2_000...]), isFirst: false), from: id(1))
             #expect(stray == .unusable(.refused), "the answer was over with its last part")
         }
-        // What came before a first part is no part of it, and an answer is over with its last.
+        // A first part discards earlier ones, and a last part ends the response.
         _ = view.apply(answer(Array(most[..<9]), isLast: false), from: id(2))
         let anew = view.apply(answer(most), from: id(2))
         #expect(anew == .applied)
@@ -58,7 +58,7 @@ struct PeerBoundsTests {
         #expect(behind == .unusable(.refused))
     }
 
-    @Test func `all peers together have 196,608 pages, and who is forgotten makes room`() throws {
+    @Test func `all peers together have at most 196,608 pages, and dropping a peer frees its pages`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         let most = answer(cover(12))
         for number in 0..<48 {
@@ -68,7 +68,7 @@ struct PeerBoundsTests {
         let one = answer(cover(0))
         let refused = view.apply(one, from: id(48))
         #expect(refused == .unusable(.refused))
-        // The own pages of a peer are replaced, not added.
+        // A peer's own pages are replaced, not added.
         let again = view.apply(most, from: id(3))
         #expect(again == .applied)
         view.forget(id(7))
@@ -80,7 +80,7 @@ struct PeerBoundsTests {
         #expect(less == .applied && room == .applied)
     }
 
-    @Test func `4,096 members have a digest, whoever says so, and those are kept up`() throws {
+    @Test func `at most 4,096 members have a digest, and those stay up to date`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         let untouched = MapPosition(epoch: 1, sequence: 0, root: 0)
         for number in 0..<4_095 { _ = view.observe(untouched, of: id(number)) }
@@ -103,7 +103,7 @@ struct PeerBoundsTests {
         #expect(known == [.applied, .applied, .applied] && view.usableCount == 4_096)
     }
 
-    @Test func `64 deltas wait beyond a gap, and are applied when it closes`() throws {
+    @Test func `up to 64 deltas are buffered after a gap, and applied when it closes`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         _ = view.observe(MapPosition(epoch: 1, sequence: 0, root: 0), of: peer)
         let steps = deltas(67)
@@ -117,12 +117,12 @@ struct PeerBoundsTests {
         #expect(known == .ignored && view.position(of: peer)?.sequence == 65)
         let gap = view.apply(steps[66], from: peer)
         #expect(gap == .behind)
-        // One that had waited and came again by itself is no gap.
+        // A buffered delta that arrives again is not a gap.
         let next = view.apply(steps[65], from: peer)
         #expect(next == .applied && view.position(of: peer)?.sequence == 67)
     }
 
-    @Test func `what comes during a fetch is applied behind its answer, 64 deltas at most`() throws {
+    @Test func `up to 64 deltas that arrive during a fetch are applied after its response`() throws {
         let steps = deltas(80)
         let root = (1...10).reduce(0 as UInt64) { $0 ^ MapPosition.mix(UInt32($1)) }
         for (count, sequence) in [(1, 11), (64, 74), (65, 74)] as [(Int, UInt32)] {
@@ -149,7 +149,7 @@ struct PeerBoundsTests {
         #expect(late == .applied && view.position(of: peer)?.sequence == 10, "a fetch's deltas go with it")
     }
 
-    @Test func `16,384 changes are kept beside pages; with more, pages are shorter`() throws {
+    @Test func `up to 16,384 changes are kept on top of the pages, and more require a fetch`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         _ = view.apply(answer(cover(0), position: MapPosition(epoch: 1, sequence: 1, root: 0)), from: peer)
         var root: UInt64 = 0
@@ -166,7 +166,7 @@ struct PeerBoundsTests {
         #expect(outcomes == [.applied, .applied, .unusable(.full)])
     }
 
-    @Test func `a word on a digest is compared with what is known of it`() throws {
+    @Test func `a reported position is compared with the replica`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         let position = MapPosition(epoch: 5, sequence: 2, root: 9)
         func observe(_ epoch: UInt32, _ sequence: UInt32, _ root: UInt64) -> PeerDigests.Outcome {
@@ -183,7 +183,7 @@ struct PeerBoundsTests {
         #expect(view.position(of: peer) == position)
     }
 
-    @Test func `deltas of a history that is over are ignored, and the first of a new one begins it`() throws {
+    @Test func `deltas of a past epoch are ignored, and the first delta of a new one starts it`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         _ = view.apply(deltas(1, epoch: 5)[0], from: peer)
         #expect(view.position(of: peer)?.epoch == 5)
@@ -203,7 +203,7 @@ struct PeerBoundsTests {
         #expect(notEmpty == .unusable(.unknown))
     }
 
-    @Test func `a new boot's deltas count when it has said where it stands`() throws {
+    @Test func `a new boot's deltas apply once it has announced its position`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         let steps = deltas(3)
         _ = view.apply(steps[0], from: peer)
@@ -219,7 +219,7 @@ struct PeerBoundsTests {
         #expect(next == .applied)
     }
 
-    @Test func `changed pages are of the same history, not older than what is known, and end where they say`() throws {
+    @Test func `changed pages must be of the same epoch, not stale, and end at their declared position`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         let steps = deltas(5)
         for delta in steps[..<3] { _ = view.apply(delta, from: peer) }
@@ -254,7 +254,7 @@ struct PeerBoundsTests {
     }
 
     @Test(arguments: [(195, 5, true), (196, 4, false), (194, 5, false), (976, 24, false), (975, 25, true)])
-    func `200 answers are judged: three times the promise and two in a hundred are forgiven`(
+    func `every 200 responses are checked, tolerating three times the rate plus 2 percent`(
         confirmed: Int, denied: Int, isTooMuch: Bool
     ) throws {
         var owner = try digest(keys: 0..<5)
@@ -263,7 +263,7 @@ struct PeerBoundsTests {
         #expect(owner.rate.oneIn == 640)
         let verdict = view.note(confirmed: confirmed, denied: denied, by: peer)
         #expect(verdict == isTooMuch)
-        // Counted anew after each verdict, and after a whole digest.
+        // The count restarts after each check and after a whole digest.
         let rest = view.note(confirmed: 0, denied: confirmed + denied < 200 ? 1 : 199, by: peer)
         #expect(rest == (confirmed + denied < 200))
         try view.repair(from: &owner, .everything)
@@ -271,7 +271,7 @@ struct PeerBoundsTests {
         #expect(!fresh)
     }
 
-    @Test func `changed pages take the place of what changed in their part, no more and no less`() throws {
+    @Test func `changed pages replace exactly the changes within their prefix`() throws {
         let (low, high) = (DigestPrefix.whole.halves.0, DigestPrefix.whole.halves.1)
         let shorts: [UInt32] = [0x7FFF_FFFF, 0x8000_0000, 0xFFFF_FFFF]
         let root = shorts.reduce(0 as UInt64) { $0 ^ MapPosition.mix($1) }
@@ -282,7 +282,7 @@ struct PeerBoundsTests {
                 epoch: 1, sequence: 2, root: UInt32(truncatingIfNeeded: root), isPartial: false, adds: shorts,
                 removes: [])
             _ = view.apply(delta, from: peer)
-            // It waits, and is older than the pages that come.
+            // This delta is buffered, and is older than the pages that follow.
             _ = view.apply(
                 MapDelta(epoch: 1, sequence: 4, root: 0, isPartial: false, adds: [9], removes: []), from: peer)
             let pages = DigestPages(
@@ -297,7 +297,7 @@ struct PeerBoundsTests {
         }
     }
 
-    @Test func `who is dead, or has not spoken since its start, holds nothing`() throws {
+    @Test func `a peer that is dead or has not announced its digest since restarting holds nothing`() throws {
         var owner = try digest(keys: 0..<5)
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)
@@ -305,7 +305,7 @@ struct PeerBoundsTests {
         #expect(holds() && view.holders(of: mapKey(1)) == [peer])
         view.setLive(peer, false)
         #expect(!holds() && view.holders(of: mapKey(1)).isEmpty && view.usableCount == 0)
-        // A whole answer that comes late does not bring it back to life.
+        // A late whole response does not make it live again.
         try view.repair(from: &owner, .everything)
         #expect(!holds() && view.position(of: peer) == nil)
         view.setLive(peer, true)
@@ -314,7 +314,7 @@ struct PeerBoundsTests {
         #expect(!holds() && view.holders(of: mapKey(1)).isEmpty && view.position(of: peer) == nil)
     }
 
-    @Test func `a part of a digest is marked as such, by pages and by deltas`() throws {
+    @Test func `both pages and deltas mark a digest as partial`() throws {
         var owner = try digest(keys: 0..<3_000) { $0.budget = 2_000 }
         #expect(owner.isPartial)
         var view = PeerDigests(hashKey: try hashKey())

@@ -8,7 +8,7 @@ extension PeerID {
     fileprivate static func member(_ number: Int) -> PeerID { PeerID(rawValue: UInt64(number)) }
 }
 
-/// Parts of a cluster that ran the same steps while they were apart end with one result for each.
+/// Partitions that ran the same steps converge on one result per key.
 @Suite struct ReconciliationTests {
     private static func outputs(created: Int64?, _ name: UInt8) -> [LayerChain?] {
         var layer = LayerDescriptor(id: Digest.of([name]), bytes: 1)
@@ -16,7 +16,7 @@ extension PeerID {
         return [LayerChain([layer]), nil]
     }
 
-    @Test func `the earlier result counts, then the one whose name is smaller`() {
+    @Test func `the earlier result wins, then the one with the smaller digest`() {
         let names = [UInt8(1), 2].sorted {
             ResultRank(Self.outputs(created: 5, $0)) < ResultRank(Self.outputs(created: 5, $1))
         }
@@ -30,7 +30,7 @@ extension PeerID {
         #expect(ResultRank([nil]) != ResultRank([.scratch]))
     }
 
-    @Test func `a member that was away is compared with from before its absence, until that succeeds`() {
+    @Test func `a returning member is compared from before its absence until the comparison succeeds`() {
         var reunion = Reconciliation(started: 1_000)
         let peer = PeerID.member(7)
         #expect(reunion.handle(.suspected(peer, at: 5_000)) == [])
@@ -38,17 +38,17 @@ extension PeerID {
         #expect(reunion.handle(.up(peer, started: 10, at: 9_000)) == [.compare(peer, since: 4_940, number: 1)])
         #expect(reunion.handle(.failed(peer, number: 1)) == [.scheduleRetry(peer)])
         #expect(reunion.handle(.retryDue(peer)) == [.compare(peer, since: 4_940, number: 1)])
-        // It goes again before the comparison is done.
+        // It dies again before the comparison is done.
         #expect(reunion.handle(.died(peer, at: 9_500)) == [])
         #expect(reunion.handle(.retryDue(peer)) == [])
         #expect(reunion.handle(.up(peer, started: 10, at: 9_900)) == [.compare(peer, since: 4_940, number: 2)])
-        // A comparison that is called for meanwhile looks as far back, and the earlier one does not end it.
+        // A comparison requested meanwhile covers the same period, and the earlier one does not end it.
         #expect(reunion.handle(.requested(peer, since: 9_000)) == [.compare(peer, since: 4_940, number: 3)])
         #expect(reunion.handle(.compared(peer, number: 2)) == [] && reunion.handle(.failed(peer, number: 2)) == [])
         #expect(reunion.handle(.failed(peer, number: 3)) == [.scheduleRetry(peer)])
         #expect(reunion.handle(.compared(peer, number: 3)) == [] && reunion.handle(.retryDue(peer)) == [])
         #expect(reunion.handle(.suspected(peer, at: 10_000)) == [] && reunion.handle(.refuted(peer)) == [])
-        // One that was never seen can have been apart only since both were there.
+        // A member that was never seen can only have been partitioned since both were running.
         #expect(
             reunion.handle(.up(PeerID.member(8), started: 20_000, at: 20_010)) == [
                 .compare(PeerID.member(8), since: 19_940, number: 4)
@@ -59,7 +59,7 @@ extension PeerID {
         #expect(reunion.handle(.failed(PeerID.member(8), number: 4)) == [])
     }
 
-    /// Nodes that build, are cut into groups and meet again; each runs the core and carries its effects out.
+    /// Nodes that build, are partitioned and reconnect; each runs the core and performs its effects.
     private struct Cluster {
         struct Node {
             var reunion = Reconciliation(started: 0)
@@ -80,9 +80,9 @@ extension PeerID {
             random = SplitMix64(seed: seed)
         }
 
-        /// A node needs a key: its own record, that of somebody it reaches, or a run.
+        /// Resolves a key on a node: by its own record, a reachable node's record, or a run.
         ///
-        /// While it believes in members that do not answer, it waits for their claims.
+        /// While the node considers unreachable members live, it waits for their claims.
         mutating func build(_ key: Int, at node: Int) {
             guard nodes.indices.allSatisfy({ groups[$0] == groups[node] || nodes[node].dead.contains($0) }) else {
                 return
@@ -97,7 +97,7 @@ extension PeerID {
             nodes[node].records[key] = ([LayerChain([layer])], now)
         }
 
-        /// Members notice who is gone and who is back, each in its own time.
+        /// Lets a member detect failures and returns, independently of the others.
         mutating func notice(_ node: Int) {
             for other in nodes.indices where other != node {
                 let isApart = groups[other] != groups[node]
@@ -135,7 +135,7 @@ extension PeerID {
     }
 
     @Test(arguments: UInt64(0)..<200)
-    func `whatever the cuts, all nodes end with the same result of each key`(seed: UInt64) {
+    func `after any partitions, all nodes converge on the same result for each key`(seed: UInt64) {
         var cluster = Cluster(seed: seed, count: 5)
         var random = SplitMix64(seed: seed ^ 0x5EED)
         for _ in 0..<600 {

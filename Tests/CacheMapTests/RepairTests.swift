@@ -10,7 +10,7 @@ extension [MapExchange.Effect] {
     fileprivate var wakes: [MonotonicInstant] { compactMap { if case .wake(let at) = $0 { at } else { nil } } }
 }
 
-/// How what is missing is found and fetched: when, from whom, how often.
+/// Detecting and fetching missing parts of digests: when, from whom and how often.
 struct RepairTests {
     private let one = PeerID(rawValue: 1)
 
@@ -21,13 +21,13 @@ struct RepairTests {
         }
     }
 
-    /// The digest of a member, and its answer to whatever is asked.
+    /// Returns the response of a member's digest to a request.
     private func answer(_ owner: inout CacheMapDigest, _ request: [UInt8]) throws -> [[UInt8]] {
         guard case .request(let request) = try DigestMessage(decoding: request) else { return [] }
         return owner.answer(request, at: start).map { DigestMessage.pages($0).encoded() }
     }
 
-    /// An exchange that has the digest of `one`.
+    /// Returns an exchange that has the digest of `one`.
     private func settled(_ owner: inout CacheMapDigest) throws -> MapExchange {
         var exchange = try mapExchange()
         join(&exchange, 1...1)
@@ -39,7 +39,7 @@ struct RepairTests {
         return exchange
     }
 
-    @Test func `eight digests are fetched at once, the next when one is done, each within half a period`() throws {
+    @Test func `eight digests are fetched concurrently, each starting within half a period`() throws {
         var exchange = try mapExchange()
         join(&exchange, 1...10)
         let early = exchange.handle(.timer, at: start)
@@ -57,7 +57,7 @@ struct RepairTests {
         #expect(exchange.digests.usableCount == 1 && exchange.counters.fetchesFailed == 0)
     }
 
-    @Test func `a fetch that fails is tried again after one period, twice as long each time, up to sixteen`() throws {
+    @Test func `a failed fetch is retried with exponential backoff from one to sixteen periods`() throws {
         var exchange = try mapExchange()
         join(&exchange, 1...1)
         var now = start + .milliseconds(500)
@@ -68,7 +68,7 @@ struct RepairTests {
             #expect(ended.fetches.isEmpty && exchange.counters.fetchesFailed == UInt64(failures + 1))
             now = now + .seconds(Int64(wait))
             #expect(ended.wakes == [now])
-            // Another word on what is missing makes nothing sooner.
+            // Another report of the gap does not shorten the backoff.
             let moved = DigestMessage.moved(MapPosition(epoch: 9, sequence: 1, root: 1)).encoded()
             _ = exchange.handle(.delivered(moved, from: one), at: now + .milliseconds(-600))
             let early = exchange.handle(.timer, at: now + .nanoseconds(-1))
@@ -79,7 +79,7 @@ struct RepairTests {
         }
     }
 
-    @Test func `garbage ends a fetch, a refused answer too, and both count`() throws {
+    @Test func `garbage or a refused response ends a fetch, and both are counted`() throws {
         var exchange = try mapExchange()
         join(&exchange, 1...1)
         let first = try #require(exchange.handle(.timer, at: start + .seconds(1)).fetches.first)
@@ -95,7 +95,7 @@ struct RepairTests {
         #expect(refused.contains(.abandon(second.id)) && refused.notices == [.refused(from: one)])
         #expect(exchange.counters.refused == 1 && exchange.counters.fetchesFailed == 2)
         #expect(exchange.counters.wholeDigests == 1)
-        // Of a stream that was given up nothing counts any more.
+        // Messages of an abandoned stream are ignored.
         let late = exchange.handle(.fetched(second.id, [3, 1]), at: start + .seconds(2))
         #expect(late.isEmpty && exchange.counters.malformed == 1)
         let third = try #require(exchange.handle(.timer, at: start + .seconds(4)).fetches.first)
@@ -104,7 +104,7 @@ struct RepairTests {
         #expect(strange.contains(.abandon(third.id)) && exchange.counters.malformed == 2)
     }
 
-    @Test func `a part that is not the last is no answer, and its whole counts once`() throws {
+    @Test func `a response is complete only with its last part, and is counted once`() throws {
         var owner = try digest(keys: 0..<32_000) { $0.pageBytes = 60 }
         var exchange = try mapExchange()
         join(&exchange, 1...1)
@@ -121,7 +121,7 @@ struct RepairTests {
         #expect(exchange.digests.position(of: one) == owner.position)
     }
 
-    @Test func `a gap is given a quarter of a period to close, then it is asked for by its place`() throws {
+    @Test func `a gap is fetched from the replica's position unless it closes in a quarter period`() throws {
         var owner = try digest(keys: 0..<100)
         var exchange = try settled(&owner)
         var deltas: [[UInt8]] = []
@@ -132,7 +132,7 @@ struct RepairTests {
         let now = start + .seconds(5)
         let ahead = exchange.handle(.delivered(deltas[1], from: one), at: now)
         #expect(ahead.wakes == [now + .milliseconds(250)] && exchange.counters.gaps == 1)
-        // It closes by itself: nothing is fetched.
+        // The gap closes by itself, so nothing is fetched.
         _ = exchange.handle(.delivered(deltas[0], from: one), at: now + .milliseconds(100))
         let quiet = exchange.handle(.timer, at: now + .milliseconds(250))
         #expect(quiet.fetches.isEmpty)
@@ -143,13 +143,13 @@ struct RepairTests {
         let fetch = try #require(due.fetches.first)
         #expect(fetch.bytes == DigestMessage.request(DigestRequest(epoch: 1, sequence: 2)).encoded())
         #expect(exchange.counters.deltasReceived == 3 && exchange.counters.gaps == 2)
-        // The answer is older than the delta that waits: one more is missing and is asked for later.
+        // The response is older than the buffered delta, so one more is missing and is fetched later.
         for bytes in try answer(&owner, fetch.bytes) { _ = exchange.handle(.fetched(fetch.id, bytes), at: now) }
         let ended = exchange.handle(.fetchEnded(fetch.id), at: now + .seconds(2))
         #expect(ended.wakes.isEmpty && exchange.digests.position(of: one) == owner.position)
     }
 
-    @Test func `an answer that still leaves a gap, or is behind what others say, is asked for once more`() throws {
+    @Test func `a response that leaves a gap or is behind other reports is fetched again`() throws {
         var owner = try digest(keys: 0..<100)
         for hasGap in [true, false] {
             var exchange = try settled(&owner)
@@ -178,7 +178,7 @@ struct RepairTests {
         }
     }
 
-    @Test func `a damaged digest is fetched whole and at once, a partial request would not mend it`() throws {
+    @Test func `a corrupt digest is fetched whole and at once`() throws {
         var owner = try digest(keys: 0..<100)
         var exchange = try settled(&owner)
         let forged = MapDelta(epoch: 1, sequence: 1, root: 5, isPartial: false, adds: [5], removes: [])
@@ -188,7 +188,7 @@ struct RepairTests {
         #expect(effects.fetches.map(\.bytes) == [DigestMessage.request(.everything).encoded()])
     }
 
-    @Test func `a digest with too many changes and one that denies too much are fetched whole`() throws {
+    @Test func `a digest with too many changes or too many denials is fetched whole`() throws {
         var owner = try digest(keys: 0..<100)
         var exchange = try settled(&owner)
         let now = start + .seconds(5)
@@ -211,17 +211,17 @@ struct RepairTests {
         let denied = other.handle(.answered(one, confirmed: 0, denied: 1), at: now)
         #expect(denied.notices == [.unreliable(one)] && other.counters.unreliable == 1)
         #expect(denied.fetches.map(\.bytes) == [DigestMessage.request(.everything).encoded()])
-        // What is said meanwhile does not make a partial request of it.
+        // Later reports do not turn it into a partial request.
         let moved = other.handle(
             .delivered(DigestMessage.moved(MapPosition(epoch: 1, sequence: 3, root: 1)).encoded(), from: one), at: now)
         #expect(moved.fetches.isEmpty, "one stream to each")
     }
 
-    @Test func `a wish for everything stays one when a lesser one follows`() throws {
+    @Test func `a pending whole fetch is not downgraded by a later partial one`() throws {
         var owner = try digest(keys: 0..<100)
         var exchange = try settled(&owner)
         let now = start + .seconds(5)
-        // Eight streams are taken, so that wishes wait.
+        // Eight streams are in use, so further fetches wait.
         join(&exchange, 2...9)
         #expect(exchange.handle(.timer, at: now).fetches.count == 8)
         let forged = MapDelta(epoch: 1, sequence: 1, root: 5, isPartial: false, adds: [5], removes: [])
@@ -232,7 +232,7 @@ struct RepairTests {
         #expect(next.fetches.map(\.bytes) == [DigestMessage.request(.everything).encoded()])
     }
 
-    @Test func `who dies is not asked any more, and its stream is given up`() throws {
+    @Test func `a dead member is not fetched from, and its stream is abandoned`() throws {
         var exchange = try mapExchange()
         join(&exchange, 1...1)
         let fetch = try #require(exchange.handle(.timer, at: start + .seconds(1)).fetches.first)
@@ -251,7 +251,7 @@ struct RepairTests {
         #expect(exchange.digests.position(of: one) == nil && exchange.digests.promise(of: ownID) == nil)
     }
 
-    @Test func `a member's older word changes nothing, and a new boot makes its digest wait`() throws {
+    @Test func `a stale member event changes nothing, and a new boot suspends its digest`() throws {
         var owner = try digest(keys: 0..<100)
         var exchange = try settled(&owner)
         let now = start + .seconds(5)
@@ -270,7 +270,7 @@ struct RepairTests {
         #expect(exchange.digests.usableCount == 1, "the highest boot stands")
     }
 
-    @Test func `4,096 members are followed; for a new one that is up the one that is down for longest goes`() throws {
+    @Test func `at most 4,096 members are tracked, and a new live one replaces the longest dead`() throws {
         var exchange = try mapExchange()
         func member(_ id: UInt64, isLive: Bool, boot: UInt64 = 1, after seconds: Int64 = 0) {
             _ = exchange.handle(
@@ -296,7 +296,7 @@ struct RepairTests {
         #expect(exchange.peers[one]?.bootID == 2)
     }
 
-    @Test func `what is due longest is fetched first`() throws {
+    @Test func `the longest overdue digest is fetched first`() throws {
         var exchange = try mapExchange()
         join(&exchange, 1...8)
         let opened = exchange.handle(.timer, at: start + .seconds(1)).fetches
@@ -311,7 +311,7 @@ struct RepairTests {
         #expect(next.fetches.map(\.peer.rawValue) == [10])
     }
 
-    @Test func `an older word does not make what is missing less`() throws {
+    @Test func `an older report does not lower the target of a repair`() throws {
         var owner = try digest(keys: 0..<100)
         var exchange = try settled(&owner)
         var later = owner
@@ -332,7 +332,7 @@ struct RepairTests {
         #expect(due.fetches.map(\.bytes) == [DigestMessage.request(DigestRequest(epoch: 1, sequence: 2)).encoded()])
     }
 
-    @Test func `what an owner tells while its digest is on the way is not lost`() throws {
+    @Test func `deltas that arrive while their digest is being fetched are not lost`() throws {
         var owner = try digest(keys: 0..<100)
         owner.add(entry(200))
         _ = owner.flush(at: start)
@@ -350,7 +350,7 @@ struct RepairTests {
         #expect(exchange.digests.mayHold(one, mapKey(201)))
     }
 
-    @Test func `an answer that turns into garbage does not answer the next fetch`() throws {
+    @Test func `a response that turns into garbage does not complete the next fetch`() throws {
         var owner = try digest(keys: 0..<100)
         var exchange = try mapExchange()
         join(&exchange, 1...1)
@@ -365,7 +365,7 @@ struct RepairTests {
         #expect(exchange.counters.fetchesFailed == 2 && ended.wakes == [start + .seconds(4)])
     }
 
-    @Test func `an exchange that is replaced goes on counting, and numbers no stream twice`() throws {
+    @Test func `a replaced exchange keeps its counters and reuses no stream number`() throws {
         var exchange = try mapExchange()
         join(&exchange, 1...1)
         let first = try #require(exchange.handle(.timer, at: start + .seconds(1)).fetches.first)

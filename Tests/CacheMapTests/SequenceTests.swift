@@ -3,9 +3,9 @@ import Testing
 
 @testable import CacheMap
 
-/// The end of an epoch's sequences: nobody gets there, neither by a peer's word nor by its own.
+/// No node reaches the end of an epoch's sequences, whether by a peer's message or by its own changes.
 struct SequenceTests {
-    /// Of a delta with hash 9, and of a position at the same place.
+    /// Returns the frames of a delta with hash 9 and of a position at the same sequence.
     private func frames(sequence: UInt32) -> (delta: [UInt8], position: [UInt8]) {
         var writer = ByteWriter()
         MapDelta(
@@ -16,7 +16,7 @@ struct SequenceTests {
         return (writer.bytes, DigestMessage.moved(position).encoded())
     }
 
-    @Test func `the last sequence that there could be is refused in deltas and in positions, the one before is taken`()
+    @Test func `the maximum sequence is refused in deltas and positions, and the one before is accepted`()
         throws
     {
         let (last, before) = (frames(sequence: .max), frames(sequence: .max - 1))
@@ -29,7 +29,7 @@ struct SequenceTests {
         #expect(throws: CodecError.outOfRange(field: "sequence")) { try SavedPosition(decoding: saved.encoded()) }
     }
 
-    @Test func `a digest that is served at the end of its sequences and a delta behind it stop nobody`() throws {
+    @Test func `a digest at the end of its sequences, followed by a delta, crashes no reader`() throws {
         var exchange = try mapExchange()
         _ = exchange.handle(.member(peer, isLive: true, bootID: 1, clusterSize: 2), at: start)
         let now = start + .seconds(1)
@@ -49,7 +49,7 @@ struct SequenceTests {
         #expect(exchange.digests.position(of: peer) == position && exchange.counters.malformed == 1)
     }
 
-    @Test func `an owner whose epoch has no sequences left begins the next, with the same keys`() throws {
+    @Test func `an owner that runs out of sequences starts a new epoch with the same keys`() throws {
         let held = (0..<5).map { entry($0) }
         let root = try digest(keys: 0..<5).root
         let saved = SavedPosition(

@@ -3,12 +3,12 @@ import Testing
 
 @testable import CacheMap
 
-/// What nodes leave behind that live for one start, under an identity each: nothing that keeps others out.
+/// Nodes that each run once under a new identity leave nothing behind that keeps others out.
 struct ShortLivedPeersTests {
-    /// Apart from the ids of the fixture.
+    /// Distinct from the ids of the fixture.
     private func id(_ number: Int) -> PeerID { PeerID(rawValue: UInt64(100_000 + number)) }
 
-    /// Empty pages that cover the hash space: 2^`depth` of them.
+    /// Returns 2^`depth` empty pages that cover the hash space.
     private func answer(depth: UInt8) -> DigestPages {
         var prefixes = [DigestPrefix.whole]
         for _ in 0..<depth { prefixes = prefixes.flatMap { [$0.halves.0, $0.halves.1] } }
@@ -28,7 +28,7 @@ struct ShortLivedPeersTests {
             removes: [])
     ).encoded()
 
-    @Test func `after 5,000 of them the latest are remembered, and the digest of a new one is taken`() throws {
+    @Test func `after 5,000 short-lived peers the latest are tracked, and a new digest is accepted`() throws {
         var exchange = try mapExchange()
         func member(_ number: Int, isLive: Bool, at now: MonotonicInstant) -> [MapExchange.Effect] {
             exchange.handle(.member(id(number), isLive: isLive, bootID: 1, clusterSize: 2), at: now)
@@ -49,14 +49,14 @@ struct ShortLivedPeersTests {
         #expect(asked == [id(5_000)])
         _ = exchange.handle(.delivered(Self.delta, from: id(5_000)), at: now + .seconds(1))
         #expect(exchange.digests.position(of: id(5_000))?.sequence == 1 && exchange.digests.usableCount == 1)
-        // A late record does not bring back who was forgotten; who is remembered comes back with its digest.
+        // A late record does not restore a dropped peer; a tracked one returns with its digest.
         _ = exchange.handle(.delivered(Self.delta, from: id(0)), at: now + .seconds(1))
         #expect(exchange.digests.views[id(0)] == nil && exchange.digests.position(of: id(4_990)) == nil)
         _ = member(4_990, isLive: true, at: now + .seconds(2))
         #expect(exchange.digests.position(of: id(4_990))?.sequence == 1)
     }
 
-    @Test func `digests of the dead make room, the longest dead first, and none of the living goes`() throws {
+    @Test func `digests of dead peers are evicted longest dead first, and never those of live peers`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         let (most, one) = (answer(depth: 12), answer(depth: 0))
         for number in 0..<48 { _ = view.apply(most, from: id(number)) }
@@ -64,7 +64,7 @@ struct ShortLivedPeersTests {
         #expect(full == .unusable(.refused) && view.usableCount == 48)
         view.setLive(id(5), false)
         view.setLive(id(3), false)
-        // To hear again that a peer is down does not make it younger.
+        // A repeated report that a peer is down does not reset its age.
         view.setLive(id(5), false)
         let first = view.apply(one, from: id(50))
         #expect(first == .applied && view.views[id(5)] == nil && view.views[id(3)] != nil)
@@ -72,13 +72,13 @@ struct ShortLivedPeersTests {
         #expect(second == .applied && view.views[id(3)] == nil && view.usableCount == 48)
         let half = view.apply(answer(depth: 11), from: id(52))
         #expect(half == .applied)
-        // What would not be enough is not given up in vain.
+        // Nothing is evicted if that would not free enough.
         view.setLive(id(50), false)
         let refused = view.apply(most, from: id(53))
         #expect(refused == .unusable(.refused) && view.views[id(50)] != nil && view.usableCount == 48)
     }
 
-    @Test func `changed pages give a peer no more pages than whole ones`() throws {
+    @Test func `changed pages cannot exceed the per-peer page limit either`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         _ = view.apply(answer(depth: 12), from: peer)
         let last = try #require(view.views[peer]?.pages.pages.last?.prefix)

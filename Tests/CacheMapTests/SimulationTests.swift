@@ -17,12 +17,12 @@ struct SimulationTests {
     }
 
     @Test(arguments: UInt64(1)...3, [0, 30])
-    func `replicas equal their owners after load and collection, whatever is lost`(seed: UInt64, loss: Int) throws {
+    func `replicas equal their owners after load and garbage collection, despite packet loss`(seed: UInt64, loss: Int) throws {
         let report = try experiment(seed: seed, loss: loss).run()
         #expect(report.violations.isEmpty, "seed \(seed), \(loss) % loss: \(report.violations.prefix(3))")
     }
 
-    @Test(arguments: [512, 1_400]) func `other packet limits work`(limit: Int) throws {
+    @Test(arguments: [512, 1_400]) func `replicas converge with other packet limits`(limit: Int) throws {
         let report = try experiment(seed: 9, loss: 10, packetLimit: limit).run()
         #expect(report.violations.isEmpty, "\(report.violations.prefix(3))")
     }
@@ -32,7 +32,7 @@ struct SimulationTests {
         #expect(try experiment.run().traceHash == experiment.run().traceHash)
     }
 
-    @Test func `a dead node's keys are not offered, and the checker sees what is wrong`() throws {
+    @Test func `a dead node's keys are not offered, and the checker detects violations`() throws {
         var simulation = try #require(
             CacheMapSimulation(seed: 5, configuration: GossipConfiguration(), digest: CacheMapDigest.Settings()))
         for node in 0..<6 {
@@ -45,7 +45,7 @@ struct SimulationTests {
         #expect(formed != nil)
         simulation.run(for: .seconds(4))
         #expect(CacheMapChecker().violations(simulation).isEmpty)
-        // A key that its owner never announced: the checker goes by its own list.
+        // A key that its owner never announced; the checker uses its own list.
         simulation.forgetToAnnounce(7_777, at: 2)
         simulation.run(for: .seconds(4))
         #expect(CacheMapChecker().violations(simulation).count == 5)

@@ -26,7 +26,7 @@ private func withScratch(_ body: (String) throws -> Void) throws {
 }
 
 @Suite struct LayerMetadataTests {
-    @Test func `a layer has the words and time of the record that made it, and the uses of all that name it`() throws {
+    @Test func `a layer has the description and time of its first record, and the uses of all its records`() throws {
         try withScratch { path in
             do {
                 let store = try RecordStore(path: path)
@@ -52,7 +52,7 @@ private func withScratch(_ body: (String) throws -> Void) throws {
         }
     }
 
-    @Test func `a look-up, a use and a new record touch as many rows however many there are`() throws {
+    @Test func `a lookup, a use and a new record read the same number of rows in any store size`() throws {
         func rows(among count: Int) throws -> [Int] {
             var counts: [Int] = []
             try withScratch { path in
@@ -91,7 +91,7 @@ private func withScratch(_ body: (String) throws -> Void) throws {
         }
     }
 
-    @Test func `records go with their layers' facts, and those without layers are found`() throws {
+    @Test func `deleting records deletes their layers' metadata, and records without layers are found`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
             try store.store([(record(1, [1]), []), (record(2, [1, 2]), [key(20)]), (record(3, []), [])])

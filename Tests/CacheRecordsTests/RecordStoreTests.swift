@@ -6,7 +6,7 @@ import CacheRecords
 import Synchronization
 import Testing
 
-/// A record whose parts follow from `number`.
+/// Returns a record whose fields derive from `number`.
 private func record(_ number: Int, layers: [Int] = [1, 2]) -> CacheRecord {
     let chain = LayerChain(
         layers.map { LayerDescriptor(id: Digest.of([UInt8(truncatingIfNeeded: $0), 9]), bytes: Int64($0) * 100) })
@@ -25,13 +25,13 @@ private func withScratch<Result>(_ body: (String) throws -> Result) throws -> Re
     return try body(path + "/records.db")
 }
 
-/// How many records a writer has stored.
+/// The number of records that a writer has stored.
 private final class StoredCount: Sendable {
     let value = Atomic<Int>(0)
 }
 
 @Suite struct RecordStoreTests {
-    @Test func `a record that was read is read anew once it is replaced`() throws {
+    @Test func `a replaced record is not served from the decoding cache`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
             for layers in [[1], [2, 3], [1]] {
@@ -57,7 +57,7 @@ private final class StoredCount: Sendable {
         }
     }
 
-    @Test func `deleting a record takes its aliases and layer references along`() throws {
+    @Test func `deleting a record deletes its aliases and layer references`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
             try store.store(record(1, layers: [1, 2]), aliases: [key(50)])
@@ -82,7 +82,7 @@ private final class StoredCount: Sendable {
         }
     }
 
-    @Test func `use moves a record to the end of the line`() throws {
+    @Test func `a use makes a record the most recently used`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
             for number in 1...3 { try store.store(record(number), aliases: [key(number + 100)]) }
@@ -93,7 +93,7 @@ private final class StoredCount: Sendable {
         }
     }
 
-    @Test func `256 times of use are written without any other change, the latest of each`() throws {
+    @Test func `256 pending last-used times trigger a write, which stores the latest of each`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
             try store.store(record(1))
@@ -103,14 +103,14 @@ private final class StoredCount: Sendable {
             #expect(try store.record(for: key(1))?.lastUsed == 21)
             try store.touch(key(256), at: 5)
             #expect(try store.record(for: key(1))?.lastUsed == 900)
-            // Pending ones go with the next record.
+            // Pending times are written with the next record.
             try store.touch(key(1), at: 1_000)
             try store.store(record(2))
             #expect(try store.record(for: key(1))?.lastUsed == 1_000)
         }
     }
 
-    @Test func `a record of its own takes the place of an alias, and an alias alone can go`() throws {
+    @Test func `a record replaces an alias with the same key, and an alias can be deleted alone`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
             try store.store(record(1), aliases: [key(1), key(50), key(51)])
@@ -126,7 +126,7 @@ private final class StoredCount: Sendable {
         }
     }
 
-    @Test func `the map has a record's aliases too, for what the record is worth`() throws {
+    @Test func `map entries include a record's aliases with the record's cost`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
             try store.store(record(1), aliases: [key(50)])
@@ -137,7 +137,7 @@ private final class StoredCount: Sendable {
         }
     }
 
-    @Test func `a file that is no database is refused with its name and a remedy`() throws {
+    @Test func `a file that is not a database is refused with its name and a remedy`() throws {
         try withScratch { path in
             try Data(repeating: 0x41, count: 8192).write(to: URL(fileURLWithPath: path))
             #expect {
@@ -149,7 +149,7 @@ private final class StoredCount: Sendable {
         }
     }
 
-    @Test func `a damaged page is noticed at the start`() throws {
+    @Test func `a corrupt database page is detected on opening`() throws {
         try withScratch { path in
             do {
                 let store = try RecordStore(path: path)
@@ -167,10 +167,10 @@ private final class StoredCount: Sendable {
         }
     }
 
-    @Test func `a newer schema is left alone`() throws {
+    @Test func `a database with a newer schema is refused`() throws {
         try withScratch { path in
             _ = try RecordStore(path: path)
-            // user_version stands at offset 60 of the first page, big-endian (SQLite file format, 1.3).
+            // user_version is at offset 60 of the first page, big-endian (SQLite file format, 1.3).
             var content = try Data(contentsOf: URL(fileURLWithPath: path))
             content[63] = 9
             try content.write(to: URL(fileURLWithPath: path))
@@ -178,7 +178,7 @@ private final class StoredCount: Sendable {
         }
     }
 
-    @Test(arguments: [3, 17, 40]) func `what was stored survives SIGKILL in the middle of writing`(
+    @Test(arguments: [3, 17, 40]) func `stored records survive SIGKILL during a write`(
         _ acked: Int
     ) async throws {
         let path = NSTemporaryDirectory() + "records-" + UUID().uuidString

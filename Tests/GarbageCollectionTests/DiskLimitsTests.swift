@@ -6,7 +6,7 @@ import Testing
 struct DiskLimitsTests {
     private static let gigabyte: Int64 = 1_000_000_000
 
-    @Test func `without a word of the operator the cache has most of a small disk and 100 GB of a large one`() {
+    @Test func `by default the cache may use most of a small disk and 100 GB of a large one`() {
         let small = DiskLimits().policies(on: 10 * Self.gigabyte)
         #expect(small.count == 4 && small[0].filters.count == 3 && small[0].keepDuration == 48 * 3_600 * Self.gigabyte)
         #expect(
@@ -18,7 +18,7 @@ struct DiskLimitsTests {
         #expect(large.reservedBytes == 10 * Self.gigabyte && large.bytesMax == 100 * Self.gigabyte)
     }
 
-    @Test func `what the operator says counts alone, in bytes or as a share of the disk`() {
+    @Test func `configured limits replace the defaults, in bytes or as a percentage of the disk`() {
         var limits = DiskLimits()
         limits.maximum = .percent(60)
         limits.minimumFree = .bytes(7)
@@ -34,7 +34,7 @@ struct DiskLimitsTests {
         #expect(limits.hardLimit(on: 1_000, share: 1_000) == DiskHardLimit(bytesMax: 600, freeBytesMin: 100))
     }
 
-    @Test func `a node that collects nothing still has a ceiling`() {
+    @Test func `the hard limit applies even when garbage collection is disabled`() {
         var limits = DiskLimits()
         limits.collects = false
         #expect(limits.policies(on: 1_000).isEmpty)
@@ -42,7 +42,7 @@ struct DiskLimitsTests {
         #expect(limits.hardLimit(on: 1 << 50, share: 1 << 50).freeBytesMin == 2 << 30)
     }
 
-    /// What goes of ten things of 10 bytes each on a disk of 1,000 whose other programs leave nothing free.
+    /// Returns the evictions among ten entries of 10 bytes each, on a full disk of 1,000 bytes.
     private static func removed(
         for space: Int64 = 0, isUrgent: Bool = false, _ change: (inout DiskLimits) -> Void
     ) throws -> (names: [String], hasSpace: Bool) {
@@ -54,18 +54,18 @@ struct DiskLimitsTests {
         return (plan.removals.map(\.id), hasSpace)
     }
 
-    @Test func `other programs that fill the disk do not cost the node its whole cache`() throws {
-        // A third of what they leave is free, and some more, so that the next step need not wait.
+    @Test func `other programs that fill the disk do not cause the whole cache to be evicted`() throws {
+        // A third of what they leave is freed, plus headroom so that the next step need not wait.
         let hardLimit = try Self.removed { $0.collects = false }
         #expect(hardLimit.names == ["0", "1", "2", "3", "4"] && hardLimit.hasSpace)
-        // The usual policies leave what is reserved; one that wants more free than there can be leaves half.
+        // The default policies keep the reserved space; one with an unreachable free space target keeps half.
         #expect(try Self.removed { _ in }.names.count == 5)
         #expect(try Self.removed { $0.minimumFree = .bytes(500) }.names.count == 5)
-        // This one can be made, and the operator wants it.
+        // This target is reachable and configured by the operator.
         #expect(try Self.removed { $0.minimumFree = .bytes(90) }.names.count == 9)
     }
 
-    @Test func `a little more free space does not cost a cache most of its room`() {
+    @Test func `slightly more free space does not cause most of the cache to be evicted`() {
         let usual = GCPolicy(freeBytesMin: 200)
         for share in [Int64(198), 202, 398] {
             #expect(usual.within(share, isConfigured: false).freeBytesMin == share / 2)
@@ -73,7 +73,7 @@ struct DiskLimitsTests {
         #expect(usual.within(202, isConfigured: true) == usual && usual.within(400, isConfigured: false) == usual)
     }
 
-    @Test func `a limit of nothing is none, and does not cost the node its cache`() throws {
+    @Test func `a limit of zero means no limit`() throws {
         for size in [DiskSpace.bytes(0), .percent(0)] {
             var limits = DiskLimits()
             (limits.maximum, limits.minimumFree, limits.reserved) = (size, size, size)
@@ -85,7 +85,7 @@ struct DiskLimitsTests {
         #expect(try plan.enforce(DiskLimits(), on: 0, for: 0) && plan.removals.isEmpty)
     }
 
-    @Test func `no more is reserved than the cache may have`() throws {
+    @Test func `the reserved space is capped at the maximum cache size`() throws {
         let kept = try Self.removed {
             $0.reserved = .percent(50)
             $0.maximum = .bytes(60)
@@ -93,7 +93,7 @@ struct DiskLimitsTests {
         #expect(kept.names == ["0", "1", "2", "3"])
     }
 
-    @Test func `what the operator reserves stays even if other programs fill the disk`() throws {
+    @Test func `reserved space is kept even if other programs fill the disk`() throws {
         let kept = try Self.removed {
             $0.collects = false
             $0.reserved = .bytes(100)
@@ -101,7 +101,7 @@ struct DiskLimitsTests {
         #expect(kept.names == [] && !kept.hasSpace)
     }
 
-    @Test func `room that cannot be made costs nothing, unless work has failed for want of it`() throws {
+    @Test func `an unsatisfiable request evicts nothing unless work has failed on a full disk`() throws {
         let impossible = try Self.removed(for: 500) { $0.collects = false }
         #expect(impossible.names.count == 5 && !impossible.hasSpace)
         let urgent = try Self.removed(for: 500, isUrgent: true) { $0.collects = false }
@@ -111,7 +111,7 @@ struct DiskLimitsTests {
     }
 
     @Test(arguments: [(0, 900, 100, true), (1, 900, 100, false), (0, 901, 200, false), (50, 850, 150, true)])
-    func `work is admitted if the node and the disk stay below the ceiling with it`(
+    func `work is admitted if the node and the disk stay within the hard limit with it`(
         space: Int64, total: Int64, free: Int64, isAdmitted: Bool
     ) {
         let hardLimit = DiskHardLimit(bytesMax: 900, freeBytesMin: 100)
@@ -119,7 +119,7 @@ struct DiskLimitsTests {
     }
 
     @Test(arguments: [Int64(0), 10, 800, 5_000])
-    func `a collection for the ceiling leaves room for the work and for some more`(space: Int64) {
+    func `enforcing the hard limit frees space for the work plus headroom`(space: Int64) {
         let hardLimit = DiskHardLimit(bytesMax: 900, freeBytesMin: 100)
         let policy = hardLimit.policy(for: space)
         #expect(policy.includesAll && policy.keepDuration == 0 && policy.reservedBytes == 0 && policy.bytesMax > 0)

@@ -3,10 +3,10 @@ import Testing
 
 @testable import GarbageCollection
 
-/// Days of builds on a small disk, from a seed.
+/// Simulates days of builds on a small disk, from a seed.
 ///
-/// Each step begins when the gauge and the plan have had their say, and writes at most what the ceiling keeps free. Other
-/// programs fill and free a part of the disk as they like.
+/// Each step starts after the usage tracker and the plan have run, and writes at most what the hard limit keeps free.
+/// Other programs fill and free part of the disk at random.
 private struct SimulatedDisk {
     static let capacity: Int64 = 1_000_000_000
     static let stepBytesMax: Int64 = 90_000_000
@@ -16,7 +16,7 @@ private struct SimulatedDisk {
     var limits = DiskLimits()
     private(set) var removed: [String] = []
     private(set) var steps = 0
-    /// What must not happen; a test macro each time would take most of the run.
+    /// The violated invariants; a test macro for each check would dominate the run time.
     private(set) var faults: [String] = []
     private var random: Seeded
     private var things: [CacheUsage] = []
@@ -29,7 +29,7 @@ private struct SimulatedDisk {
     private var total: Int64 { things.reduce(0) { $0 + $1.size } }
     private var free: Int64 { Self.capacity - others - total }
 
-    /// A few steps on top of each other, perhaps on what an earlier build made; all of it is in use until the end.
+    /// Runs a few stacked steps, possibly on an earlier build's result; all of it is in use until the end.
     mutating func build() throws {
         var tip = Bool.random(using: &random) ? things.indices.randomElement(using: &random) : nil
         var used: Set<String> = []
@@ -44,7 +44,7 @@ private struct SimulatedDisk {
             var thing = CacheUsage(id: "\(steps)", kind: kind, size: size, created: now)
             thing.lastUsed = now
             thing.isInUse = true
-            // Indices change when something goes.
+            // Indices change when an entry is evicted.
             thing.parents = used.max { (Int($0) ?? 0) < (Int($1) ?? 0) }.map { [$0] } ?? []
             things.append(thing)
             used.insert(thing.id)
@@ -55,7 +55,7 @@ private struct SimulatedDisk {
 
     private var kind: String { steps.isMultiple(of: 5) ? "exec.cachemount" : "regular" }
 
-    /// Marks a thing and what it was made from; returns their names.
+    /// Marks an entry and its ancestors as in use, and returns their ids.
     private mutating func use(from index: Int) -> Set<String> {
         var names: Set<String> = []
         var next: Int? = index
@@ -113,15 +113,15 @@ struct DiskSimulationTests {
     }
 
     @Test(arguments: UInt64(0)..<6)
-    func `no step finds the disk full, and nothing in use goes`(seed: UInt64) throws {
+    func `no step finds the disk full, and nothing in use is evicted`(seed: UInt64) throws {
         #expect(try !Self.run(seed).removed.isEmpty)
         _ = try Self.run(seed) { $0.maximum = .percent(50) }
     }
 
     @Test(arguments: UInt64(0)..<2)
-    func `the ceiling alone is enough`(seed: UInt64) throws {
+    func `the hard limit alone keeps the disk from filling`(seed: UInt64) throws {
         #expect(try !Self.run(seed) { $0.collects = false }.removed.isEmpty)
     }
 
-    @Test func `one seed has one outcome`() throws { #expect(try Self.run(7).removed == Self.run(7).removed) }
+    @Test func `the same seed gives the same outcome`() throws { #expect(try Self.run(7).removed == Self.run(7).removed) }
 }

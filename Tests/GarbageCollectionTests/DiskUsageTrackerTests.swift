@@ -23,23 +23,23 @@ struct DiskUsageTrackerTests {
         #expect([5_000, 990, 900].map(gauge.total) == [145, 145, 200])
     }
 
-    @Test func `what the disk has lost since the account counts as the node's own`() {
+    @Test func `free space lost since the last scan counts as the node's own usage`() {
         let gauge = Self.gauge(total: 600, free: 1_000)
         #expect(!gauge.needsCollection(for: 0, free: 700, below: Self.hardLimit, now: 0))
         #expect(gauge.needsCollection(for: 1, free: 700, below: Self.hardLimit, now: 0))
         #expect(gauge.needsCollection(for: 0, free: 699, below: Self.hardLimit, now: 0))
-        // What others have freed is no room for this node's cache.
+        // Space that other programs have freed does not raise this node's cache limit.
         #expect(gauge.needsCollection(for: 301, free: 5_000, below: Self.hardLimit, now: 0))
     }
 
-    @Test func `before the first account work waits for one only if the disk is full`() {
+    @Test func `before the first scan, work waits for garbage collection only if the disk is full`() {
         let gauge = DiskUsageTracker()
         #expect(!gauge.needsCollection(for: 100, free: 200, below: Self.hardLimit, now: 0))
         #expect(gauge.needsCollection(for: 101, free: 200, below: Self.hardLimit, now: 0))
         #expect(gauge.total(whenFree: 0) == nil)
     }
 
-    @Test func `a collection that made too little room is repeated ever later, until there is work again`() {
+    @Test func `a run that frees too little is retried with backoff until new work starts`() {
         var gauge = Self.gauge(total: 950, free: 50)
         var now: Int64 = 5
         func pause(at now: Int64) -> Int64? {
@@ -61,7 +61,7 @@ struct DiskUsageTrackerTests {
         #expect(gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now))
     }
 
-    @Test func `a store that takes long to read is read more rarely`() {
+    @Test func `a store that takes long to scan is scanned less often`() {
         var gauge = DiskUsageTracker()
         gauge.collected(since: 0, at: DiskUsageTracker.activeInterval, hasSpace: true)
         gauge.recordActivity()
@@ -69,7 +69,7 @@ struct DiskUsageTrackerTests {
         #expect(gauge.isDue(at: 21 * DiskUsageTracker.activeInterval))
     }
 
-    @Test func `policies are followed a minute after the last time if there was work, else after an hour`() {
+    @Test func `policies are applied a minute after the last run if there was work, otherwise hourly`() {
         var gauge = DiskUsageTracker()
         #expect(gauge.isDue(at: 0))
         gauge.collected(since: 0, at: 0, hasSpace: true)

@@ -16,7 +16,7 @@ struct GCPlanTests {
         return usage
     }
 
-    /// What goes of a disk with 100 free bytes at time 40.
+    /// Returns the evictions from a disk with 100 free bytes at time 40.
     private static func removed(_ records: [CacheUsage], _ policies: GCPolicy...) throws -> [String] {
         var plan = GCPlan(DiskUsageReport(records: records, freeBytes: 100), now: 40)
         for policy in policies { try plan.apply(policy) }
@@ -38,14 +38,14 @@ struct GCPlanTests {
         (GCPolicy(reservedBytes: 30, bytesMax: 10), ["old"]),
         (GCPolicy(bytesMax: 30, freeBytesMin: 120), ["old", "new"]),
     ])
-    func `a policy takes the longest unused first, spares what is in use, and stops when it is content`(
+    func `a policy evicts least recently used entries that are not in use until it is satisfied`(
         policy: GCPolicy, expected: [String]
     ) throws {
         #expect(try Self.removed(Self.four, policy) == expected)
     }
 
-    @Test func `nothing goes before what was made from it, nor what something that stays was made from`() throws {
-        // The base was used with its children, whatever its own time says; equal layers make a circle.
+    @Test func `a parent is never evicted before its children, nor while one of them is kept`() throws {
+        // The base counts as used with its children, regardless of its own time; equal layers form a cycle.
         let records = [
             Self.thing("base", lastUsed: 1), Self.thing("old", from: ["base"], lastUsed: 10),
             Self.thing("new", from: ["base"], lastUsed: 30), Self.thing("root", lastUsed: 1),
@@ -59,17 +59,17 @@ struct GCPlanTests {
         #expect(try Self.removed(records, GCPolicy(reservedBytes: 40)).count == 3)
     }
 
-    @Test func `a policy sees what those before it have left`() throws {
+    @Test func `each policy applies to what the earlier ones have left`() throws {
         let first = GCPolicy(filters: ["id==new"], bytesMax: 35)
         #expect(try Self.removed(Self.four, first, GCPolicy(bytesMax: 30)) == ["new"])
         #expect(try Self.removed(Self.four, first, GCPolicy(bytesMax: 20)) == ["new", "old"])
-        // What went with the child's policy no longer keeps its parent.
+        // A child that an earlier policy evicted no longer protects its parent.
         let pair = [Self.thing("parent"), Self.thing("child", from: ["parent"])]
         #expect(
             try Self.removed(pair, GCPolicy(filters: ["id==child"]), GCPolicy()) == ["child", "parent"])
     }
 
-    @Test func `what other nodes have too goes as if it were unused four times as long, but not before its children`()
+    @Test func `a replicated entry ages four times as fast, but is not evicted before its children`()
         throws
     {
         func removed(_ idle: [Int64], elsewhere: Set<Int>, parents: [String: [String]] = [:]) throws -> [String] {
@@ -85,7 +85,7 @@ struct GCPlanTests {
         #expect(try removed([10, 3, 2], elsewhere: [0, 1], parents: ["2": ["0"]]) == ["1", "2", "0"])
     }
 
-    @Test func `a filter that cannot be read removes nothing`() {
+    @Test func `an invalid filter evicts nothing`() {
         #expect(throws: FilterError.self) { try Self.removed(Self.four, GCPolicy(filters: ["id=new"])) }
     }
 }

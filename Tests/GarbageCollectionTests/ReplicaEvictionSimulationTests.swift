@@ -6,16 +6,16 @@ import Testing
 
 @testable import GarbageCollection
 
-/// Nodes with the same layers and too small disks, from a seed.
+/// Simulates nodes with the same layers and too little disk space, from a seed.
 ///
-/// Their news of each other is late, and sometimes wrong. A collection goes on for a while between its steps, and others begin
-/// meanwhile.
+/// Their digests of each other are stale and sometimes wrong. A garbage collection run takes time between its stages,
+/// and other runs start meanwhile.
 private struct SimulatedReplicas {
     static let layerBytes: Int64 = 10
     private static let second: Int64 = 1_000_000_000
     private static let layers = (0..<24).map { Digest.of([UInt8($0)]) }
 
-    /// What a collection does next.
+    /// The next stage of a garbage collection run.
     private enum Stage {
         case idle
         case searching(EvictionPlanner, asked: [CacheUsage], leasedUntil: MonotonicInstant)
@@ -24,7 +24,7 @@ private struct SimulatedReplicas {
 
     private struct Disk {
         var layers: Set<Digest> = []
-        /// What others believe that it has.
+        /// The layers that other nodes believe it has.
         var announced: Set<Digest> = []
         var leases = LeaseTable()
         var stage = Stage.idle
@@ -34,10 +34,10 @@ private struct SimulatedReplicas {
     private let nodes: [PeerID]
     private var random: SplitMix64
     private var now = MonotonicInstant.zero
-    /// What must not happen.
+    /// The violated invariants.
     private(set) var faults: [String] = []
     private(set) var removed = 0
-    /// Removals for the sake of another copy.
+    /// The number of evictions that relied on another replica.
     private(set) var spared = 0
 
     init(seed: UInt64) {
@@ -118,14 +118,14 @@ private struct SimulatedReplicas {
 
 struct ReplicaEvictionSimulationTests {
     @Test(arguments: UInt64(0)..<10)
-    func `no node removes a last copy because another one was said to have it`(seed: UInt64) throws {
+    func `no node evicts the last replica because of a stale digest`(seed: UInt64) throws {
         var cluster = SimulatedReplicas(seed: seed)
         try cluster.run(steps: 1_000)
         #expect(cluster.faults == [])
         #expect(cluster.spared > 0 && cluster.removed > cluster.spared)
     }
 
-    @Test func `of those that have a layer all but the first count on another one, whatever each of them knows`() {
+    @Test func `all holders of a layer except the highest-ranked rely on another replica`() {
         let nodes = (1...6).map { PeerID(rawValue: $0) }
         for number in UInt8(0)..<50 {
             let layer = Digest.of([number])

@@ -5,7 +5,7 @@ import Testing
 
 struct ReplicationPlanTests {
     @Test(arguments: UInt64(0)..<64)
-    func `each result gets its copies from willing nodes, and holders are asked first`(seed: UInt64) {
+    func `each result is replicated to nodes that accept it, and existing holders are asked first`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         let nodes = (0...random.next() % 6).map { _ in PeerID(rawValue: random.next()) }
         let unwilling = nodes.prefix(Int(random.next() % 4))
@@ -31,7 +31,7 @@ struct ReplicationPlanTests {
         }
     }
 
-    @Test func `as many holders as there have to be copies count on nobody`() {
+    @Test func `the top holders, as many as the required replicas, rely on no other node`() {
         let nodes = Set((UInt64(1)...5).map(PeerID.init(rawValue:)))
         for copies in 1...5 {
             let keeping = nodes.count {

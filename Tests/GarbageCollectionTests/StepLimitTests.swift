@@ -4,7 +4,7 @@ import Testing
 
 struct StepLimitTests {
     @Test(arguments: [20, 40, 60, 80, 100] as [Int64], [25, 50, 75, 100] as [Int64])
-    func `half of the cache stays beside a step that writes up to the default limit`(
+    func `half of the cache is kept while a step writes up to the default limit`(
         usable: Int64, filled: Int64
     ) throws {
         let (limits, disk, unit) = (DiskLimits(), Int64(100_000_000_000), Int64(100_000_000))
@@ -21,7 +21,7 @@ struct StepLimitTests {
         #expect(try collected(before, written: limit.bytes) * 2 >= before && !limit.isReducedByFullDisk)
     }
 
-    @Test func `a configured limit is fixed, and the default says when other programs have reduced it`() {
+    @Test func `a configured limit is fixed, and the default reports when other programs have reduced it`() {
         var limits = DiskLimits()
         #expect(limits.stepLimit(on: 1_000, share: 100) == StepDiskLimit(bytes: 30, isReducedByFullDisk: true))
         limits.step = .percent(50)

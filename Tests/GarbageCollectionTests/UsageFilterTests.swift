@@ -24,7 +24,7 @@ struct UsageFilterTests {
     }
 
     @Test(arguments: [("inuse==true", false), ("inuse!=true", true), ("private==true", true), ("mutable==false", true)])
-    func `a flag can be written as buildx has to write it`(expression: String, matches: Bool) throws {
+    func `a flag can be written in the form that buildx uses`(expression: String, matches: Bool) throws {
         #expect(try UsageFilter([expression]).matches(Self.usage()) == matches)
     }
 
@@ -34,7 +34,7 @@ struct UsageFilterTests {
     }
 
     @Test(arguments: ["=a", "id=a", "id==\"a", "id==a,,", "id==a,", "id==", "id~=(", "id~=/a", "id<3", "id==a b"])
-    func `what is no filter is refused`(expression: String) {
+    func `an invalid filter is refused`(expression: String) {
         #expect(throws: FilterError.self) { try UsageFilter([expression]) }
     }
 }

@@ -13,12 +13,12 @@ import Testing
 @testable import Daemon
 @testable import Execution
 
-/// Builds that keep their reference from home to home.
+/// Builds that keep their reference when they move to another coordinator.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct BuildMigrationNodeTests {
     private static let random = "cat /proc/sys/kernel/random/uuid > /o"
 
-    /// A build at one home, and its steps one after the other.
+    /// A build of sequential steps at one coordinator.
     private struct Lead {
         let build: any BuildHandle
         let result: BuildReference
@@ -39,7 +39,7 @@ struct BuildMigrationNodeTests {
 
         func output() async throws -> [UInt8] { try await build.readFile(result, path: "/o", range: nil) }
 
-        /// Runs the build until a step has written `begun`, then `end`, which has to end the build.
+        /// Runs the build until a step has printed `begun`, then calls `end`, which must end the build.
         func untilBegun(then end: () async throws -> Void) async throws {
             let screen = Screen()
             try await withThrowingTaskGroup(of: Void.self) { group in
@@ -53,7 +53,7 @@ struct BuildMigrationNodeTests {
     }
 
     @Test(arguments: [false, true])
-    func `a build that is handed over joins its step, at its old home or elsewhere, also without the cache`(
+    func `a migrated build rejoins its running step at any coordinator, even with --no-cache`(
         isElsewhere: Bool
     ) async throws {
         try await TestCluster.with(3) { cluster in
@@ -63,12 +63,12 @@ struct BuildMigrationNodeTests {
             try await first.untilBegun { await first.build.handOver() }
             let made = try await Lead(scripts, at: 1, cluster, ["has-moved"], withoutCache: true).output()
             #expect(await cluster.executed() == 2)
-            // Another build without the cache has no part in that.
+            // Another --no-cache build does not share that step.
             #expect(try await Lead([Self.random], at: 2, cluster, as: "c", withoutCache: true).output() != made)
         }
     }
 
-    @Test func `two homes that lead one build at once get one result`() async throws {
+    @Test func `two coordinators that run the same build concurrently get one result`() async throws {
         try await TestCluster.with(2) { cluster in
             async let one = Lead([Self.random], at: 0, cluster, withoutCache: true).output()
             let other = try await Lead([Self.random], at: 1, cluster, ["has-moved"], withoutCache: true).output()
@@ -77,7 +77,7 @@ struct BuildMigrationNodeTests {
         }
     }
 
-    @Test func `any node stops the steps of a build whose home has died`() async throws {
+    @Test func `any node can cancel the steps of a build whose coordinator has died`() async throws {
         try await TestCluster.with(3) { cluster in
             try await cluster.nodes[0].setDraining(node: "n0", true)
             let lead = try await Lead(["echo begun; sleep 1000"], at: 0, cluster)
@@ -91,7 +91,7 @@ struct BuildMigrationNodeTests {
         }
     }
 
-    @Test func `a result of the home has a copy while its next step runs, and the record one at the build's end`()
+    @Test func `a coordinator's results are replicated during the next step, and its history at the end`()
         async throws
     {
         try await TestCluster.with(2) { cluster in

@@ -12,9 +12,9 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 
-/// What real builds say of themselves.
+/// The provenance of real builds.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct BuildProvenanceTests {
-    /// The part of a predicate that tests look at.
+    /// The part of a predicate that the tests check.
     private struct Predicate: Decodable {
         struct Definition: Decodable {
             var externalParameters: RequestDescription
@@ -42,7 +42,7 @@ import Testing
         return try JSONDecoder().decode(Predicate.self, from: Data(text))
     }
 
-    /// Begins a build that wants provenance, and ends it after `body`.
+    /// Starts a build that requests provenance, and ends it after `body`.
     private static func withBuild(
         _ reference: String, at node: Node, _ session: DirectorySession, options: [String: String] = [:],
         _ body: (Build) async throws -> Void
@@ -57,7 +57,7 @@ import Testing
         await build.abandon(reason: "test")
     }
 
-    @Test func `a directory's JSON files give fields in the order of their names`() throws {
+    @Test func `JSON files in a directory add provenance fields in name order`() throws {
         let directory = NSTemporaryDirectory() + "peerbuild-fields-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: directory) }
         #expect(try ProvenanceFieldFiles.read(directory) == CustomProvenanceFields())
@@ -74,7 +74,7 @@ import Testing
         #expect(try ProvenanceFieldFiles.read(nil) == CustomProvenanceFields())
     }
 
-    @Test func `it names the node that ran each step`() async throws {
+    @Test func `provenance names the node that ran each step`() async throws {
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
             let coordinator = cluster.nodes[0]
@@ -117,7 +117,7 @@ import Testing
         }
     }
 
-    @Test func `the result of a frontend image names that frontend and its arguments`() async throws {
+    @Test func `provenance of a frontend image's result names the frontend and its arguments`() async throws {
         try await TestCluster.with(1) { cluster in
             try await Self.withBuild("b", at: cluster.nodes[0], cluster.session("s")) { build in
                 let arguments = ["source": "example.com/frontend:1", "build-arg:A": "1"]
@@ -133,7 +133,7 @@ import Testing
         }
     }
 
-    @Test func `a command runs where it did not run before, if another node is there`() async throws {
+    @Test func `a command is rerun on a different node if one is available`() async throws {
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
             let coordinator = cluster.nodes[0]
@@ -149,7 +149,7 @@ import Testing
         }
     }
 
-    @Test func `what would be too long is told as with mode=min`() async throws {
+    @Test func `oversized provenance falls back to mode=min`() async throws {
         try await TestCluster.with(1) { cluster in
             try await Self.withBuild("b", at: cluster.nodes[0], cluster.session("s")) { build in
                 let reference = try await build.load(try TestGraph.chain(["echo 1 > /1"]))
@@ -167,14 +167,14 @@ import Testing
         }
     }
 
-    @Test func `an input that another build made brings the request that made it`() async throws {
+    @Test func `an input from another build includes the request that produced it`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
             try Data("FROM scratch AS base\nCOPY bin /\nFROM scratch\nCOPY --from=linked / /\n".utf8)
                 .write(to: URL(fileURLWithPath: cluster.context + "/Dockerfile"))
             try await Self.withBuild("maker", at: node, cluster.session("s")) { maker in
                 let made = try await maker.runFrontend("dockerfile.v0", attributes: ["target": "base"], inputs: [:])
-                // While its client is there: only that has the directory.
+                // Evaluate while its client is connected, because only that client has the directory.
                 try await maker.evaluateAll(made)
                 let input = try #require(made.allReferences.first?.definition)
                 try await Self.withBuild("user", at: node, cluster.session("t")) { user in

@@ -10,9 +10,9 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 
-/// What builds are told of their sources, and what they read then.
+/// How builds resolve their sources, and what they then read.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct BuildSourceTests {
-    /// Runs `body` with a build at a node of its own, whose client may decide about sources.
+    /// Runs `body` with a build on its own node; the client may have a source policy.
     private static func withBuild(
         policy: DirectorySession.Policy? = nil, _ body: @escaping @Sendable (any BuildHandle) async throws -> Void
     ) async throws {
@@ -33,7 +33,7 @@ import Testing
         }
     }
 
-    /// The definition of the last of these ops; each has the one before as its input.
+    /// Returns the definition of the last op; each op has the previous one as its input.
     private static func definition(_ operations: [Pb_Op]) throws -> Pb_Definition {
         var definition = Pb_Definition()
         var last: Pb_Input?
@@ -46,7 +46,7 @@ import Testing
         return definition
     }
 
-    /// A registry that has one image, without layers; and the digest of its manifest.
+    /// Starts a registry with one image that has no layers; returns it and the manifest digest.
     private static func startRegistry() async throws -> (server: LoopbackHTTPServer, image: Digest) {
         let config = [UInt8](try JSONEncoder().encode(ImageConfig(platform: .host)))
         let blob = Descriptor(mediaType: MediaType.ociConfig, digest: Digest.of(config), size: Int64(config.count))
@@ -62,7 +62,7 @@ import Testing
         return (server, Digest.of(manifest))
     }
 
-    @Test func `a build reads what it was told of an address, whatever that gives by now`() async throws {
+    @Test func `a build reads the resolved content of a URL even if the URL has changed since`() async throws {
         let count = Mutex(0)
         let server = try await LoopbackHTTPServer.start { _ in
             let number = count.withLock { count in
@@ -86,7 +86,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a build gets the commit that it was told of, and its Dockerfile and time from the repository`()
+    @Test func `a build uses the resolved commit, with the Dockerfile and timestamp of the repository`()
         async throws
     {
         let repository = try await ServedRepository.start()
@@ -117,7 +117,7 @@ import Testing
         try await repository.stop()
     }
 
-    @Test func `a client's policy is told what it asks of commits and downloads`() async throws {
+    @Test func `a client's policy receives the metadata it requests for commits and downloads`() async throws {
         let repository = try await ServedRepository.start()
         let commit = try repository.commit(["note": "first"])
         try repository.git("tag", "-a", "v1", "-m", "v1")
@@ -152,11 +152,11 @@ import Testing
         try await repository.stop()
     }
 
-    @Test func `a context from an address may be long, and give the build its time`() async throws {
+    @Test func `a context from a URL may be large, and supplies the build's timestamp`() async throws {
         let root = NSTemporaryDirectory() + "peerbuild-context-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: root) }
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
-        // More than a client reads of a file at once.
+        // Larger than the most that a client reads of a file at once.
         try Data(count: Int(ResultReader.fileBytesMax) + 1).write(to: URL(fileURLWithPath: root + "/long"))
         try Data("FROM scratch\nCOPY long /\n".utf8).write(to: URL(fileURLWithPath: root + "/Dockerfile"))
         _ = try DockerRegistry.output(
@@ -179,7 +179,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `an image with another digest than it has to have is told by the name that the build gave it`()
+    @Test func `a digest mismatch of an image is reported under the name that the build used`()
         async throws
     {
         let (server, image) = try await Self.startRegistry()
@@ -198,7 +198,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a copy from an image without layers finds its root, and no path below it`() async throws {
+    @Test func `a copy from an image without layers finds its root but no path below it`() async throws {
         let (server, _) = try await Self.startRegistry()
         let image = Pb_Op.with { $0.source.identifier = "docker-image://\(server.host)/team/empty:1" }
         try await Self.withBuild { build in

@@ -13,7 +13,7 @@ import Wire
 @testable import Daemon
 @testable import Execution
 
-/// Builds whose home goes while other nodes work for them.
+/// Builds whose coordinator is lost while other nodes run their steps.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct CoordinatorFailoverTests {
     enum End: CaseIterable {
@@ -21,7 +21,7 @@ struct CoordinatorFailoverTests {
         case stops
     }
 
-    /// Runs `body` while a step of a build of the first node runs at another one.
+    /// Runs `body` while another node runs a step of the first node's build.
     private static func withStepElsewhere(
         _ script: String, _ body: @Sendable (TestCluster, Pb_Definition, any BuildHandle) async throws -> Void
     ) async throws {
@@ -34,7 +34,7 @@ struct CoordinatorFailoverTests {
             let screen = Screen()
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask { await screen.read(build.events()) }
-                // A home that has lost the others does what it can, for a client that it has lost too.
+                // A partitioned coordinator keeps trying, although it has lost its client too.
                 group.addTask { _ = try? await build.run(exporting: BuildResult(references: .single(reference))) }
                 try await TestCluster.wait("the step runs") { screen.log == "begun\n" }
                 #expect(coordinator.slots.current.running == 0)
@@ -53,7 +53,7 @@ struct CoordinatorFailoverTests {
     }
 
     @Test(arguments: End.allCases)
-    func `a step goes on without its home, and the build joins it when it comes back by another node`(
+    func `a step survives its coordinator, and the build rejoins it after failover`(
         end: End
     ) async throws {
         try await Self.withStepElsewhere("sleep 2; echo made > /o") { cluster, definition, _ in
@@ -69,7 +69,7 @@ struct CoordinatorFailoverTests {
         }
     }
 
-    @Test func `a build that is cancelled ends its step elsewhere at once, also after it has lost a home`() async throws
+    @Test func `cancelling a build stops its remote step at once, also after a failover`() async throws
     {
         for hasLostCoordinator in [false, true] {
             try await Self.withStepElsewhere("sleep 1000") { cluster, definition, build in
@@ -91,7 +91,7 @@ struct CoordinatorFailoverTests {
                 } else {
                     await build.abandon(reason: "the client has gone")
                 }
-                // Sooner than steps end whose home is lost.
+                // The test times out sooner than orphaned steps are cancelled.
                 #expect(TestCluster.timeout < OrphanedRuns.orphanTimeout)
                 try await TestCluster.wait("no step runs") {
                     cluster.nodes[1...].allSatisfy { $0.slots.current.running == 0 }
@@ -100,7 +100,7 @@ struct CoordinatorFailoverTests {
         }
     }
 
-    @Test func `whoever leads a build after its home begins with the files that the client sent there`() async throws {
+    @Test func `the next coordinator of a build starts from the files that the client already sent`() async throws {
         try await TestCluster.with(3) { cluster in
             let coordinator = cluster.nodes[0]
             let directory = Digest.of([1])
@@ -115,7 +115,7 @@ struct CoordinatorFailoverTests {
                 try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
                 await node.parts.contextReplicator.restore(directory, into: path) { _ in }
                 #expect(FileManager.default.contentsEqual(atPath: path, andPath: cluster.context))
-                // Nobody has one of another directory.
+                // No node has a replica of another directory.
                 try FileManager.default.createDirectory(atPath: path + "-other", withIntermediateDirectories: true)
                 await node.parts.contextReplicator.restore(Digest.of([2]), into: path + "-other") { _ in }
                 #expect(try FileManager.default.contentsOfDirectory(atPath: path + "-other").isEmpty)
@@ -123,9 +123,9 @@ struct CoordinatorFailoverTests {
         }
     }
 
-    // MARK: Who still wants a step
+    // MARK: Requester connections
 
-    @Test func `a peer that ends its stream is not lost; one whose link breaks is`() async throws {
+    @Test func `a broken link marks the requester as lost, but a closed stream does not`() async throws {
         for (isLost, end) in [
             (false, { await $0.finish() }), (false, { $0.reset() }), (true, { $0.breakLink() }),
         ] as [(Bool, (MemoryStream) async -> Void)] {

@@ -9,7 +9,7 @@ import Testing
 
 @testable import Daemon
 
-/// A client that looks into a step that failed.
+/// Debugging a failed step from a client.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct FailureContainerTests {
     private static func text(of process: any ContainerProcess) async -> String {
@@ -50,7 +50,7 @@ struct FailureContainerTests {
         }
     }
 
-    @Test func `the end of a build releases its containers`() async throws {
+    @Test func `ending a build releases its containers`() async throws {
         try await TestCluster.with(1) { cluster in
             let build = try await cluster.nodes[0].builds.beginBuild(
                 BuildRequest(reference: "b", session: cluster.session("s")))

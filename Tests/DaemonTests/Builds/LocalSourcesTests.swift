@@ -9,11 +9,11 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 
-/// What of a client's directory is kept for its next builds.
+/// Reuse of a client's build context by its later builds.
 @Suite struct LocalSourcesTests {
     private typealias Sync = DirectorySession.Sync
 
-    /// Runs `body` with sources over a store of their own and a client's directory of three files.
+    /// Runs `body` with local sources on a fresh store, and a client directory of three files.
     private static func with(
         _ body: (_ sources: LocalSources, _ snapshots: SnapshotStore, _ directory: String) async throws -> Void
     ) async throws {
@@ -48,7 +48,7 @@ import Testing
         return names
     }
 
-    @Test func `new patterns begin with what came under others, and show only what they select`() async throws {
+    @Test func `new patterns reuse files synced under other patterns, and show only their selection`() async throws {
         try await Self.with { sources, snapshots, directory in
             let client = Self.client(of: directory, sharedKey: "key")
             let first = try await Self.tree(sources, client, ["ignored", "large"])
@@ -56,13 +56,13 @@ import Testing
             #expect(client.syncs.last == Sync(found: ["ignored", "large"], sent: ["small"]))
             #expect(try Self.names(in: second, snapshots) == ["large", "small"])
             #expect(try Self.names(in: first, snapshots) == ["ignored", "large"])
-            // The tree of the first patterns is as it was.
+            // The snapshot of the first patterns is unchanged.
             #expect(try await Self.tree(sources, client, ["ignored", "large"]) == first)
             #expect(client.syncs.last == Sync(found: ["ignored", "large"], sent: []))
         }
     }
 
-    @Test func `new patterns begin with what was used last`() async throws {
+    @Test func `new patterns start from the most recently used context`() async throws {
         try await Self.with { sources, _, directory in
             let client = Self.client(of: directory, sharedKey: "key")
             for patterns in [["ignored"], ["large"], ["ignored"], ["small"]] {
@@ -72,7 +72,7 @@ import Testing
         }
     }
 
-    @Test func `what a client sent is not there under another key or name, nor without a key`() async throws {
+    @Test func `a context is not reused under another shared key or name, or without a key`() async throws {
         try await Self.with { sources, _, directory in
             let client = Self.client(of: directory, sharedKey: "key")
             _ = try await Self.tree(sources, client, ["large"])
@@ -91,7 +91,7 @@ import Testing
         }
     }
 
-    @Test func `of a client without a key only a large tree stays`() async throws {
+    @Test func `only a large context is kept for a client without a shared key`() async throws {
         try await Self.with { sources, snapshots, directory in
             let stranger = Self.client(of: directory, sharedKey: "")
             let first = try await Self.tree(sources, stranger, ["large"])
@@ -112,7 +112,7 @@ import Testing
         return lstat(path, &status) == 0 ? UInt(status.st_ino) : nil
     }
 
-    @Test func `a tree of links shares files and symbolic links, and no directories`() throws {
+    @Test func `a hard-linked tree shares files and symbolic links, but not directories`() throws {
         let root = NSTemporaryDirectory() + "peerbuild-links-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: root) }
         let files = FileManager.default

@@ -8,7 +8,7 @@ import Testing
 @testable import Daemon
 
 @Suite struct ResultReaderTests {
-    @Test func `a file of the year 2300 has the last time that a client's 64 bits hold`() throws {
+    @Test func `a modification time in the year 2300 is clamped to the 64-bit maximum`() throws {
         let root = NSTemporaryDirectory() + "peerbuild-reader-\(UUID().uuidString)"
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
         defer { try? FileManager.default.removeItem(atPath: root) }
@@ -18,7 +18,7 @@ import Testing
         try Data([1]).write(to: URL(fileURLWithPath: path))
         let time = timespec(tv_sec: 10_413_792_000, tv_nsec: 0)
         #expect(utimensat(AT_FDCWD, path, [time, time], 0) == 0)
-        // A file system that ends before keeps the last time that it has.
+        // A file system with a smaller range stores its own maximum.
         var status = stat()
         #expect(lstat(path, &status) == 0)
         let (nanoseconds, isBeyond) = Int64(status.st_mtim.tv_sec).multipliedReportingOverflow(by: 1_000_000_000)

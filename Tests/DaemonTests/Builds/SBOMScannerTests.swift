@@ -34,7 +34,7 @@ struct SBOMScannerTests {
         throw DefinitionBuilderError.undecodable("no step")
     }
 
-    @Test func `reads the trees and writes what the result is`() throws {
+    @Test func `the scanner step reads the snapshots and writes the result`() throws {
         let made = try Self.scanner(["X": "y=z"]).definition(
             name: "linux/amd64", core: try Self.tree("core"), extras: ["context": try Self.tree("context")],
             ignoresCache: false)
@@ -56,7 +56,7 @@ struct SBOMScannerTests {
         #expect(terminal.inputs.map(\.index) == [1])
     }
 
-    @Test func `an empty tree is scanned as one`() throws {
+    @Test func `an empty snapshot is scanned as an empty directory`() throws {
         let made = try Self.scanner().definition(name: "a", core: Pb_Definition(), extras: [:], ignoresCache: true)
         let (op, _) = try Self.step(in: made)
         #expect(op.exec.mounts.first { $0.dest == "/run/src/core/sbom" }?.input == -1)

@@ -9,7 +9,7 @@ import Testing
 
 @testable import Coordinator
 
-/// What policies make of a build's sources, with a client that decides in this process.
+/// Source policies, with a client that evaluates them in this process.
 struct SourcePolicyEvaluatorTests {
     private static let alpine = "docker-image://docker.io/library/alpine:latest"
     private static let busybox = "docker-image://docker.io/library/busybox:latest"
@@ -47,7 +47,7 @@ struct SourcePolicyEvaluatorTests {
         } catch { return error as? BuildError }
     }
 
-    @Test func `images are judged by their full names, and a build without policies asks nobody`() async throws {
+    @Test func `images are checked by their full names, and a build without policies checks nothing`() async throws {
         let short = SourceQuery(Self.source("docker-image://alpine"))
         #expect(try await Self.policy().evaluate(short, []).identifier == "docker-image://alpine")
         let convert = SourcePolicy.Rule(.convert, .init(Self.alpine), update: .init(identifier: Self.busybox))
@@ -55,7 +55,7 @@ struct SourcePolicyEvaluatorTests {
         #expect(try await Self.policy().evaluate(short, [SourcePolicy(rules: [convert])]).identifier == Self.busybox)
     }
 
-    @Test func `repositories are judged by what is read of them`() async throws {
+    @Test func `Git repositories are checked by the part that is read`() async throws {
         let deny = SourcePolicy.Rule(.deny, .init("git://h/a.git#main:absolute/path", match: .exact))
         let sources = [
             Self.source("git://h/a.git#main:../absolute/path"),
@@ -74,8 +74,8 @@ struct SourcePolicyEvaluatorTests {
     }
 
     @Test(arguments: ["git://git.corp:443/x.git", "git://git.corp/x.git", "git://Git.Corp/x.git"])
-    func `a rule holds for a repository however it or the client writes the host`(name: String) async throws {
-        // A rule without capitals and the port of HTTPS is for all; others are for what the client has written.
+    func `a rule matches a repository however the rule or the client spells the host`(name: String) async throws {
+        // A lowercase rule without the HTTPS port matches all spellings; others match only what the client wrote.
         for rule in Set([name, "git://git.corp/x.git"]) {
             let deny = SourcePolicy.Rule(.deny, .init(rule + "*"))
             let refusal = await Self.failure {
@@ -89,7 +89,7 @@ struct SourcePolicyEvaluatorTests {
         }
     }
 
-    @Test func `a source is replaced before anything reads it, and the new one is judged too`() async throws {
+    @Test func `a source is replaced before it is read, and the replacement is checked too`() async throws {
         let asked = Mutex<[String]>([])
         let policy = Self.policy { source, _ in
             asked.withLock { $0.append(source.identifier) }
@@ -104,7 +104,7 @@ struct SourcePolicyEvaluatorTests {
             ])
     }
 
-    @Test func `sources are judged at the same time, and a policy may look at them first`() async throws {
+    @Test func `sources are checked concurrently, and a policy may request their metadata first`() async throws {
         let met = Promise<Void>()
         let policy = Self.policy { source, known in
             guard source.identifier == Self.alpine else {
@@ -119,7 +119,7 @@ struct SourcePolicyEvaluatorTests {
         #expect(try await policy.evaluate(try Self.definition(), []).vertices.count == 3)
     }
 
-    @Test func `a refusal has the words that clients look for, and the policy's own`() async throws {
+    @Test func `a denial includes both the text that clients match and the policy's message`() async throws {
         let denied = await Self.failure {
             try await Self.policy { _, _ in .deny(action: "DENY", messages: ["too old"]) }.evaluate(
                 SourceQuery(Self.source(Self.alpine)), [])
@@ -131,7 +131,7 @@ struct SourcePolicyEvaluatorTests {
         #expect(inGraph?.message.hasPrefix("error evaluating the source policy: source \"docker-image://") == true)
     }
 
-    @Test func `a policy that never decides, asks for another source or is gone ends the build`() async throws {
+    @Test func `a policy that never decides, requests another source or disconnects fails the build`() async throws {
         let count = Mutex(0)
         let circle = Self.policy { source, _ in
             count.withLock { $0 += 1 }

@@ -8,9 +8,9 @@ import Testing
 
 @testable import Execution
 
-/// Statements on their way to the node that exports them.
+/// Attestation statements that are sent to the exporting node.
 struct StatementMessageTests {
-    @Test func `arrive as they were, with the digests of their predicates`() throws {
+    @Test func `statements survive a round trip with the digests of their predicates`() throws {
         let draft = StatementDraft(
             name: "a.json", predicateType: "t",
             predicate: Descriptor(mediaType: "application/json", digest: Digest.of([1]), size: 9),

@@ -5,11 +5,11 @@ import Testing
 
 @testable import Coordinator
 
-/// Records that are made of a graph, and found again by it.
+/// Remote cache records that are built from a graph and matched against it.
 @Suite struct CacheMatchTests {
     private func digest(_ number: UInt8) -> Digest { Digest.of([number]) }
 
-    /// image → run → copy of a part of run, which is known by its content too.
+    /// image → run → copy of a part of run, which also has a content-based key.
     private func draft() -> CacheConfigBuilder {
         var draft = CacheConfigBuilder()
         let image = draft.add(digest(1))
@@ -32,7 +32,7 @@ import Testing
         #expect(matches.records(digest(4), inputs: [[.init(records: matches.roots(digest(3)))]]) == byKey)
     }
 
-    @Test func `another part, another input and another operation do not match`() {
+    @Test func `a different selector, input or operation does not match`() {
         let matches = CacheMatches(draft().config)
         let run = matches.records(digest(2), inputs: [[.init(records: matches.roots(digest(1)))]])
         #expect(matches.records(digest(4), inputs: [[.init(selector: "other", records: run)]]).isEmpty)
@@ -41,7 +41,7 @@ import Testing
         #expect(matches.roots(digest(2)).isEmpty)
     }
 
-    @Test func `a match tells of which content it was made`() throws {
+    @Test func `a match reports the content from which it was built`() throws {
         let matches = CacheMatches(draft().config)
         let run = matches.records(digest(2), inputs: [[.init(records: matches.roots(digest(1)))]])
         let copy = matches.records(digest(4), inputs: [[.init(selector: "part", records: run)]])
@@ -51,7 +51,7 @@ import Testing
         #expect(matches.contents(of: Array(run), inputs: [BuildKitKey.Input()]).isEmpty)
     }
 
-    @Test func `the order in which records come does not count`() throws {
+    @Test func `the order of records does not affect matching`() throws {
         var other = CacheConfigBuilder()
         let content = other.add(digest(3))
         let image = other.add(digest(1))
@@ -66,7 +66,7 @@ import Testing
         try other.config.check()
     }
 
-    @Test func `a result names its highest layer`() throws {
+    @Test func `a result references its top layer`() throws {
         let config = draft().config
         let run = try #require(config.records.first { $0.digest == digest(2) })
         let chain = config.chain(to: try #require(run.results.first).layer)

@@ -11,10 +11,10 @@ import Wire
 @testable import Daemon
 @testable import Gossip
 
-/// What a client of one node sees and removes of all nodes' caches.
+/// Listing and pruning the caches of all nodes through one node.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct ClusterUsageTests {
-    /// What each node has said, in its order.
+    /// Returns each node's events in order.
     private static func ask(
         _ node: Node, _ request: UsageRequest, at names: [String] = []
     ) async throws -> [String: [UsageEvent]] {
@@ -29,7 +29,7 @@ struct ClusterUsageTests {
         }
     }
 
-    @Test func `one question lists and removes what all nodes keep, or those that are named`() async throws {
+    @Test func `one request lists or prunes the caches of all nodes, or of the named ones`() async throws {
         try await TestCluster.with(3) { cluster in
             let blobs = try cluster.nodes.enumerated().map { number, node in
                 "\(try node.parts.blobs.put(Array("blob \(number)".utf8)))"
@@ -73,7 +73,7 @@ struct ClusterUsageTests {
             metadata: MemberMetadata(name: name, address: PeerAddress(host: "h", port: 1)), load: LoadRecord())
     }
 
-    @Test func `the dead are named unless another node has their name, and who left is not`() throws {
+    @Test func `dead nodes are listed unless their name was reused, and nodes that left are not`() throws {
         let members = [
             Self.member(1, "a"), Self.member(2, "b", .dead), Self.member(3, "b"), Self.member(4, "c", .dead),
             Self.member(5, "d", .left), Self.member(6, "a", .suspect),

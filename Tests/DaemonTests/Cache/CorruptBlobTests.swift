@@ -18,10 +18,10 @@ import Testing
 @testable import Daemon
 @testable import Execution
 
-/// What a node makes of peers that give wrong bytes of a registry's blob, or not all of it, while the registry is down.
+/// Peers that send a corrupt or incomplete registry blob while the registry is down.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct CorruptBlobTests {
-    @Test func `a holder of wrong bytes is passed over, and asked last from then on`() async throws {
+    @Test func `a holder of a corrupt blob is skipped, and tried last from then on`() async throws {
         try await Bench.with { bench in
             let blob = bench.blob(seed: 1)
             var damaged = blob.bytes
@@ -32,7 +32,7 @@ struct CorruptBlobTests {
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.asked == [bench.first.selfID, bench.second.selfID])
             #expect(bench.share.reputation.distrustedPeers == [bench.first.selfID])
-            // The holder was told, and has deleted its copy.
+            // The holder received a report and has deleted its replica.
             #expect(!bench.first.parts.blobs.contains(blob.digest))
             #expect(bench.first.executing.integrity.counts.found == [.blob: 1])
 
@@ -44,7 +44,7 @@ struct CorruptBlobTests {
         }
     }
 
-    @Test func `a wrong beginning from a peer that breaks off neither spoils the rest nor costs anybody's standing`()
+    @Test func `a corrupt prefix from an interrupted peer neither spoils the blob nor distrusts a peer`()
         async throws
     {
         try await Bench.with { bench in
@@ -58,7 +58,7 @@ struct CorruptBlobTests {
         }
     }
 
-    @Test func `a right beginning from a peer that breaks off is kept`() async throws {
+    @Test func `a valid prefix from an interrupted peer is kept`() async throws {
         try await Bench.with { bench in
             let blob = bench.blob(seed: 4)
             bench.dialer.breakOff(bench.first.selfID, blob.bytes)
@@ -70,9 +70,9 @@ struct CorruptBlobTests {
         }
     }
 
-    @Test func `wrong bytes of a mirror are read anew from the registry itself`() async throws {
+    @Test func `a corrupt blob from a mirror is pulled again from the registry`() async throws {
         try await Bench.with { bench in
-            // The puller is the blob's owner: it asks the registry by itself.
+            // The puller is the blob's owner, so it pulls from the registry itself.
             let nodes = [bench.puller, bench.first, bench.second].map(\.selfID)
             let blob = try #require(
                 (6..<200).lazy.map { bench.blob(seed: $0) }.first {
@@ -99,7 +99,7 @@ struct CorruptBlobTests {
     }
 
     @Test(arguments: [UInt64.max, 1 << 63, 100_001])
-    func `a peer that asks for bytes behind the end of a blob is refused`(offset: UInt64) async throws {
+    func `a request for an offset beyond the end of a blob is refused`(offset: UInt64) async throws {
         try await Bench.with { bench in
             let blob = bench.blob(seed: 5)
             try blob.store(at: bench.first)
@@ -128,7 +128,7 @@ private struct Blob: Sendable {
         URL(fileURLWithPath: node.settings.root + "/content/blobs/sha256/" + digest.hex)
     }
 
-    /// Puts the blob's bytes, or others under its name, into a node's store.
+    /// Stores the blob's bytes, or other bytes under its digest, on a node.
     func store(at node: Node, as other: [UInt8]? = nil) throws { try Data(other ?? bytes).write(to: url(at: node)) }
 
     func stored(at node: Node) throws -> [UInt8] { [UInt8](try Data(contentsOf: url(at: node))) }
@@ -177,7 +177,7 @@ private struct Bench: Sendable {
         }
     }
 
-    /// A blob for which `first` is asked before `second`.
+    /// Returns a blob for which `first` is tried before `second`.
     func blob(seed: UInt64) -> Blob {
         var random = SplitMix64(seed: seed)
         while true {
@@ -190,7 +190,7 @@ private struct Bench: Sendable {
     }
 }
 
-/// A node's dialer that notes who was asked, and in the place of a peer gives a few bytes and breaks off.
+/// A dialer that records the peers it dials, and can impersonate a peer that sends a few bytes and disconnects.
 private final class BreakingDialer: PeerDialer {
     private static let bytesGiven = 1_000
 
@@ -202,7 +202,7 @@ private final class BreakingDialer: PeerDialer {
 
     var asked: [PeerID] { peers.withLock { $0 } }
 
-    /// From now on this peer breaks off; what it gives until then is of `content`.
+    /// Makes this peer disconnect from now on, after sending a prefix of `content`.
     func breakOff(_ peer: PeerID, _ content: [UInt8]) { contents.withLock { $0[peer] = content } }
 
     var selfID: PeerID { real.selfID }

@@ -11,7 +11,7 @@ import Worker
 
 @testable import ClusterCache
 
-/// When a node removes things, on a disk of a thousand megabytes.
+/// Garbage collection on a disk of 1,000 MB.
 @Suite(.timeLimit(.minutes(1)))
 struct GarbageCollectorTests {
     private static let megabyte: Int64 = 1_000_000
@@ -20,7 +20,7 @@ struct GarbageCollectorTests {
         let entries: Mutex<[CacheUsage]>
         let reports = Mutex(0)
 
-        /// Things of 300 megabytes, the first one used longest ago.
+        /// Creates entries of 300 MB, the least recently used first.
         init(inUse: [Bool]) {
             entries = Mutex(
                 inUse.enumerated().map { index, isInUse in
@@ -59,10 +59,10 @@ struct GarbageCollectorTests {
         }
     }
 
-    @Test func `a step gets no more room than its limit, and none after it exceeded the limit`() async {
+    @Test func `no more space is freed for a step than its limit, and none after it exceeded the limit`() async {
         let disk = Disk(inUse: [false, false, false])
         let keeper = await disk.keeper()
-        // The first account, which evicts the oldest result.
+        // The first scan, which evicts the oldest result.
         await keeper.reclaimSpace(for: 1)
         #expect(await keeper.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
         let exceeded = OperationError.limitExceeded(.disk(StepDiskLimit(bytes: 1)), arguments: [], code: nil)
@@ -73,7 +73,7 @@ struct GarbageCollectorTests {
         #expect(disk.names == ["1", "2"])
     }
 
-    @Test func `work has room when it begins, and only what was unused longest has gone`() async {
+    @Test func `space is freed before work starts by evicting only the least recently used entries`() async {
         let disk = Disk(inUse: [false, true, false])
         let keeper = await disk.keeper()
         await keeper.reclaimSpace()
@@ -84,7 +84,8 @@ struct GarbageCollectorTests {
         #expect(disk.reports.withLock(\.self) == 1)
     }
 
-    /// The first `failures` attempts find the disk full; returns how many there were, and whether the last one went well.
+    /// Fails the first `failures` attempts with a full disk; returns the number of attempts and whether the last
+    /// succeeded.
     private static func attempts(failures: Int, on disk: Disk) async -> (count: Int, isDone: Bool) {
         let keeper = await disk.keeper()
         var count = 0
@@ -95,18 +96,18 @@ struct GarbageCollectorTests {
         return (count, isDone != nil)
     }
 
-    @Test func `work that finds the disk full begins anew with more room, at last with all that there can be`() async {
+    @Test func `work that fills the disk is retried with more space, and finally with all of it`() async {
         let disk = Disk(inUse: [false, true, false])
         #expect(await Self.attempts(failures: 0, on: disk) == (1, true))
         #expect(disk.names == ["0", "1", "2"])
-        // 100 MB were free, and four times as much is wanted then.
+        // 100 MB were free, so the retry requests four times as much.
         #expect(await Self.attempts(failures: 1, on: disk) == (2, true))
         #expect(disk.names == ["1"])
         let used = Disk(inUse: [true, true, true])
         #expect(await Self.attempts(failures: 3, on: used) == (1, false))
     }
 
-    @Test func `a failure for want of room says who has the disk`() async {
+    @Test func `an out-of-space error says what uses the disk`() async {
         let disk = Disk(inUse: [true, true])
         let keeper = await disk.keeper()
         await keeper.reclaimSpace(for: 900 * Self.megabyte)
@@ -118,14 +119,14 @@ struct GarbageCollectorTests {
         #expect(await !keeper.isOutOfSpace(SystemError("write", "/a", code: EIO)))
     }
 
-    @Test func `what is in use stays, and the disk is not read again at once`() async {
+    @Test func `entries in use are kept, and the disk is not scanned again immediately`() async {
         let disk = Disk(inUse: [true, true, true])
         let keeper = await disk.keeper()
         for _ in 0..<3 { await keeper.reclaimSpace(for: 200 * Self.megabyte) }
         #expect(disk.names.count == 3 && disk.reports.withLock(\.self) == 1)
     }
 
-    @Test func `who is cancelled waits no longer`() async {
+    @Test func `a cancelled caller stops waiting for space`() async {
         let (gate, opening) = AsyncStream.makeStream(of: Void.self)
         let (started, starting) = AsyncStream.makeStream(of: Void.self)
         let disk = Disk(inUse: [false, false, false])

@@ -12,11 +12,11 @@ import Testing
 @testable import ImageSource
 @testable import Daemon
 
-/// What one build pulled is no present for the next: its registry decides who may have it.
+/// Access to cached images: the registry decides who may use an image that another build has pulled.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct ImageAccessTests {
-    private typealias Pushed = `An image that all nodes want at once`
+    private typealias Pushed = ImageShareTests
 
-    /// The result of a build that is an image and nothing else; the build stays open until `body` has ended.
+    /// Builds a definition that is only an image; the build stays open until `body` returns.
     private static func pull(
         _ name: String, at node: Node, login: (user: String, secret: String)? = nil,
         _ body: () async throws -> Void = {}
@@ -45,7 +45,7 @@ import Testing
         try await node.parts.metadata.images.digest(of: try Reference(parsing: name), credentials: credentials)
     }
 
-    @Test func `is not given to a build that names it in another repository`() async throws {
+    @Test func `a cached image is not available under another repository's name`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let blobs = try await Pushed.push(to: registry, AnonymousCredentials())
@@ -66,7 +66,7 @@ import Testing
     }
 
     @Test(.enabled(if: DockerRegistry.canAuthenticate))
-    func `is for logins that its registry lets in, and without it for those that it let in before`() async throws {
+    func `a cached image requires accepted credentials, or offline those accepted before`() async throws {
         let registry = try await DockerRegistry.start(user: "ann", password: "word")
         defer { registry.stop() }
         let ann = (user: "ann", secret: "word")
@@ -91,7 +91,7 @@ import Testing
                     }
                 }
             }
-            // Also while a build with the right login has the very vertex.
+            // Also while a build with valid credentials holds the same vertex.
             try await Self.pull(pinned, at: cluster.nodes[0], login: ann) { await refuseStrangers() }
             try await Self.pull(pinned, at: cluster.nodes[1], login: ann)
             try await Pushed.expectOnce(blobs, at: registry)

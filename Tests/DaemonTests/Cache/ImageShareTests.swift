@@ -15,7 +15,7 @@ import Testing
 @Suite(.serialized) struct ImageShareTests {
     private static let layers = 5
 
-    @Test func `is read once from its registry, and without the registry from each other`() async throws {
+    @Test func `an image is pulled from its registry once, and from peers when the registry is down`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let blobs = try await Self.push(to: registry, AnonymousCredentials())
@@ -39,13 +39,13 @@ import Testing
     }
 
     @Test(.enabled(if: DockerRegistry.canAuthenticate))
-    func `is pulled by its owner with the login of the build that asks`() async throws {
+    func `a blob's owner pulls it with the requesting build's credentials`() async throws {
         let registry = try await DockerRegistry.start(user: "ann", password: "word")
         defer { registry.stop() }
         let ann = ClosureCredentials { _ in RegistryCredentials(username: "ann", secret: "word") }
         let blobs = try await Self.push(to: registry, ann)
         let reference = try Reference(parsing: registry.host + "/team/base:1")
-        // Without a key other nodes do not hear logins.
+        // Credentials are only sent to other nodes if the cluster has a key.
         let key = try ClusterKey.generate()
         try await TestCluster.with(4, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
             await #expect(throws: (any Error).self) {
@@ -56,13 +56,13 @@ import Testing
         }
     }
 
-    @Test func `still comes when a node has just died`() async throws {
+    @Test func `an image is still pulled when a node has just died`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let blobs = try await Self.push(to: registry, AnonymousCredentials())
         let reference = try Reference(parsing: registry.host + "/team/base:1")
         try await TestCluster.with(4) { cluster in
-            // The others do not know yet; it owns some of the blobs, as a rule.
+            // The others do not know yet, and it most likely owns some of the blobs.
             await cluster.nodes[3].stop(leaving: false)
             let start = ContinuousClock.now
             _ = try await Self.fetch(reference, at: cluster.nodes[..<3], AnonymousCredentials())
@@ -71,7 +71,7 @@ import Testing
         }
     }
 
-    @Test func `comes whole without its registry although one node has damaged bytes of all blobs`() async throws {
+    @Test func `an image is pulled intact from peers although one node's blobs are all corrupt`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let blobs = try await Self.push(to: registry, AnonymousCredentials())
@@ -113,7 +113,7 @@ import Testing
         #expect(try registry.blobReads() == Dictionary(uniqueKeysWithValues: blobs.map { ($0.hex, 1) }))
     }
 
-    /// Pushes an image of five layers of a few megabytes; its blobs, config included.
+    /// Pushes an image with five layers of a few megabytes; returns its blobs, including the config.
     static func push(to registry: DockerRegistry, _ credentials: any CredentialSource) async throws -> [Digest] {
         let directory = registry.directory + "/layers"
         var descriptors: [Descriptor] = []

@@ -19,10 +19,10 @@ import Synchronization
 internal import Tasks
 import Testing
 
-/// What a node that pulls, or waits to, does for the layers that it has not come to.
+/// Leases and pins on layers that a node has not fetched yet.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct LayerFetcherTests {
-    /// A layer on a node with one file.
+    /// Creates a layer with one file on a node.
     private func layer(_ name: String, at node: Node, over chain: LayerChain = .scratch) throws -> LayerChain {
         let work = try node.parts.snapshots.prepare(over: chain)
         try Data(repeating: 7, count: 300_000).write(to: URL(fileURLWithPath: work.path + "/" + name))
@@ -41,17 +41,17 @@ struct LayerFetcherTests {
         try await node.removeUsage(layers.map { CacheUsage(id: $0.hex, kind: "regular", size: 0, created: 0) }) { _ in }
     }
 
-    @Test func `leases are renewed in time, with one question to spare`() {
+    @Test func `leases are renewed early enough to tolerate one lost request`() {
         #expect(LeaseRenewal.defaultInterval * 3 < RecordIndex.leaseTTL)
         #expect(LeaseRenewal.defaultInterval * 3 < .nanoseconds(Int64(LeaseTable.ttl.nanoseconds)))
     }
 
-    @Test func `a pull that takes long renews the leases on what it has not come to`() async throws {
+    @Test func `a slow pull renews the leases on the layers it has not fetched yet`() async throws {
         try await TestCluster.with(2) { cluster in
             let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])
             let chain = try layer("second", at: holder, over: try layer("first", at: holder))
             let dialer = RecordingDialer(puller.cluster)
-            // No layer comes before the holder has been asked three times to keep both.
+            // No layer arrives before the holder has received three lease requests for both.
             dialer.opens = { service, _ in
                 guard service == .layer else { return }
                 try await TestCluster.wait("leases are renewed") { dialer.count(of: .lease) >= 3 }
@@ -67,7 +67,7 @@ struct LayerFetcherTests {
         }
     }
 
-    @Test func `a home keeps a result where it is while it waits for another branch`() async throws {
+    @Test func `a coordinator leases a remote result while it waits for another branch`() async throws {
         let change = { @Sendable (parameters: inout NodeConfiguration) in
             parameters.process.leaseRenewalInterval = .milliseconds(50)
         }
@@ -101,7 +101,7 @@ struct LayerFetcherTests {
                 try await TestCluster.wait("it is kept again and again") {
                     await executor.links().counters[key] ?? 0 >= before + 3
                 }
-                // A collection of all that can be done without leaves it.
+                // Pruning everything unused leaves it.
                 let all = try await executor.diskUsage().records
                 let quickLayer = try #require(try made())
                 let removed = Mutex<[String]>([])
@@ -115,12 +115,12 @@ struct LayerFetcherTests {
         }
     }
 
-    @Test func `a pull that a step waits for takes over from one that came early`() async throws {
+    @Test func `a pull that a step is waiting for preempts a prefetch`() async throws {
         try await TestCluster.with(2) { cluster in
             let (node, holder) = (cluster.nodes[0], cluster.nodes[1])
             let chain = try layer("wanted", at: holder)
             let dialer = RecordingDialer(node.cluster)
-            // What comes early never gets its turn on the link.
+            // The prefetch never gets its turn on the link.
             dialer.opens = { service, priority in
                 guard service == .layer, priority == .prefetch else { return }
                 try await Task.sleep(for: TestCluster.timeout * 10)
@@ -152,7 +152,7 @@ struct LayerFetcherTests {
         }
     }
 
-    @Test func `what came early counts with the step that reads it, once`() async throws {
+    @Test func `prefetched bytes are counted once, for the step that reads them`() async throws {
         try await TestCluster.with(2) { cluster in
             let (node, holder) = (cluster.nodes[0], cluster.nodes[1])
             let chain = try layer("wanted", at: holder)
@@ -171,13 +171,13 @@ struct LayerFetcherTests {
         }
     }
 
-    @Test func `what an export pulls is not collected before it is done, and then it can be`() async throws {
+    @Test func `layers that an export pulls are pinned until it ends`() async throws {
         try await TestCluster.with(2) { cluster in
             let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])
             let chain = try layer("second", at: holder, over: try layer("first", at: holder))
             let layers = chain.layers.map(\.id)
             let dialer = RecordingDialer(puller.cluster)
-            // A collection of all that can be done without, each time that a layer is to come.
+            // Prune everything unused before each layer is fetched.
             dialer.opens = { service, _ in
                 guard service == .layer else { return }
                 try await collect(layers, at: puller)
@@ -202,7 +202,7 @@ struct LayerFetcherTests {
         }
     }
 
-    @Test func `a result that comes to be read is not collected while its last layers arrive`() async throws {
+    @Test func `a result is not evicted while its last layers are still being fetched`() async throws {
         try await TestCluster.with(2) { cluster in
             let coordinator = cluster.nodes[0]
             try await coordinator.setDraining(node: "n0", true)
@@ -228,7 +228,7 @@ struct LayerFetcherTests {
     private static let noObserver = StepRequest.Observer(
         started: {}, log: { _, _ in }, progress: { _ in })
 
-    /// A step that needs all of a tree.
+    /// A step that needs a whole snapshot.
     private static func makeDirectory(in tree: Assignment.Input, coordinator: PeerID) -> StepRequest {
         var operation = Pb_Op()
         operation.inputs = [Pb_Input()]
@@ -249,7 +249,7 @@ struct LayerFetcherTests {
     }
 }
 
-/// A node's dialer that a test watches, and may hold up.
+/// A dialer that a test can observe and delay.
 private final class RecordingDialer: PeerDialer {
     private let real: any PeerDialer
     private let opened = Mutex<[(service: PeerService, priority: StreamPriority)]>([])

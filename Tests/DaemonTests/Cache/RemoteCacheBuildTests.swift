@@ -11,10 +11,11 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 
-/// Results that a build leaves for others.
+/// Exporting and importing remote caches in real builds.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct RemoteCacheBuildTests {
-    /// A copy of the client's directory, and a step on it that gives other bytes each time; as a stage, only its file is
-    /// in the result.
+    /// A copy of the client's directory, and a step on it whose output differs each time.
+    ///
+    /// With `asStage`, only the step's file is in the result.
     private static func definition(asStage: Bool = false) throws -> Pb_Definition {
         var graph = TestGraph()
         let directory = graph.directory()
@@ -52,7 +53,7 @@ import Testing
         return try graph.definition(for: file)
     }
 
-    @Test func `of an image has the records of all its layers`() async throws {
+    @Test func `an inline cache has records for all layers of its image`() async throws {
         try await TestCluster.with(1) { cluster in
             var request = BuildRequest(reference: "one", session: cluster.session("one"))
             request.cacheExports = [CacheOption(type: "inline", attributes: [:])]
@@ -64,14 +65,14 @@ import Testing
             let exports = try RemoteCacheExports(build: build, node: node.parts, keys: keys)
             let json = try #require(try await exports.inlining(result).metadata["containerimage.inlinecache"])
             let config = try CacheConfig(inlineRecords: json, layers: [Digest.of([1]), Digest.of([2])])
-            // The content of the client's directory, the copy that is found by it, and the step on that.
+            // The content of the client's directory, the copy that is keyed by it, and the step on top.
             #expect(config.records.count == 3)
             #expect(config.records.flatMap(\.results).map(\.layer).sorted() == [0, 1])
             await build.abandon(reason: "test")
         }
     }
 
-    @Test func `of a kind that nodes cannot write is refused by name`() async throws {
+    @Test func `an unsupported cache backend is refused by name`() async throws {
         try await TestCluster.with(1) { cluster in
             var request = BuildRequest(reference: "one", session: cluster.session("one"))
             request.cacheExports = [CacheOption(type: "azblob", attributes: [:])]
@@ -84,17 +85,17 @@ import Testing
     }
 
     private struct Outcome {
-        /// What the step wrote.
+        /// The step's output.
         var stamp: [UInt8]
-        /// How many operations were carried out.
+        /// The number of executed operations.
         var executed: UInt64
-        /// Of the exported image.
+        /// The digest of the exported image.
         var digest: String?
-        /// Ways to results that were weighed against each other.
+        /// The sources of results whose costs were compared.
         var places: [String]
     }
 
-    /// Runs the build at a cluster of its own, and pushes an image if it has a name.
+    /// Runs the build on a fresh cluster, and pushes an image if it has a name.
     private static func build(
         exporting exports: [CacheOption] = [], importing imports: [CacheOption] = [], image: String? = nil,
         asStage: Bool = false
@@ -124,19 +125,19 @@ import Testing
         CacheOption(type: "registry", attributes: attributes.merging(["ref": registry.host + "/cache:1"]) { $1 })
     }
 
-    @Test func `in a registry spares another cluster all steps`() async throws {
+    @Test func `a registry cache lets another cluster skip all steps`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let first = try await Self.build(exporting: [Self.option(registry, ["mode": "max"])])
         #expect(first.executed == 2)
         let second = try await Self.build(importing: [Self.option(registry)])
         #expect(second.executed == 0)
-        // Nobody there has seen the step run: only the download has an estimate.
+        // That cluster has never run the step, so only the download has an estimate.
         #expect(second.places == [registry.host + "/cache:1"])
         #expect(second.stamp == first.stamp)
     }
 
-    @Test func `is written by the node that has the layers`() async throws {
+    @Test func `a cache is exported by the node that holds the layers`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let key = try ClusterKey.generate()
@@ -154,7 +155,7 @@ import Testing
         #expect(try await Self.build(importing: [Self.option(registry)]).executed == 0)
     }
 
-    @Test func `goes on to the next one with results that nobody needed`() async throws {
+    @Test func `a re-exported cache keeps the results that the build did not need`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let next = CacheOption(type: "registry", attributes: ["ref": registry.host + "/next:1", "mode": "max"])
@@ -166,7 +167,7 @@ import Testing
         #expect(third.stamp == first.stamp)
     }
 
-    @Test func `without results of a stage spares its steps if the image is there`() async throws {
+    @Test func `a cache without a stage's results skips the stage if it has the final image`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let first = try await Self.build(exporting: [Self.option(registry)], asStage: true)
@@ -176,7 +177,7 @@ import Testing
         #expect(second.stamp == first.stamp)
     }
 
-    @Test func `of an image makes the same image again, by its digest`() async throws {
+    @Test func `an inline cache rebuilds an image with the same digest`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let name = registry.host + "/image:1"
@@ -189,13 +190,13 @@ import Testing
         #expect(second.digest == first.digest)
     }
 
-    @Test func `that is not there only costs a look`() async throws {
+    @Test func `a missing cache only costs a lookup`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         #expect(try await Self.build(importing: [Self.option(registry)]).executed == 2)
     }
 
-    @Test func `that cannot be written fails the build unless errors are ignored`() async throws {
+    @Test func `a failed cache export fails the build unless errors are ignored`() async throws {
         let registry = try await DockerRegistry.start()
         registry.stop()
         await #expect(throws: (any Error).self) { try await Self.build(exporting: [Self.option(registry)]) }

@@ -25,7 +25,7 @@ struct ScrubTests {
                 hasReaders: number < 10)
         }
         var counts = [Int](repeating: 0, count: items.count)
-        // One item a minute is less than what falls due.
+        // One item per minute is less than the rate at which items become due.
         for now in stride(from: Int64(0), to: 60_000, by: 60) {
             guard let next = schedule.due(items, at: now).first, let index = items.firstIndex(of: next) else {
                 continue
@@ -55,7 +55,7 @@ struct ScrubTests {
         #expect(try reopened.readers(of: other) == [early])
     }
 
-    @Test func `the scrub finds damaged layers and blobs without exceeding its rate`() async throws {
+    @Test func `the scrub finds corrupt layers and blobs without exceeding its rate`() async throws {
         let (rate, size): (Int64, Int) = (4_000_000, 4_000_000)
         let start = ContinuousClock.now
         let change = { (node: inout NodeConfiguration) in (node.scrub.bytesPerSecond, node.scrub.interval) = (rate, .seconds(1)) }

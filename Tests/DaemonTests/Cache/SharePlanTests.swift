@@ -32,7 +32,7 @@ import Testing
                 #expect(plan.steps.first == owner.map(SharePlan.Step.owner))
                 #expect(plan.steps.contains(.registry))
             }
-            // Whatever happens, everybody is asked in the end.
+            // Every peer is tried in the end.
             guard case .holders(let last)? = plan.steps.last else {
                 Issue.record("\(plan)")
                 return
@@ -41,7 +41,7 @@ import Testing
         }
     }
 
-    @Test(arguments: UInt8(0)..<32) func `a node that is asked never asks an owner, so no two wait for each other`(
+    @Test(arguments: UInt8(0)..<32) func `a node that is asked to pull never asks an owner, so no two nodes deadlock`(
         _ seed: UInt8
     ) {
         let blob = Digest.of([seed])
@@ -52,7 +52,7 @@ import Testing
         }
     }
 
-    @Test(arguments: UInt8(0)..<32) func `a node that gave wrong bytes owns nothing and is asked last`(_ seed: UInt8) {
+    @Test(arguments: UInt8(0)..<32) func `a node that sent corrupt data is never an owner and is tried last`(_ seed: UInt8) {
         let blob = Digest.of([seed])
         for node in Self.nodes {
             let others = Self.nodes.filter { $0 != node }
@@ -69,7 +69,7 @@ import Testing
         }
     }
 
-    @Test func `when the owner dies the next of the ranking was everybody's second`() {
+    @Test func `when the owner dies, the new owner is every node's former second choice`() {
         for seed in UInt8(0)..<32 {
             let blob = Digest.of([seed])
             guard let owner = RendezvousHash.owner(of: blob, among: Self.nodes) else {

@@ -14,7 +14,7 @@ import Testing
         #expect(!FileManager.default.fileExists(atPath: root))
     }
 
-    /// Runs `body` on the root of a node with two blobs, one of which has another byte than it had.
+    /// Runs `body` on a node root with two blobs, one of which has a changed byte.
     private func withRoot(_ body: (_ root: String, _ damaged: Digest, _ file: String) throws -> Void) throws {
         let root = FileManager.default.temporaryDirectory.path + "/peerbuild-verify-" + UUID().uuidString
         defer { try? FileManager.default.removeItem(atPath: root) }
@@ -30,7 +30,7 @@ import Testing
         try body(root, digest, directory + digest.hex)
     }
 
-    @Test func `a damaged blob is named with its file, and deleted only when that was asked for`() throws {
+    @Test func `a corrupt blob is reported with its file, and deleted only on request`() throws {
         try withRoot { root, digest, file in
             let store = try StoreVerification(root: root, quarantining: true)
             for isRepaired in [false, true] {
@@ -46,7 +46,7 @@ import Testing
         }
     }
 
-    @Test func `beside a node blobs are checked too, and nothing is changed`() throws {
+    @Test func `verifying a running node's store checks blobs too and changes nothing`() throws {
         try withRoot { root, digest, file in
             let node = try RootLock(root: root)
             defer { withExtendedLifetime(node) {} }

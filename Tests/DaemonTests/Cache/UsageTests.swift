@@ -15,7 +15,7 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 
-/// What a node says of what it keeps, and how it lets go of it.
+/// Disk usage reports and pruning on one node.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct UsageTests {
     private func build(_ scripts: [String], at node: Node, _ reference: String, _ cluster: TestCluster) async throws {
@@ -31,7 +31,7 @@ struct UsageTests {
             try await build(["echo 12345 > /a"], at: node, "b", cluster)
             let layers = node.settings.root + "/snapshots/layers"
             try FileManager.default.moveItem(atPath: layers, toPath: layers + "-aside")
-            // The node reports by itself too, and an older report of its own may arrive after this one.
+            // The node also reports by itself, and an older report may arrive after this one.
             try await TestCluster.wait("the report has the bytes of all layers") {
                 await node.reportLoad()
                 let bytes = await node.members().first?.cacheBytes ?? 0
@@ -41,7 +41,7 @@ struct UsageTests {
         }
     }
 
-    @Test func `du knows when and by what each thing was made, and a prune right after a build leaves nothing`()
+    @Test func `du shows each entry's age and origin, and a prune right after a build leaves nothing`()
         async throws
     {
         try await TestCluster.with(1) { cluster in
@@ -63,22 +63,22 @@ struct UsageTests {
             #expect(removed.withLock { $0 } == Set(records.map(\.id)))
             #expect(try await node.diskUsage().records.isEmpty)
             #expect(try node.store.totals() == .init(records: 0, bytes: 0))
-            // And the same build finds nothing.
+            // The same build now gets no cache hits.
             try await build(["echo 1 > /one", "echo 2 > /two"], at: node, "again", cluster)
             #expect(await cluster.executed() == 4)
         }
     }
 
-    @Test func `a node keeps to its limit by itself, and removes the oldest results first`() async throws {
+    @Test func `garbage collection keeps the size limit and evicts the oldest results first`() async throws {
         let ballast = FileManager.default.temporaryDirectory.appending(path: "peerbuild-ballast-\(UUID().uuidString)")
         try Data(count: 64 << 20).write(to: ballast)
         defer { try? FileManager.default.removeItem(at: ballast) }
         try await TestCluster.with(1, change: { $0.disk.maximum = .bytes(24 << 20) }) { cluster in
             let node = cluster.nodes[0]
             for number in 0..<8 {
-                // Another program frees more of the disk than the builds take.
+                // Another program frees more disk space than the builds use.
                 if number == 1 { try FileManager.default.removeItem(at: ballast) }
-                // Times of use are in seconds: the first and the last result have times of their own.
+                // Last-used times are in seconds, so the first and the last result need different seconds.
                 let second = UnixTime.now() / 1_000_000_000
                 if [1, 7].contains(number) {
                     try await TestCluster.wait("a new second") { UnixTime.now() / 1_000_000_000 > second }
@@ -93,14 +93,14 @@ struct UsageTests {
         }
     }
 
-    @Test func `a result that a build has just found stays, and so does its record`() async throws {
+    @Test func `a result that a build has just looked up is not evicted, nor is its record`() async throws {
         try await TestCluster.with(1, change: { $0.process.evictionDelay = .seconds(2) }) { cluster in
             let node = cluster.nodes[0]
             try await build(["echo 1 > /one"], at: node, "b", cluster)
             let result = try #require(try await node.diskUsage().records.first { $0.text.contains("echo") })
             let layer = try #require(Digest(hex: result.id))
             let before = try node.store.totals()
-            // While a build goes on somebody may be on the way with what is condemned now.
+            // While a build runs, eviction waits for lookups that may already have found the layers.
             let handle = try await node.builds.beginBuild(BuildRequest(reference: "c", session: cluster.session("s")))
             async let collection: Void = node.removeUsage([result]) { _ in }
             try await TestCluster.wait("the layer is condemned") { node.executing.records.isLeasedOrEvicting(layer) }
@@ -115,14 +115,14 @@ struct UsageTests {
         }
     }
 
-    @Test func `a blob that a build has touched stays until the build is over`() async throws {
+    @Test func `a blob that a build has used is kept until the build ends`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
             let old = try node.parts.blobs.put(Array("old".utf8))
             let handle = try await node.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
             let new = try node.parts.blobs.put(Array("new".utf8))
             let usage = try await node.diskUsage().records
-            // Layers aside: the node may be trying its first container.
+            // Ignore layers, because the node may be running its first runtime probe.
             #expect(usage.filter { $0.isInUse && $0.id.hasPrefix("sha256:") }.map(\.id) == ["\(new)"])
             try await node.removeUsage(usage) { _ in }
             #expect(node.parts.blobs.facts(of: old) == nil && node.parts.blobs.facts(of: new) != nil)

@@ -17,18 +17,18 @@ import Testing
 @testable import Daemon
 
 extension ClusterShell {
-    /// More word of the cluster at once than anybody can take.
-    fileprivate func flood(_ item: News, count: Int) {
-        for _ in 0..<count { tell(item) }
+    /// Enqueues more cluster events than the queue can hold.
+    fileprivate func flood(_ item: Event, count: Int) {
+        for _ in 0..<count { enqueue(item) }
     }
 }
 
-/// What `status` shows of gossip, and what changes while a node runs.
+/// Gossip counters in `status`, and cluster state that changes while a node runs.
 @Suite(.serialized, .timeLimit(.minutes(2)))
 struct ClusterStateTests {
     private static let jumpLine = "the wall clock jumped by 3600.0 s; gossip uses the monotonic clock"
 
-    @Test func `seed names that mean nothing are counted at every try, and logged once a name and minute`()
+    @Test func `unresolvable seeds are counted on every attempt and logged once per name and minute`()
         async throws
     {
         let names = ["nobody.invalid:7946", "no name at all"]
@@ -47,7 +47,7 @@ struct ClusterStateTests {
         }
     }
 
-    @Test func `a clock that is set and a seed that means nothing are counted`() async throws {
+    @Test func `clock steps and unresolvable seeds are counted`() async throws {
         let wall = Mutex(Duration.seconds(1_000_000))
         let origin = ContinuousClock.now
         let readWall: @Sendable () -> Duration = { wall.withLock { $0 } + origin.duration(to: .now) }
@@ -85,10 +85,10 @@ struct ClusterStateTests {
         }
     }
 
-    @Test func `bad cache announcements, and word that finds no room, are counted and logged once`() async throws {
+    @Test func `malformed cache announcements and dropped events are counted and logged once`() async throws {
         try await TestCluster.with(1) { cluster in
             let (node, log) = (cluster.nodes[0], cluster.logs[0])
-            await node.cluster.flood(.delivered([255], PeerID(rawValue: 7)), count: 4 * ClusterShell.newsMax)
+            await node.cluster.flood(.delivered([255], PeerID(rawValue: 7)), count: 4 * ClusterShell.eventsMax)
             try await TestCluster.wait("the announcements were looked at") {
                 await node.gossip().counters["cacheMap.malformed"] ?? 0 > 1
             }
@@ -98,8 +98,8 @@ struct ClusterStateTests {
         }
     }
 
-    @Test func `a key that is found on its node is published again, though the budget was for others`() async throws {
-        // Some 16 keys.
+    @Test func `a key that gets a local hit is published again although the budget was exhausted`() async throws {
+        // About 16 keys.
         try await TestCluster.with(2, change: { $0.cluster.mapBudget = 18 }) { cluster in
             let (owner, reader) = (cluster.nodes[0], cluster.nodes[1])
             let keys = (0..<40).map { CacheKey(Digest.of(Array("key \($0)".utf8))) }
@@ -126,10 +126,10 @@ struct ClusterStateTests {
         }
     }
 
-    @Test func `a node asks a peer whose digest it lacks, and believes a digest that it has`() async throws {
+    @Test func `a node queries a peer whose digest it lacks, and trusts a digest that it has`() async throws {
         try await TestCluster.with(2) { cluster in
             let (owner, reader) = (cluster.nodes[0], cluster.nodes[1])
-            // Never announced, so that only a question finds it.
+            // The key is never announced, so only a query finds it.
             let key = CacheKey(Digest.of([1]))
             try owner.store.store(
                 CacheRecord(
@@ -140,7 +140,7 @@ struct ClusterStateTests {
             }
             #expect(await reader.records.find(key) == nil)
             let gone = MemberChange(leaving: try #require(reader.cluster.livePeers.first))
-            // Any news of the owner bring its digest back.
+            // Any message from the owner restores its digest.
             try await TestCluster.wait("the reader finds the record without a digest") {
                 await reader.digests.memberChanged(gone, clusterSize: 2)
                 return await reader.records.find(key)?.result.holders == [owner.selfID]

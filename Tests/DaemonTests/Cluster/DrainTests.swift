@@ -17,10 +17,10 @@ import Testing
 @testable import Daemon
 @testable import Execution
 
-/// Nodes that go out of service, and results that outlive them.
+/// Draining nodes, and replicating their results.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct DrainTests {
-    /// Builds steps one after the other at a node; returns the file `/o`.
+    /// Builds sequential steps on a node, and returns the file `/o`.
     @discardableResult
     private static func build(_ scripts: [String], at node: Node, _ cluster: TestCluster) async throws -> String {
         let name = UUID().uuidString
@@ -31,7 +31,7 @@ struct DrainTests {
         return String(decoding: bytes, as: UTF8.self)
     }
 
-    /// The last news of a drain.
+    /// Drains a node, and returns the final progress message.
     private static func drain(_ name: String, from node: Node, within limit: Duration? = nil) async throws -> DrainProgress
     {
         let last = Mutex<DrainProgress?>(nil)
@@ -41,7 +41,7 @@ struct DrainTests {
 
     private static let random = "cat /proc/sys/kernel/random/uuid > /o"
 
-    @Test func `results go from node to node as each is drained, and the last one does not wait`() async throws {
+    @Test func `results move from node to node as each is drained, and the last node does not wait`() async throws {
         try await TestCluster.with(3) { cluster in
             let (scripts, last) = (["echo 1 > /1", Self.random], cluster.nodes[2])
             let made = try await Self.build(scripts, at: cluster.nodes[0], cluster)
@@ -60,17 +60,17 @@ struct DrainTests {
         }
     }
 
-    @Test func `nodes that drain together do not count on each other`() async throws {
+    @Test func `nodes that drain at the same time do not rely on each other's replicas`() async throws {
         try await TestCluster.with(2) { cluster in
             try await Self.build([Self.random], at: cluster.nodes[0], cluster)
-            // The other one may not have heard of it yet.
+            // The other node may not know about it yet.
             try await cluster.nodes[1].setDraining(node: "n1", true)
             let news = try await Self.drain("n0", from: cluster.nodes[0], within: .seconds(3_600))
             #expect(news.state == .incomplete, "\(news.text)")
         }
     }
 
-    @Test func `a step that outlasts the limit moves, and uncordon ends a drain`() async throws {
+    @Test func `a step that outlasts the drain timeout is requeued, and uncordon ends a drain`() async throws {
         try await TestCluster.with(2) { cluster in
             let (coordinator, other) = (cluster.nodes[0], cluster.nodes[1])
             try await coordinator.setDraining(node: "n0", true)
@@ -99,7 +99,7 @@ struct DrainTests {
         }
     }
 
-    @Test func `costly results get their copies, with those below them, and new ones when a keeper goes`() async throws
+    @Test func `expensive results and their bases are replicated, and again when a holder leaves`() async throws
     {
         try await TestCluster.with(3, change: { ($0.disk.copiesMin, $0.disk.replicatedCostMin) = (2, 3_600) }) { cluster in
             let coordinator = cluster.nodes[0]
@@ -121,7 +121,7 @@ struct DrainTests {
         }
     }
 
-    @Test func `of two nodes with one result only one counts on the other's copy`() async throws {
+    @Test func `of two nodes that hold a result, only one relies on the other's replica`() async throws {
         try await TestCluster.with(2) { cluster in
             try await Self.build([Self.random], at: cluster.nodes[0], cluster)
             await Replicator(
@@ -142,7 +142,7 @@ struct DrainTests {
         }
     }
 
-    @Test func `a ceiling below a build's needs fails nothing, says so, and admits no copies`() async throws {
+    @Test func `a hard limit below a build's needs warns and refuses replicas, but fails no build`() async throws {
         try await TestCluster.with(2, change: { $0.disk.maximum = .bytes(1_000) }) { cluster in
             #expect(try await Self.build(["echo 1 > /1", "cat /1 > /o"], at: cluster.nodes[0], cluster) == "1\n")
             try await TestCluster.wait("the warning") { !cluster.logs[0].lines(with: "--cache-max is 1 kB").isEmpty }
@@ -150,7 +150,7 @@ struct DrainTests {
         }
     }
 
-    @Test func `the door lets clients at work go on, and nobody holds it by asking`() {
+    @Test func `a draining node admits active clients only, and polling does not keep a client active`() {
         let (admissionGate, objects, start) = (AdmissionGate(), [NSObject(), NSObject(), NSObject()], ContinuousClock.now)
         func admits(_ client: Int, isBuild: Bool = false, at seconds: Int) -> Bool {
             admissionGate.admit(ObjectIdentifier(objects[client]), isBuild: isBuild, at: start + .seconds(seconds)) { true }
@@ -164,7 +164,7 @@ struct DrainTests {
         #expect([104, 105].map { admissionGate.activeClients(at: start + .seconds($0)) } == [1, 0])
     }
 
-    @Test func `a root of a newer or damaged version is refused, and keeps its layers`() throws {
+    @Test func `a root directory of a newer or corrupt format is refused, and keeps its layers`() throws {
         let root = NSTemporaryDirectory() + "peerbuild-root-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: root) }
         var parameters = NodeConfiguration()

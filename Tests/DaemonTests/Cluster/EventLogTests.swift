@@ -18,7 +18,7 @@ import Testing
         return numbers
     }
 
-    @Test func `whoever listens hears everything in order, early, late and after the end`() async {
+    @Test func `subscribers receive all events in order, whether they join early, late or after the end`() async {
         let log = EventLog()
         let early = log.events()
         for number in 0..<100 { log.append(Self.event(number)) }
@@ -31,7 +31,7 @@ import Testing
         }
     }
 
-    @Test func `a build that says too much loses its oldest output, never its end or a vertex's state`() async {
+    @Test func `an oversized log drops its oldest output, but never its end or a vertex's state`() async {
         let log = EventLog(detailsMax: 100, logBytesMax: 1 << 20)
         let vertex = Digest.of([1])
         var reader = log.events().makeAsyncIterator()
@@ -43,7 +43,7 @@ import Testing
             if case .log(let log)? = await reader.next() { read.append(String(decoding: log.bytes, as: UTF8.self)) }
         }
         log.end()
-        // Who reads along misses nothing.
+        // A subscriber that keeps up misses nothing.
         #expect(read == (0..<1_000).map { "\($0)\n" })
         var states = 0
         var late: [String] = []
@@ -57,7 +57,7 @@ import Testing
         #expect(late.suffix(40) == (960..<1_000).map { "\($0)\n" }[...])
     }
 
-    @Test func `listeners hear one order when several tasks append`() async {
+    @Test func `subscribers see the same order when several tasks append`() async {
         let log = EventLog()
         async let first = Self.numbers(log.events())
         async let second = Self.numbers(log.events())
@@ -75,7 +75,7 @@ import Testing
     }
 
     // Cancelling a listener holds the lock of its task and ends its stream; appending resumes that task.
-    @Test(.timeLimit(.minutes(1))) func `a listener may be cancelled while events come`() async {
+    @Test(.timeLimit(.minutes(1))) func `a subscriber can be cancelled while events are appended`() async {
         for round in 0..<3_000 {
             let log = EventLog()
             let listener = Task { for await _ in log.events() {} }

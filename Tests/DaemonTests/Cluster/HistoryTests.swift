@@ -7,10 +7,10 @@ import Testing
 
 @testable import Daemon
 
-/// Records of builds in a cluster.
+/// Build history in a cluster.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct HistoryTests {
-    /// A record with a log of more than one message between nodes.
+    /// Stores a record whose log exceeds one peer message.
     private static func finishBuild(_ reference: String, at node: Node) async throws -> HistoryEntry {
         var entry = HistoryEntry(reference: reference, created: UnixTime.now())
         node.history.begin(entry)
@@ -22,7 +22,7 @@ struct HistoryTests {
         return entry
     }
 
-    @Test func `any node shows a build, another one gets a copy, and a deletion reaches all`() async throws {
+    @Test func `a build record is visible on any node, is replicated, and is deleted everywhere`() async throws {
         try await TestCluster.with(2) { cluster in
             let (coordinator, other) = (cluster.nodes[0], cluster.nodes[1])
             coordinator.history.begin(HistoryEntry(reference: "running", created: 1))
@@ -35,7 +35,7 @@ struct HistoryTests {
             try await TestCluster.wait("the other node has a copy") {
                 try FileManager.default.contentsOfDirectory(atPath: copies) == [log.digest.hex]
             }
-            // Blobs stay as long as a build runs that may use them.
+            // Blobs are kept while a build that may use them is running.
             var running = HistoryEntry(reference: "running", created: 1)
             running.completed = 2
             try await coordinator.history.finish(running)
@@ -51,7 +51,7 @@ struct HistoryTests {
         }
     }
 
-    @Test func `who may hear of builds a little later does not cause new questions`() async throws {
+    @Test func `a listing that tolerates stale data sends no new requests`() async throws {
         try await TestCluster.with(2) { cluster in
             let (coordinator, other) = (cluster.nodes[0].history, cluster.nodes[1].history)
             coordinator.begin(HistoryEntry(reference: "a", created: 1))
@@ -63,7 +63,7 @@ struct HistoryTests {
         }
     }
 
-    @Test func `a record outlives the node that led its build, and then the one that had the copy`() async throws {
+    @Test func `a build record survives its coordinator, and then the holder of its replica`() async throws {
         try await TestCluster.with(3) { cluster in
             let coordinator = cluster.nodes[0]
             let log = try await Self.finishBuild("b", at: coordinator).blobs[0]

@@ -17,10 +17,10 @@ import Testing
 @testable import Execution
 @testable import Gossip
 
-/// Without a cluster key any program on the machine can be a member: none hears what a client keeps to itself.
+/// Without a cluster key any program on the machine can be a member, so no member receives a client's secrets.
 struct KeylessClusterTests {
     @Test(arguments: [false, true])
-    func `members hear secrets and logins of clients when they have proved a cluster key, else never`(
+    func `members receive clients' secrets and credentials only if the cluster has a key`(
         hasKey: Bool
     )
         async throws
@@ -44,7 +44,7 @@ struct KeylessClusterTests {
     }
 
     @Test(arguments: [false, true])
-    func `a member that pulls an image for others gets their logins in a cluster with a key only`(
+    func `a member that pulls an image for others gets their credentials only with a cluster key`(
         hasKey: Bool
     )
         async throws
@@ -70,7 +70,7 @@ struct KeylessClusterTests {
     }
 }
 
-/// A registry that gives nothing.
+/// A registry that serves nothing.
 private struct ClosedRegistry: BlobProvider {
     struct Closed: Error {}
 
@@ -84,11 +84,11 @@ private struct ClosedRegistry: BlobProvider {
     ) async throws { throw Closed() }
 }
 
-/// Leads to one member, which asks for a login and breaks off.
+/// Connects to one member, which requests credentials and disconnects.
 private final class CredentialsProbingDialer: PeerDialer {
     private let words = Mutex<[String]>([])
 
-    /// What the member was told.
+    /// The responses that the member received.
     var heard: [String] { words.withLock { $0 } }
 
     let selfID = PeerID(rawValue: 1)

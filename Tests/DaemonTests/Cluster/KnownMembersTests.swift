@@ -8,7 +8,7 @@ import Testing
 @testable import Daemon
 @testable import Gossip
 
-/// What a node remembers of members and of uses of keys, up to its bounds.
+/// The bounds on remembered members and on recorded key uses.
 struct KnownMembersTests {
     private func member(_ number: Int, _ state: Member.State) -> Member {
         Member(
@@ -20,7 +20,7 @@ struct KnownMembersTests {
         known.members[PeerID(rawValue: UInt64(number))]?.name
     }
 
-    @Test func `of 5,000 members that came and went the latest 4,096 keep their names, and all that are up`() {
+    @Test func `of 5,000 departed members the latest 4,096 keep their names, as do all live ones`() {
         var known = KnownMembers()
         for number in 1...5_000 {
             known.update(member(number, .alive))
@@ -29,7 +29,7 @@ struct KnownMembersTests {
         #expect(known.members.count == 10 + 4_096)
         #expect((1...10).allSatisfy { name($0, known) == "n\($0)" })
         #expect(name(904, known) == nil && name(905, known) == "n905")
-        // Who comes back goes last, once it is down again; a suspect is up.
+        // A member that returns is dropped last once it is down again; a suspect counts as up.
         known.update(member(905, .suspect))
         known.update(member(906, .left))
         known.update(member(6_000, .dead))
@@ -37,7 +37,7 @@ struct KnownMembersTests {
         #expect(name(905, known) == "n905" && name(906, known) == nil && name(907, known) == "n907")
     }
 
-    @Test func `a key's use is noted once a minute, and whenever the clock was set back`() {
+    @Test func `a key's use is recorded once per minute, and whenever the clock was set back`() {
         var uses = UseThrottle()
         let (key, other) = (CacheKey(Digest.of(Array("a".utf8))), CacheKey(Digest.of(Array("b".utf8))))
         let due = [1_000, 1_000, 1_059, 1_060, 1_119, 500, 501, 560].map { uses.isDue(key, at: $0) }

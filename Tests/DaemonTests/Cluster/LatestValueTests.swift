@@ -11,7 +11,7 @@ struct LatestValueTests {
         func add(_ value: Int) { values.withLock { $0.append(value) } }
     }
 
-    @Test func `there is one worker at a time, and of what comes meanwhile the last is worked on`() async throws {
+    @Test func `one worker runs at a time, and then processes only the latest value`() async throws {
         let newest = LatestValue<Int>()
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
         let worked = Worked()
@@ -30,7 +30,7 @@ struct LatestValueTests {
             opener.yield()
             try await TestCluster.wait("the last is worked on") { worked.all.last == 100 }
             #expect(worked.all == [0, 100])
-            // Its end is that of the task.
+            // It ends with the task.
             group.cancelAll()
             try await group.waitForAll()
         }

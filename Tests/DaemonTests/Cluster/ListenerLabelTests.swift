@@ -5,7 +5,7 @@ import Worker
 
 @testable import Daemon
 
-/// What members tell each other of where they listen.
+/// The label with which members announce their listening addresses.
 struct ListenerLabelTests {
     private static let addresses = ["10.0.0.5", "192.168.1.5", "172.17.0.1", "fd00::5"]
 
@@ -30,10 +30,10 @@ struct ListenerLabelTests {
             ("10.0.0.5:7946", ["0.0.0.0:1234"], "10.0.0.5:7946", "1234,@m,192.168.1.5,172.17.0.1"),
             ("10.0.0.5:7946", ["n.test:1234"], "10.0.0.5:7946", "1234,@m,192.168.1.5,172.17.0.1,fd00::5"),
             ("127.0.0.1:7946", ["10.0.0.5:1234", "[fd00::5]:99"], "127.0.0.1:7946", "99,1234,@m,10.0.0.5,fd00::5"),
-            // Behind a translation of addresses it listens at another address and port.
+            // Behind NAT, it listens on a different address and port.
             ("10.0.0.5:7946", [], "203.0.113.9:30946", "7946,@m,10.0.0.5"),
         ] as [(String, [String], String, String?)])
-    func `a node tells of ports and addresses that others can reach and that it does not advertise`(
+    func `a node announces reachable ports and addresses that it does not advertise`(
         peers: String, clients: [String], advertised: String, text: String?
     ) throws {
         var metadata = try Self.metadata(advertised, labels: ["disk": "nvme"])
@@ -41,7 +41,7 @@ struct ListenerLabelTests {
         #expect(metadata.labels == ["disk": "nvme"].merging(text.map { [ListenerLabel.key: $0] } ?? [:]) { $1 })
     }
 
-    @Test func `addresses for which gossip has no room are left out, the last ones first`() throws {
+    @Test func `addresses that do not fit the gossip label are omitted, last ones first`() throws {
         let addresses = (10..<50).map { "10.9.0.\($0)" }
         var metadata = try Self.metadata("10.0.0.5:7946", labels: ["disk": "nvme"])
         let omitted = try Self.label("0.0.0.0:7946", ["0.0.0.0:1234"], addresses: addresses).write(to: &metadata)
@@ -51,7 +51,7 @@ struct ListenerLabelTests {
         #expect(metadata.isAcceptable)
     }
 
-    @Test func `an address that two machines have leads to the step's own, unless the member is there`() throws {
+    @Test func `an address that two machines share means the step's own, unless the member is local`() throws {
         var metadata = try Self.metadata("203.0.113.9:30946")
         _ = try Self.label("0.0.0.0:7946", ["0.0.0.0:1234"], advertised: "203.0.113.9:30946").write(to: &metadata)
         let there = ListenerLabel.listener(of: metadata, mark: "other")
@@ -61,7 +61,7 @@ struct ListenerLabelTests {
         #expect(here.isHere && here.elsewhere.isEmpty && here.hosts == there.hosts.union(there.elsewhere))
     }
 
-    @Test func `new addresses are told at once, and then once a minute; losses after ten minutes`() {
+    @Test func `new addresses are announced at once, then once per minute, and removals after ten minutes`() {
         let start = ContinuousClock.now
         var news = AddressAnnouncer(["a", "b"])
         let seen = [

@@ -15,7 +15,7 @@ import Testing
 
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct NodeTests {
-    /// Builds a definition at a node to its end.
+    /// Builds a definition on a node to completion.
     private func build(
         _ definition: Pb_Definition, at node: Node, _ reference: String, session: DirectorySession
     ) async throws {
@@ -28,7 +28,7 @@ struct NodeTests {
         }
     }
 
-    @Test func `two clients at two nodes at once run each step once`() async throws {
+    @Test func `concurrent builds on two nodes run each step once`() async throws {
         try await TestCluster.with(2) { cluster in
             let definition = try TestGraph.chain(["sleep 0.2; echo 1 > /1", "echo 2 > /2", "sleep 0.1; echo 3 > /3"])
             try await withThrowingTaskGroup(of: Void.self) { group in
@@ -40,7 +40,7 @@ struct NodeTests {
                 try await group.waitForAll()
             }
             #expect(await cluster.executed() == 3)
-            // And later, anywhere: nothing.
+            // Later builds run nothing, on any node.
             for (number, node) in cluster.nodes.enumerated() {
                 try await build(definition, at: node, "again\(number)", session: cluster.session("again\(number)"))
             }
@@ -48,8 +48,8 @@ struct NodeTests {
         }
     }
 
-    @Test func `a step on another node uses the client's secret and keeps it nowhere`() async throws {
-        // Without a key anybody may be a member, and steps with secrets stay at home.
+    @Test func `a step on another node uses the client's secret without storing it`() async throws {
+        // Without a key anyone may be a member, so steps with secrets stay on the coordinator.
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
             let secret = "t0p-\(UUID().uuidString)"
@@ -65,7 +65,7 @@ struct NodeTests {
         }
     }
 
-    @Test func `what a pass-through op requires is built, and only its output is given on`() async throws {
+    @Test func `a pass-through op builds its requirements and passes on only its output`() async throws {
         try await TestCluster.with(1) { cluster in
             var graph = TestGraph()
             let root = graph.directory()
@@ -104,7 +104,7 @@ struct NodeTests {
     }
 
     @Test(arguments: [false, true])
-    func `the end of a build stops its step within a second`(isRemote: Bool) async throws {
+    func `ending a build stops its step within a second`(isRemote: Bool) async throws {
         try await TestCluster.with(2) { cluster in
             let coordinator = cluster.nodes[0]
             try await cluster.nodes[isRemote ? 0 : 1].setDraining(node: isRemote ? "n0" : "n1", true)
@@ -129,7 +129,7 @@ struct NodeTests {
         }
     }
 
-    @Test func `slots bound how many steps run at once`() async throws {
+    @Test func `slots limit the number of concurrent steps`() async throws {
         try await TestCluster.with(1, slots: 2) { cluster in
             let node = cluster.nodes[0]
             let spans = try await withThrowingTaskGroup(of: ClosedRange<Double>.self) { group in
@@ -144,7 +144,7 @@ struct NodeTests {
         }
     }
 
-    /// When a step of its own ran, by its own clock, in seconds since the machine's start.
+    /// Returns when a step ran, by its own clock, in seconds since boot.
     private func span(of number: Int, at node: Node, session: DirectorySession) async throws -> ClosedRange<Double> {
         let handle = try await node.builds.beginBuild(BuildRequest(reference: "b\(number)", session: session))
         let script = "cat /proc/uptime > /start; sleep 0.3; cat /proc/uptime > /end; echo \(number)"
@@ -158,7 +158,7 @@ struct NodeTests {
         return times[0]...times[1]
     }
 
-    @Test func `nothing of a build stays when it is over`() async throws {
+    @Test func `a finished build leaves no state behind`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
             weak var over: Build?
@@ -183,7 +183,7 @@ struct NodeTests {
         }
     }
 
-    @Test func `a node that leaves can be told to stop`() async throws {
+    @Test func `a node that has left the cluster can be stopped`() async throws {
         try await TestCluster.with(2) { cluster in
             await cluster.nodes[1].leave()
             await cluster.nodes[1].leave()

@@ -32,14 +32,14 @@ struct PeerMessageTests {
     }
 
     @Test(arguments: UInt64(0)..<64)
-    func `records survive the way`(seed: UInt64) throws {
+    func `records survive a round trip`(seed: UInt64) throws {
         let record = record(seed)
         let bytes: [UInt8] = try PeerMessage.record(record).serializedBytes()
         #expect(try PeerMessage.record(try Peerbuild_Peer_V1_Record(serializedBytes: bytes)) == record)
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `cut or flipped records are refused or are other records, and never more`(seed: UInt64) throws {
+    func `truncated or bit-flipped records are refused or decode as other records`(seed: UInt64) throws {
         let bytes: [UInt8] = try PeerMessage.record(record(seed)).serializedBytes()
         for count in bytes.indices {
             guard let message = try? Peerbuild_Peer_V1_Record(serializedBytes: Array(bytes.prefix(count))) else {
@@ -106,7 +106,7 @@ struct PeerMessageTests {
         for message in hostile { #expect(throws: PeerCallError.self) { try PeerMessage.record(message) } }
     }
 
-    @Test func `what was moved survives the way, as far as it makes sense`() throws {
+    @Test func `transfer statistics survive a round trip where they apply`() throws {
         var moved = TransferredBytes()
         (moved.pulled, moved.prefetched, moved.deduplicated, moved.resumed) = (9, 4, 5, 6)
         (moved.leftOut, moved.registry) = (7, 8)
@@ -115,7 +115,7 @@ struct PeerMessageTests {
         PeerMessage.set(moved, in: &finished)
         let bytes: [UInt8] = try finished.serializedBytes()
         #expect(PeerMessage.moved(try Peerbuild_Peer_V1_ExecuteEvent.Finished(serializedBytes: bytes)) == moved)
-        // An export leaves nothing out and nothing of it comes early.
+        // An export neither skips nor prefetches bytes.
         (moved.leftOut, moved.prefetched) = (0, 0)
         var done = Peerbuild_Peer_V1_ExportEvent.Done()
         PeerMessage.set(moved, in: &done)

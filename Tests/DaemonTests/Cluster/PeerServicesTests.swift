@@ -10,7 +10,7 @@ import Wire
 @testable import Daemon
 @testable import Cluster
 
-/// What peers ask for that no working peer asks for.
+/// Requests that no correct peer would send.
 @Suite(.serialized, .timeLimit(.minutes(1)))
 struct PeerServicesTests {
     private static let peer = PeerID(rawValue: 7)
@@ -24,7 +24,7 @@ struct PeerServicesTests {
         return try await near.receive(Peerbuild_Peer_V1_OfferResponse.self)
     }
 
-    @Test func `the bytes of offered layers are bounded, one by one and together`() async throws {
+    @Test func `the sizes of offered layers are bounded, individually and in total`() async throws {
         try await TestCluster.with(1) { cluster in
             let layer = LayerDescriptor(id: Digest.of([1]), bytes: LayerDescriptor.bytesMax)
             let overflowing = Int(Int64.max / LayerDescriptor.bytesMax) + 1
@@ -40,7 +40,7 @@ struct PeerServicesTests {
         }
     }
 
-    @Test func `an operation that points beyond its inputs is refused, and the node goes on`() async throws {
+    @Test func `an operation that references a missing input is refused, and the node keeps running`() async throws {
         try await TestCluster.with(1) { cluster in
             let operations: [Pb_Op] = [
                 .with { $0.passthrough = .with { ($0.id, $0.outputs) = ("p", [0]) } },
@@ -63,7 +63,7 @@ struct PeerServicesTests {
         }
     }
 
-    @Test func `unknown services are logged once a minute for a peer, whatever they are called`() async throws {
+    @Test func `unknown services are logged once per minute and peer, whatever their names`() async throws {
         try await TestCluster.with(1) { cluster in
             for number in 0..<20 {
                 let (_, far) = MemoryStream.pair()
@@ -73,7 +73,7 @@ struct PeerServicesTests {
         }
     }
 
-    @Test func `failures have a line per service, peer and minute, which says how many had none`() {
+    @Test func `failures are logged once per service, peer and minute, with the suppressed count`() {
         let lines = LogLines()
         var log = RateLimitedLog<[String]>()
         let logger = Logger(label: "test") { _ in lines }

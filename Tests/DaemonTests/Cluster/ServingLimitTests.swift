@@ -11,10 +11,10 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 
-/// What a node that serves as many pulls as it may does for those that come then.
+/// A node that is already serving its maximum number of pulls.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct ServingLimitTests {
-    @Test func `a pull beyond the cap hears that it waits, and gets its layer when its turn comes`() async throws {
+    @Test func `a pull beyond the limit is told to wait, and gets its layer when its turn comes`() async throws {
         try await TestCluster.with(2, change: { $0.cluster.servedTransfersMax = 1 }) { cluster in
             let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])
             let work = try holder.parts.snapshots.prepare(over: .scratch)
@@ -25,7 +25,7 @@ struct ServingLimitTests {
                 try await stream.send(Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(layer.id.bytes) })
                 return stream
             }
-            // It asks for nothing, and has the slot.
+            // It requests nothing, but occupies the slot.
             let first = try await open()
             let second = try await open()
             let word = try #require(PeerService.layer.queuedMessage)

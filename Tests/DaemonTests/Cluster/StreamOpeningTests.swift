@@ -7,12 +7,12 @@ import Testing
 
 @Suite(.timeLimit(.minutes(1)))
 struct StreamOpeningTests {
-    @Test func `a caller keeps its time limit while a dial goes on, and a stream that comes late is reset`()
+    @Test func `a caller's timeout applies during a dial, and a stream that opens late is reset`()
         async throws
     {
         let (near, far) = MemoryStream.pair()
         let answered = Promise<Void>()
-        // As a link's dial, it does not hear that its caller has given up.
+        // Like a link's dial, it does not notice that its caller has given up.
         let dial = Task { try await answered.value }
         let opened = try await withTimeout(.milliseconds(10)) {
             try await openUnlessCancelled {

@@ -13,10 +13,10 @@ import Testing
 @testable import Daemon
 @testable import Cluster
 
-/// Who knows of a run while arbiters come and go.
+/// Renewing a run's claim while arbiters join and leave.
 @Suite(.timeLimit(.minutes(1)))
 struct ClaimRenewalTests {
-    /// A cluster of arbiters in memory, as the node 1 sees it.
+    /// An in-memory cluster of arbiters, as seen from node 1.
     private final class Arbiters: PeerDialer {
         private struct Gone: Error {}
         private struct State {
@@ -29,7 +29,7 @@ struct ClaimRenewalTests {
         private let jobs = TaskRegistry()
         private let state = Mutex(State())
 
-        /// How often somebody asked who is there.
+        /// The number of times that the member list was read.
         var looks: Int { state.withLock { $0.looks } }
 
         var livePeers: [Member] {
@@ -75,7 +75,7 @@ struct ClaimRenewalTests {
     private let run = SharedRun(abandon: {}, orphaned: { _, _ in })
     private let first = PeerID(rawValue: 2)
     private let second = PeerID(rawValue: 3)
-    /// The first arbitrates it while it is there, then the second.
+    /// A key that the first arbiter handles while it is live, and then the second.
     private let key: CacheKey
 
     init() throws {
@@ -97,7 +97,7 @@ struct ClaimRenewalTests {
         FoundRecord(canonicalKey: key, result: VertexResult(outputs: [], holders: [holder]))
     }
 
-    /// Runs the step until `body` returns; gives its record to all who wait.
+    /// Runs the step until `body` returns, then passes its record to all waiters.
     private func whileRunning(_ body: () async throws -> Void) async throws {
         guard case .granted(let claim) = try await claims.acquire(key) else {
             Issue.record("the key is taken")
@@ -113,7 +113,7 @@ struct ClaimRenewalTests {
         }
         do {
             try await body()
-            // Once it looks for arbiters anew, it has the answers of those before.
+            // When it checks for arbiters again, it has the responses of the earlier ones.
             let looks = arbiters.looks
             try await TestCluster.wait("it looks again") { arbiters.looks > looks + ClaimSearch.attemptsMax }
         } catch {
@@ -123,7 +123,7 @@ struct ClaimRenewalTests {
         for claim in await ended.claims { await claim.finish(.record(record(on: arbiters.selfID))) }
     }
 
-    /// Another node's claim, once the arbiter knows that this node runs the key.
+    /// Opens another node's claim, once the arbiter knows that this node runs the key.
     private func waiter(at claimServer: ClaimServer) async throws -> AsyncStream<ClaimServer.Reply> {
         var waiter: AsyncStream<ClaimServer.Reply>?
         try await TestCluster.wait("the arbiter knows who runs the key") {
@@ -146,7 +146,7 @@ struct ClaimRenewalTests {
         #expect(found == record(on: arbiters.selfID))
     }
 
-    @Test func `when the arbiter of a run dies, the next one learns who has the key`() async throws {
+    @Test func `when a run's arbiter dies, the next arbiter learns who holds the claim`() async throws {
         _ = arbiters.join(first)
         let next = arbiters.join(second)
         var waiting: AsyncStream<ClaimServer.Reply>?
@@ -157,7 +157,7 @@ struct ClaimRenewalTests {
         await expectRecord(try #require(waiting))
     }
 
-    @Test func `an arbiter that joins or comes back learns who has the key, and the old one keeps those who wait`()
+    @Test func `a new or returning arbiter learns who holds the claim, and the old one keeps its waiters`()
         async throws
     {
         let old = arbiters.join(second)
@@ -169,7 +169,7 @@ struct ClaimRenewalTests {
         for replies in waiting { await expectRecord(replies) }
     }
 
-    @Test func `a result that another node has made meanwhile ends the run and counts`() async throws {
+    @Test func `a result that another node has produced meanwhile ends the run and is used`() async throws {
         _ = arbiters.join(first)
         let next = arbiters.join(second)
         let (id, _) = await next.open(key, rejecting: nil, from: PeerID(rawValue: 9))

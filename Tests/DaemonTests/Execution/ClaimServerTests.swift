@@ -23,7 +23,7 @@ struct ClaimServerTests {
             result: VertexResult(outputs: [LayerChain([layer])], holders: [PeerID(rawValue: holder)]))
     }
 
-    /// A claimant's end of a stream that `board` serves in `group`.
+    /// Returns the claimant's end of a stream that `claimServer` serves in `group`.
     private func claim(_ claimServer: ClaimServer, _ group: inout TaskGroup<Void>) async throws -> MemoryStream {
         let (mine, theirs) = MemoryStream.pair()
         group.addTask { try? await claimServer.serve(theirs) }
@@ -31,7 +31,7 @@ struct ClaimServerTests {
         return mine
     }
 
-    @Test func `the second claimant is answered with the first one's record`() async {
+    @Test func `the second claimant receives the first one's record`() async {
         let claimServer = ClaimServer()
         await withTaskGroup(of: Void.self) { group in
             do {
@@ -52,7 +52,7 @@ struct ClaimServerTests {
         }
     }
 
-    @Test func `a claimant whose stream breaks makes way for the next`() async {
+    @Test func `the claim passes to the next claimant when the holder's stream breaks`() async {
         let claimServer = ClaimServer()
         await withTaskGroup(of: Void.self) { group in
             do {
@@ -68,7 +68,7 @@ struct ClaimServerTests {
         }
     }
 
-    @Test func `an outcome from one who was not granted the key locks nobody out`() async {
+    @Test func `an outcome from a claimant without a grant blocks no other claimant`() async {
         let claimServer = ClaimServer()
         await withTaskGroup(of: Void.self) { group in
             do {
@@ -77,7 +77,7 @@ struct ClaimServerTests {
                 let liar = try await claim(claimServer, &group)
                 try await liar.send(
                     Peerbuild_Peer_V1_ClaimFinish.with { $0.record = PeerMessage.record(record(on: 6)) })
-                // Its side ends without an answer.
+                // The stream ends without a response.
                 #expect(try await liar.receive() == nil)
                 first.reset()
                 let third = try await claim(claimServer, &group)

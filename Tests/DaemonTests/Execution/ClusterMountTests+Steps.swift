@@ -20,14 +20,14 @@ import Worker
 
 /// Runs steps with a cache mount on the nodes of a test cluster.
 extension ClusterMountTests {
-    /// Text that a step shows.
+    /// The output of a step.
     final class Output: Sendable {
         private let kept = Mutex("")
         var text: String { kept.withLock { $0 } }
         func add(_ more: String) { kept.withLock { $0 += more } }
     }
 
-    /// A cluster whose nodes take no spares unless `change` says so.
+    /// Creates a cluster whose nodes accept no warm replicas unless `change` enables them.
     static func with(
         _ count: Int, change: (inout NodeConfiguration) -> Void = { _ in },
         _ body: @Sendable (TestCluster) async throws -> Void

@@ -21,7 +21,7 @@ import Worker
 /// Cache mounts between real nodes.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct ClusterMountTests {
-    @Test func `a mount arrives with all metadata, then only its changes, and du and prune take in its version`()
+    @Test func `a mount replicates with its metadata, then incrementally, and du and prune include it`()
         async throws
     {
         try await Self.with(2) { cluster in
@@ -33,11 +33,11 @@ struct ClusterMountTests {
                 busybox head -c 999999 d/big >> d/more; busybox chown 7 . d; busybox chmod 2555 d; \(list)
                 """, at: 0, cluster)
             #expect(try await Self.run(list, at: 1, cluster) == made)
-            // In place, which must not reach the version that it came from.
+            // An in-place change, which must not affect the snapshot that the file came from.
             let changed = try await Self.run("echo 2 >> b; echo x >> d/big; busybox rm s; \(list)", at: 1, cluster)
             #expect(try await Self.run(list, at: 0, cluster) == changed)
             let node = cluster.nodes[0]
-            // Until then the version before it has a share of its files.
+            // Until then, the previous snapshot shares some of its files.
             try await TestCluster.wait("one version is left") { node.stores.snapshots.totals.layers == 2 }
             let (layer, usage) = (try await Self.version(at: node), try await Self.mounts(of: node))
             let pulled = await node.counters().layerBytesPulled
@@ -48,7 +48,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `files of failed and cancelled steps stay, and a client's container at another node sees them`()
+    @Test func `files of failed and cancelled steps are kept, and are visible on another node`()
         async throws
     {
         try await Self.with(2) { cluster in
@@ -86,7 +86,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `finished writes leave and enter directories in which other steps still write`() async throws {
+    @Test func `finished writes are synchronized even while other steps write to the directory`() async throws {
         try await Self.with(2) { cluster in
             try await Self.run("echo 0 > n; echo 0 > gone", at: 0, cluster)
             let churn = """
@@ -114,7 +114,7 @@ struct ClusterMountTests {
             let path = try #require(cluster.nodes[1].executing.mounts.all.first).directory.path
             let lock = try FileHandle(forWritingTo: URL(fileURLWithPath: path + "/lock"))
             try await Self.during("true", at: 1, cluster) {
-                // On the step's behalf: busybox may lack flock.
+                // Locked on the step's behalf, because busybox may lack flock.
                 #expect(flock(lock.fileDescriptor, LOCK_EX) == 0)
                 try await Self.run("echo new > f; busybox touch lock", at: 0, cluster)
                 let shown = Output()
@@ -161,9 +161,9 @@ struct ClusterMountTests {
         }
     }
 
-    /// Builds steps with the mount at the first node, and returns `/out` of the last one.
+    /// Builds steps with the mount on the first node, and returns `/out` of the last one.
     ///
-    /// The `parallel` steps come first; `filtered` has the last step ignore the cache.
+    /// The `parallel` steps run first; `filtered` makes the last step ignore the cache.
     private static func build(
         _ parallel: [String], then last: String, filtered: Bool = false, _ cluster: TestCluster
     ) async throws -> String {
@@ -182,7 +182,7 @@ struct ClusterMountTests {
         return String(decoding: bytes, as: UTF8.self)
     }
 
-    @Test func `concurrent steps of one build meet in one directory`() async throws {
+    @Test func `concurrent steps of one build share one directory`() async throws {
         try await Self.with(3) { cluster in
             let meeting = [("one", "two"), ("two", "one")].map {
                 "echo > \($0); until [ -e \($1) ]; do sleep 0.02; done"
@@ -199,7 +199,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `a reset at another node leaves a running step its files`() async throws {
+    @Test func `a reset on another node does not remove the files of a running step`() async throws {
         try await Self.with(2) { cluster in
             let seen = try await Self.during("echo > old", then: "echo *", at: 0, cluster) {
                 try await Self.run("echo > new", at: 1, cluster, withoutCache: "b")
@@ -210,7 +210,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `steps of three nodes with a locked mount each see all before them`() async throws {
+    @Test func `steps on three nodes with a locked mount each see all earlier writes`() async throws {
         try await Self.with(3) { cluster in
             let counts = try await withThrowingTaskGroup(of: String.self) { group in
                 for number in 0..<6 {
@@ -246,7 +246,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `a mount goes from node to node as each is drained, and the last one says that it is left`()
+    @Test func `a mount moves from node to node as each is drained, and the last one reports it`()
         async throws
     {
         try await Self.with(3) { cluster in
@@ -263,7 +263,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `a build without the cache begins anew once, and local mounts neither come nor go`() async throws {
+    @Test func `a --no-cache build resets a mount once, and local mounts are never replicated`() async throws {
         let local: (inout NodeConfiguration) -> Void = { if $0.name == "n1" { $0.mounts.local = ["own*"] } }
         try await Self.with(2, change: local) { cluster in
             let seen = [
@@ -281,7 +281,7 @@ struct ClusterMountTests {
     }
 
     @Test(arguments: ["f", ".peerbuild-mount-index"])
-    func `a damaged snapshot is made again for the step that needs it`(file: String) async throws {
+    func `a corrupt cache mount snapshot is rebuilt`(file: String) async throws {
         try await Self.with(2) { cluster in
             try await Self.run("echo right > f", at: 0, cluster)
             let layer = try await Self.version(at: cluster.nodes[0])
@@ -293,14 +293,14 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `a step goes to the node of a mount that is too large to copy`() async throws {
+    @Test func `a step runs on the node of a mount that is too large to replicate`() async throws {
         try await Self.with(3, change: { $0.mounts.bytesMax = 1_000 }) { cluster in
             try await Self.run("busybox head -c 2000 /dev/zero > big", at: 2, cluster)
             #expect(try await Self.build([], then: "echo * > /out", cluster) == "big\n")
         }
     }
 
-    @Test func `a single node makes no version, and keeps the files of a failed step`() async throws {
+    @Test func `a single node takes no snapshot, and keeps the files of a failed step`() async throws {
         try await Self.with(1) { cluster in
             try await Self.run("echo > a", at: 0, cluster)
             _ = try? await Self.run("echo > b; exit 1", at: 0, cluster)
@@ -309,7 +309,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `an idle node takes spares that outlive their holder`() async throws {
+    @Test func `an idle node fetches warm replicas, which survive their holder`() async throws {
         try await Self.with(2, change: { $0.mounts.warmReplicaDelay = .zero }) { cluster in
             for script in ["busybox head -c 9999 /dev/urandom > a", "echo > b"] {
                 try await Self.run(script, at: 0, cluster)
@@ -325,7 +325,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `messages come back whole, and cut ones are refused`() throws {
+    @Test func `mount messages survive a round trip, and truncated ones are refused`() throws {
         var status = MountStatus(generation: MountGeneration().reset(by: 7, unixMilliseconds: 8))
         status.failure = .init(reason: "too large", isPermanent: true)
         let snapshot = TrackedMount.Snapshot(layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector)

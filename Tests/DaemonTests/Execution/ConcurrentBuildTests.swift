@@ -12,13 +12,13 @@ import Testing
 
 /// Builds that share real nodes.
 struct ConcurrentBuildTests {
-    /// A build under way, with what it shows.
+    /// A running build and its output.
     private struct Run {
         let screen = Screen()
         let handle: any BuildHandle
         let task: Task<Void, any Error>
 
-        /// Runs the scripts side by side; `memory` limits each.
+        /// Runs the scripts concurrently; `memory` limits each.
         init(
             _ scripts: [String], at node: Int = 0, of cluster: TestCluster, options: [String: String] = [:],
             memory: Int64? = nil
@@ -59,10 +59,10 @@ struct ConcurrentBuildTests {
         func logOfFailure() async -> String { (try? await task.value) == nil ? screen.log : "" }
     }
 
-    /// Holds 100 MiB for a moment.
+    /// Allocates 100 MiB briefly.
     private static let hungry = "busybox dd if=/dev/zero of=/dev/null bs=100M count=1"
 
-    /// Bounds the memory of the node's steps, and of nothing else.
+    /// Limits the memory of the node's steps only.
     private func confine(_ node: Node, mebibytes: Int) throws {
         let (path, isUnified) = node.steps.cgroup
         let directory = Cgroup.root + (isUnified ? "" : "/memory") + path
@@ -71,7 +71,7 @@ struct ConcurrentBuildTests {
         try #require(StepCgroup.write(["\(mebibytes << 20)"], to: file))
     }
 
-    @Test func `steps may have what the tightest group of version 2 leaves them`() {
+    @Test func `steps may use the memory that the tightest cgroup v2 limit leaves`() {
         let files = [
             "/proc/meminfo": "MemAvailable: 10 kB\n", "/sys/fs/cgroup/memory.max": "5000\n",
             "/sys/fs/cgroup/memory.stat": "anon 1400\nfile 3000\nshmem 100\n",
@@ -81,21 +81,21 @@ struct ConcurrentBuildTests {
         #expect(StepMemory(below: "/node", isUnified: true) { files[$0] }?.totalBytes == 4_500)
     }
 
-    @Test func `a small build ends while endless steps of a peer fill all slots`() async throws {
+    @Test func `a small build finishes while a peer's endless steps fill all slots`() async throws {
         try await TestCluster.with(2, slots: 1) { cluster in
             let big = try await Run((1...6).map { "sleep 100\($0)" }, at: 1, of: cluster)
             try await TestCluster.wait("all slots are taken") {
                 cluster.nodes.allSatisfy { $0.slots.current.queued > 0 }
             }
             try await Run(["echo small"], of: cluster).task.value
-            // Neither queue counts in its placement.
+            // Neither queue affects its placement.
             let candidates = cluster.nodes[0].builds.report(of: nil)?.vertices.flatMap(\.candidates) ?? []
             #expect(!candidates.isEmpty && candidates.allSatisfy { $0.queueDelaySeconds == 0 })
             await big.cancel()
         }
     }
 
-    @Test func `a build's limit holds in the whole cluster`() async throws {
+    @Test func `a build's parallelism limit applies across the cluster`() async throws {
         try await TestCluster.with(2) { cluster in
             let limit = ["build-arg:PEERBUILD_MAX_PARALLELISM": "1"]
             let run = try await Run((1...3).map { "sleep 100\($0)" }, of: cluster, options: limit)
@@ -108,7 +108,7 @@ struct ConcurrentBuildTests {
         }
     }
 
-    @Test func `a step killed for memory runs once more alone, and its memory is learned`() async throws {
+    @Test func `an OOM-killed step is retried once alone, and its memory usage is learned`() async throws {
         try await TestCluster.with(1) { cluster in
             let other = try await Run(["echo here; sleep 1000"], of: cluster)
             try await TestCluster.wait("another step runs") { other.screen.log.contains("here") }
@@ -126,7 +126,7 @@ struct ConcurrentBuildTests {
         }
     }
 
-    @Test func `no step runs a third time, nor a second beyond its own limit`() async throws {
+    @Test func `no step runs a third time, and one that exceeds its own limit is not retried`() async throws {
         try await TestCluster.with(1) { cluster in
             let limited = try await Run(["echo begun; \(Self.hungry) | cat"], of: cluster, memory: 30 << 20)
                 .logOfFailure()

@@ -136,7 +136,7 @@ struct ConstraintTests {
         }
     }
 
-    @Test func `a queued step passes over a free node that does not satisfy its constraints`() async throws {
+    @Test func `a queued step skips a free node that does not satisfy its constraints`() async throws {
         try await TestCluster.with(3, slots: 1, change: Self.addLabels) { cluster in
             let (freed, never) = (Promise<Void>(), Promise<Void>())
             let (queued, later) = (cluster.nodes[1].executing.slots, cluster.nodes[2].executing.slots)

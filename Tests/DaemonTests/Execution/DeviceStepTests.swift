@@ -7,7 +7,7 @@ import Worker
 
 @testable import Daemon
 
-/// Steps that need a device which not every node has.
+/// Steps that need a device that only some nodes have.
 @Suite(.serialized, .timeLimit(.minutes(2)))
 struct DeviceStepTests {
     private static let card = """
@@ -30,7 +30,7 @@ struct DeviceStepTests {
         _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
     }
 
-    @Test func `a step runs at a node that has its device`() async throws {
+    @Test func `a step runs on a node that has its device`() async throws {
         let directory = NSTemporaryDirectory() + "peerbuild-devices-\(UUID().uuidString)"
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         defer { try? FileManager.default.removeItem(atPath: directory) }

@@ -8,7 +8,7 @@ import Testing
 @testable import Gossip
 @testable import Daemon
 
-/// What a load record says of the machine: the kernel's texts, and what of a change is told.
+/// Sampling the machine for load records: parsing kernel files, and deciding which changes to publish.
 struct MachineSampleTests {
     private static let stat = """
         cpu  2718121 140279 553146 1981159 16460 0 10874 16769 7 3
@@ -22,9 +22,9 @@ struct MachineSampleTests {
         MemAvailable:    9216000 kB
         """
 
-    // MARK: Processors
+    // MARK: CPU
 
-    @Test func `all processors' time is read, and waiting for a disk is being idle`() throws {
+    @Test func `the total time of all CPUs is read, and iowait counts as idle`() throws {
         let times = try #require(CPUTimes(stat: Self.stat))
         #expect(times.busy == 2_718_121 + 140_279 + 553_146 + 10_874 + 16_769)
         #expect(times.total == times.busy + 1_981_159 + 16_460)
@@ -32,11 +32,11 @@ struct MachineSampleTests {
     }
 
     @Test(arguments: ["", "cpu", "cpu 1 2 3", "cpu0 1 2 3 4", "intr 1 2 3 4"])
-    func `a text of something else is no processors' time`(text: String) {
+    func `unrelated text is not parsed as CPU times`(text: String) {
         #expect(CPUTimes(stat: text) == nil)
     }
 
-    @Test func `the share is of the time since the last look, and none when no time has passed or it went back`() {
+    @Test func `CPU usage covers the time since the last sample, and is nil without progress`() {
         let earlier = CPUTimes(busy: 100, total: 1_000)
         #expect(CPUTimes(busy: 100, total: 1_200).share(since: earlier) == 0)
         #expect(CPUTimes(busy: 200, total: 1_200).share(since: earlier) == 128)
@@ -48,7 +48,7 @@ struct MachineSampleTests {
 
     // MARK: Memory
 
-    @Test func `the groups around a process are those of memory's own hierarchy, else the unified ones`() {
+    @Test func `the enclosing cgroups come from the v1 memory hierarchy, or else the unified one`() {
         let unified = MemoryCgroup.enclosing(cgroup: "0::/system.slice/peerbuild.service\n")
         #expect(
             unified.map(\.directory) == [
@@ -64,7 +64,7 @@ struct MachineSampleTests {
         #expect(MemoryCgroup.enclosing(cgroup: "").isEmpty && MemoryCgroup.enclosing(cgroup: "0:/").isEmpty)
     }
 
-    @Test func `memory is what the machine has, or less where a group of either version gives less`() {
+    @Test func `free memory is the machine's, or less if a v1 or v2 cgroup limits it`() {
         let gigabyte: UInt64 = 1 << 30
         var files = ["/proc/meminfo": Self.meminfo]
         func free() -> UInt64? { MachineSampler.memoryFree { files[$0] } }
@@ -73,7 +73,7 @@ struct MachineSampleTests {
         files["/sys/fs/cgroup/a/b/memory.max"] = "max\n"
         files["/sys/fs/cgroup/a/b/memory.current"] = "5\n"
         #expect(free() == 9_216_000 << 10)
-        // The one around it is bounded, and half of what it holds are pages of files.
+        // The parent is limited, and half of its usage is file pages.
         files["/sys/fs/cgroup/a/memory.max"] = "\(4 * gigabyte)\n"
         files["/sys/fs/cgroup/a/memory.current"] = "\(2 * gigabyte)\n"
         #expect(free() == 2 * gigabyte)
@@ -87,9 +87,9 @@ struct MachineSampleTests {
         #expect(free() == nil)
     }
 
-    // MARK: What is told
+    // MARK: Publishing
 
-    @Test func `a disk is low by gossip's own mark, and until a quarter more is free`() {
+    @Test func `a disk is low below gossip's threshold, and stays low until a quarter more is free`() {
         #expect(DiskWatermark.lowBytes == LoadRecord.diskLowBytes)
         var mark = DiskWatermark()
         func isTold(_ free: UInt64) -> Bool {
@@ -102,11 +102,11 @@ struct MachineSampleTests {
         #expect(isTold(DiskWatermark.lowBytes - 1))
         #expect(isTold(DiskWatermark.lowBytes) && isTold(DiskWatermark.recoveredBytes - 1))
         #expect(!isTold(DiskWatermark.recoveredBytes))
-        // A full disk is not one of which nothing is known.
+        // A full disk must not look like an unknown one.
         #expect(isTold(0))
     }
 
-    @Test func `a small change is not told, and many small ones are once they are a large one`() {
+    @Test func `small changes are not published until they add up to a large one`() {
         let reported = MachineSample(cpuBusy: 100, memoryFree: 800, diskFree: 8_000)
         #expect(!MachineSample(cpuBusy: 125, memoryFree: 700, diskFree: 7_000).differsSignificantly(after: reported))
         #expect(MachineSample(cpuBusy: 126, memoryFree: 800, diskFree: 8_000).differsSignificantly(after: reported))
@@ -116,7 +116,7 @@ struct MachineSampleTests {
         #expect(!MachineSample().differsSignificantly(after: MachineSample()))
     }
 
-    @Test func `the machine is looked at once in two seconds at most`() async throws {
+    @Test func `the machine is sampled at most once in two seconds`() async throws {
         let sampler = MachineSampler(root: "/")
         let start = ContinuousClock.now
         let first = await sampler.sample(at: start)
@@ -138,7 +138,7 @@ struct MachineSampleTests {
         return member
     }
 
-    @Test func `who was late or has a low disk gets work only when nobody else can take it`() {
+    @Test func `a stalled or low-disk node gets work only when no other node can take it`() {
         let well = Self.member(1) { $0.load.diskFree = DiskWatermark.lowBytes }
         let unknown = Self.member(2)
         let low = Self.member(3) { $0.load.diskFree = DiskWatermark.lowBytes - 1 }

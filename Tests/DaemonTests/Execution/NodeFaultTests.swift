@@ -11,10 +11,10 @@ import Testing
 @testable import Daemon
 @testable import Execution
 
-/// Nodes that cannot run steps: whose fault it is, and what becomes of the steps.
+/// Nodes that cannot run steps: the cause of each failure, and what happens to the steps.
 @Suite(.serialized, .timeLimit(.minutes(2)))
 struct NodeFaultTests {
-    /// crun, until it is broken: then it fails as it does where control groups are missing.
+    /// Wraps crun; once broken, it fails as it does without cgroups.
     private struct Runtime {
         let path: String
         private let mark: String
@@ -45,7 +45,7 @@ struct NodeFaultTests {
         _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
     }
 
-    @Test func `a node whose runtime fails gives its step back, says why and gets no more until it works`() async throws
+    @Test func `a node with a broken runtime requeues its step, reports why and gets no more steps`() async throws
     {
         let runtime = try Runtime()
         defer { runtime.remove() }
@@ -77,7 +77,7 @@ struct NodeFaultTests {
         }
     }
 
-    @Test func `where no node can run steps a build fails with the reason and the remedy`() async throws {
+    @Test func `if no node can run steps, a build fails with the reason and the remedy`() async throws {
         let runtime = try Runtime()
         defer { runtime.remove() }
         try runtime.breakDown()
@@ -92,7 +92,7 @@ struct NodeFaultTests {
         }
     }
 
-    @Test func `a step's own mistake is tried once`() async throws {
+    @Test func `a step that fails by its own error is not retried`() async throws {
         try await TestCluster.with(2) { cluster in
             let coordinator = cluster.nodes[0]
             for script in ["exit 3", "exec /nowhere"] {
@@ -102,7 +102,7 @@ struct NodeFaultTests {
         }
     }
 
-    @Test func `errors say whose fault they are`() {
+    @Test func `errors are classified by their cause`() {
         let disk = FailureCause.node(.disk)
         let errors: [(any Error, FailureCause)] = [
             (SnapshotError.diskFull(path: "/"), disk),
@@ -115,7 +115,7 @@ struct NodeFaultTests {
         for cause in [FailureCause.work, .unknown] + NodeFault.allCases.map(FailureCause.node) {
             #expect(FailureCause(code: cause.code) == cause)
         }
-        // Of a later version.
+        // The code of a later version.
         #expect(FailureCause(code: 6) == .node(.privileges) && FailureCause(code: 7) == .node(.other) && FailureCause(code: 99) == .unknown)
     }
 }

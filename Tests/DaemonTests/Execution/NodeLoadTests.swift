@@ -13,10 +13,10 @@ import Testing
 @testable import Daemon
 @testable import Cluster
 
-/// What nodes hear of each other's machines, over packets of each size, and after a machine went back in time.
+/// Load records between nodes, with different packet sizes and after a clock jump.
 @Suite(.serialized, .timeLimit(.minutes(2)))
 struct NodeLoadTests {
-    /// Keeps half the processors busy, in turns that leave the nodes their own.
+    /// Keeps half of the CPUs busy, in short bursts that do not starve the nodes.
     private static func toil() async {
         await withDiscardingTaskGroup { group in
             for _ in 0..<max(1, ProcessInfo.processInfo.activeProcessorCount / 2) {
@@ -31,7 +31,7 @@ struct NodeLoadTests {
         }
     }
 
-    @Test func `a node knows how busy another one's machine is, and what memory and disk it has`() async throws {
+    @Test func `a node knows another node's CPU usage, free memory and free disk space`() async throws {
         try await TestCluster.with(2) { cluster in
             let (one, other) = (cluster.nodes[0], cluster.nodes[1])
             let seen = { @Sendable () async throws -> MemberView in
@@ -61,7 +61,7 @@ struct NodeLoadTests {
     }
 
     @Test(arguments: [512, 1_400])
-    func `nodes with packets of another size know each other's keys`(limit: Int) async throws {
+    func `nodes with different packet sizes know each other's keys`(limit: Int) async throws {
         try await TestCluster.with(3, change: { $0.cluster.packetLimit = limit }) { cluster in
             let coordinator = cluster.nodes[0]
             let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
@@ -81,7 +81,7 @@ struct NodeLoadTests {
                 }
                 return true
             }
-            // What is known may have come by streams alone until now.
+            // So far, the digests may have arrived by streams alone.
             try await TestCluster.wait("each has sent datagrams") {
                 for node in cluster.nodes {
                     guard await node.gossip().counters["datagrams.out", default: 0] > 0 else { return false }
@@ -97,7 +97,7 @@ struct NodeLoadTests {
         }
     }
 
-    @Test func `a node whose wall clock went minutes ahead of its running time goes on as if restarted`() async throws {
+    @Test func `a node whose wall clock jumped minutes ahead continues as if it had restarted`() async throws {
         let ahead = Mutex(Duration.seconds(1_000_000))
         let origin = ContinuousClock.now
         let readWall: @Sendable () -> Duration = {
@@ -119,7 +119,7 @@ struct NodeLoadTests {
             try await TestCluster.wait("it says why") {
                 cluster.logs[1].lines(with: "as after a restored snapshot").count == 1
             }
-            // It does what it did before, and was never given up.
+            // It works as before, and was never declared dead.
             try await coordinator.setDraining(node: "n0", true)
             let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
             let definition = try TestGraph.chain(["echo 1 > /1"])

@@ -12,7 +12,7 @@ import Testing
 /// Steps that wait in the queue of one node while another one becomes free.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct RebalancerTests {
-    /// Takes the only slot of a node until the promise is kept, so urgently that no spare slot is lent.
+    /// Occupies a node's only slot until the promise is fulfilled, at a priority that prevents spare slots.
     private func occupy(_ node: Node, until freed: Promise<Void>) async throws {
         try await node.executing.slots.withSlot(SlotRequest(build: "other", priority: .high)) { _ in
             try await freed.value
@@ -20,7 +20,7 @@ struct RebalancerTests {
     }
 
     @Test(arguments: [true, false])
-    func `a step that waits in a queue runs once, on the node that becomes free`(waitsAtCoordinator: Bool) async throws {
+    func `a queued step runs once, on the node that becomes free`(waitsAtCoordinator: Bool) async throws {
         try await TestCluster.with(2, slots: 1) { cluster in
             let (busy, free) = (cluster.nodes[waitsAtCoordinator ? 0 : 1], cluster.nodes[waitsAtCoordinator ? 1 : 0])
             let (freed, never) = (Promise<Void>(), Promise<Void>())

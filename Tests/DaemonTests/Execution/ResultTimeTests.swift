@@ -8,7 +8,7 @@ internal import Testing
 @testable import Cluster
 
 @Suite struct ResultTimeTests {
-    @Test func `layers that a step made have its time, and the others keep theirs`() throws {
+    @Test func `a step's new layers get its time, and other layers keep theirs`() throws {
         var old = LayerDescriptor(id: Digest.of([1]), bytes: 1)
         old.created = 5
         let blob = Descriptor(mediaType: MediaType.ociLayerGzip, digest: Digest.of([2]), size: 3)
@@ -17,7 +17,7 @@ internal import Testing
         let outputs = Executor.settingCreationTime([LayerChain([image, old, fresh]), nil, .scratch], at: 9)
         #expect(outputs[0]?.layers.map(\.created) == [nil, 5, 9])
         #expect(outputs[1] == nil && outputs[2] == .scratch)
-        // It goes with the layer to other nodes.
+        // The time is sent to other nodes with the layer.
         let message = PeerMessage.chain(outputs[0])
         #expect(try PeerMessage.chain(message) == outputs[0])
     }

@@ -12,7 +12,7 @@ import Testing
 
 @Suite(.timeLimit(.minutes(1)))
 struct SharedRunTests {
-    /// What a follower heard, in words.
+    /// Records the events that a follower receives, as text.
     private final class RecordingFollower: Sendable {
         let words = Mutex<[String]>([])
 
@@ -29,7 +29,7 @@ struct SharedRunTests {
 
     private static let outcome = StepRequest.Outcome.failed(VertexFailure("exit code: 3", exitCode: 3))
 
-    @Test func `who joins late hears the output from the beginning, then what comes, and how it ended`() async throws {
+    @Test func `a late follower receives the output from the beginning, then new output and the outcome`() async throws {
         let run = SharedRun(abandon: { Issue.record("somebody waits") }, orphaned: { _, _ in })
         let (early, late) = (RecordingFollower(), RecordingFollower())
         let first = try #require(run.join(early.follower))
@@ -51,7 +51,7 @@ struct SharedRunTests {
         }
     }
 
-    @Test func `a run ends with the last who waits, not with the first`() async throws {
+    @Test func `a run is cancelled when its last follower leaves, not its first`() async throws {
         let isAbandoned = Mutex(false)
         let run = SharedRun(
             abandon: { isAbandoned.withLock { $0 = true } }, orphaned: { _, _ in Issue.record("nobody was lost") })
@@ -62,11 +62,11 @@ struct SharedRunTests {
             await #expect(throws: CancellationError.self) { try await waiting.value }
             #expect(isAbandoned.withLock { $0 } == isLast)
         }
-        // It is being stopped: who comes now has to run it anew.
+        // The run is being cancelled, so a new follower must start another one.
         #expect(run.join(RecordingFollower().follower) == nil)
     }
 
-    @Test func `a run whose home is lost goes on, but not for ever`() async throws {
+    @Test func `an orphaned run continues until its timeout`() async throws {
         let (ends, ended) = AsyncStream.makeStream(of: Void.self)
         let lines = LogLines()
         let orphans = OrphanedRuns(

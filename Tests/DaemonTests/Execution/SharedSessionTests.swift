@@ -8,7 +8,7 @@ import Testing
 @Suite struct SharedSessionTests {
     private struct Gone: Error {}
 
-    /// An agent whose client goes after one answer.
+    /// An agent whose client disconnects after one response.
     private final class Agent: ByteDuplex {
         private let answers = Mutex([[UInt8(1)]])
 
@@ -21,7 +21,7 @@ import Testing
         func close() {}
     }
 
-    /// A client that answers for secrets, or fails.
+    /// A client that serves secrets, or fails.
     private final class Client: StepSession {
         let secrets: [String: String]?
         let asked = Mutex(0)
@@ -38,7 +38,7 @@ import Testing
         func hasSSHAgent(_ id: String) async throws -> Bool { secrets?["agent"] == id }
     }
 
-    @Test func `who came first answers, and the next one where that has nothing or is gone`() async throws {
+    @Test func `the first client is asked first, and the next one if it has nothing or is gone`() async throws {
         let clients = [Client(nil), Client(["a": "first"]), Client(["a": "second", "b": "only", "agent": "key"])]
         let session = SharedSession { clients }
         #expect(try await session.secret("a") == Array("first".utf8))
@@ -48,7 +48,7 @@ import Testing
         #expect(clients.map { client in client.asked.withLock { $0 } } == [2, 2, 1])
     }
 
-    @Test func `the failure of one that had to be asked is told when nobody else has it`() async {
+    @Test func `a client's error is reported when no other client has the item`() async {
         let clients = [Client(["x": "y"]), Client(nil)]
         let gone = SharedSession { clients }
         await #expect(throws: Gone.self) { try await gone.secret("a") }
@@ -57,7 +57,7 @@ import Testing
         #expect(error.map { "\($0)" } == "all clients that were waiting for this step have disconnected")
     }
 
-    @Test func `an agent counts as lost when its client goes, not when the step has done with it`() async throws {
+    @Test func `an agent counts as lost when its client disconnects, not when the step closes it`() async throws {
         for isClosed in [true, false] {
             let clients = [Client(["agent": "key"])]
             let session = SharedSession { clients }

@@ -16,13 +16,13 @@ struct SharedStepTests {
     enum Sharing: CaseIterable {
         /// The solver merges the vertices.
         case oneGraph
-        /// Each client has a directory of its own: the claim brings them together.
+        /// Each client has its own directory, so the claim deduplicates the step.
         case oneNode
         case twoNodes
     }
 
     @Test(arguments: Sharing.allCases)
-    func `the second client sees the running step's output and gets its result though the first leaves`(
+    func `a second client gets a running step's output and result although the first one leaves`(
         sharing: Sharing
     ) async throws {
         try await TestCluster.with(2) { cluster in
@@ -64,7 +64,7 @@ struct SharedStepTests {
         }
     }
 
-    @Test func `a step that runs here is joined though its arbiter knows nothing of it`() async throws {
+    @Test func `a local run is joined even if its arbiter does not know about it`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
             let definition = try TestGraph.chain(["echo begun; sleep 2; echo made > /o"])
@@ -77,7 +77,7 @@ struct SharedStepTests {
                     group.addTask { await screen.read(handle.events()) }
                     group.addTask { _ = try await handle.run(exporting: BuildResult(references: .single(reference))) }
                     try await TestCluster.wait("the build sees the step") { screen.log.hasPrefix("begun\n") }
-                    // As one that has just taken the place of another.
+                    // Like an arbiter that has just replaced another one.
                     for claim in UInt64(1)...8 { await node.executing.claimServer.release(ClaimID(number: claim)) }
                 }
                 try await group.waitForAll()
@@ -92,7 +92,7 @@ struct SharedStepTests {
         return try graph.definition(for: directory)
     }
 
-    @Test func `a directory comes from the client that the graph names, or not at all`() async throws {
+    @Test func `a directory is only read from the client that the graph names`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
             var sessions: [DirectorySession] = []
@@ -102,7 +102,7 @@ struct SharedStepTests {
                 try Data("from-\(name)".utf8).write(to: URL(filePath: directory + "/f"))
                 sessions.append(DirectorySession(id: name, directory: directory, sharedKey: "same"))
             }
-            // Of the build of `api`, which has the graph of `web` as one of its contexts.
+            // The build of `api` has the graph of `web` as one of its contexts.
             for (owner, expected) in [("web", "from-web"), ("api", "from-api"), ("gone", nil)] {
                 var request = BuildRequest(reference: "of-\(owner)", session: sessions[1])
                 request.findSession = { [sessions] id in sessions.first { $0.id == id } }
@@ -120,7 +120,7 @@ struct SharedStepTests {
         }
     }
 
-    @Test func `a build whose graph has the directory of a running build joins it and does not read its own`()
+    @Test func `a build that references a running build's directory joins it and does not read its own`()
         async throws
     {
         try await TestCluster.with(1) { cluster in
@@ -146,7 +146,7 @@ struct SharedStepTests {
         }
     }
 
-    @Test func `a step that waits for a slot says so`() async throws {
+    @Test func `a step that waits for a slot reports that`() async throws {
         try await TestCluster.with(1, slots: 1) { cluster in
             let node = cluster.nodes[0]
             let screen = Screen()

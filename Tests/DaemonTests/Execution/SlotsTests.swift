@@ -9,7 +9,7 @@ import Testing
 @testable import Daemon
 
 struct SlotsTests {
-    /// Counts what runs at once.
+    /// Counts concurrent work.
     private final class Meter: Sendable {
         private let state = Mutex((now: 0, most: 0, ran: 0))
 
@@ -27,7 +27,7 @@ struct SlotsTests {
         var now: Int { state.withLock { $0.now } }
     }
 
-    /// Who ran, in order.
+    /// Records the order in which work ran.
     private final class Journal: Sendable {
         private let state = Mutex<[String]>([])
 
@@ -36,7 +36,7 @@ struct SlotsTests {
     }
 
     @Test(arguments: UInt64(0)..<32)
-    func `never more than the slots run, and cancellation loses none`(seed: UInt64) async throws {
+    func `concurrency never exceeds the slots, and cancellation leaks none`(seed: UInt64) async throws {
         var random = SplitMix64(seed: seed)
         let count = Int(random.next() % 4) + 1
         let slots = Slots(count: count, clock: SystemClock())
@@ -65,7 +65,7 @@ struct SlotsTests {
         #expect(meter.most <= count)
         #expect(meter.now == 0)
         #expect(slots.current == (running: 0, queued: 0))
-        // All slots are there: as many bodies as slots meet inside.
+        // No slot was leaked: as many bodies as there are slots run at once.
         await withTaskGroup(of: Void.self) { group in
             for _ in 0..<count {
                 group.addTask {
@@ -79,7 +79,7 @@ struct SlotsTests {
         #expect(slots.current == (running: 0, queued: 0))
     }
 
-    @Test func `among equal builds work of peers goes before work of this node`() async throws {
+    @Test func `among equal builds, peers' work runs before this node's`() async throws {
         let slots = Slots(count: 1, clock: SystemClock())
         let journal = Journal()
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
@@ -100,7 +100,7 @@ struct SlotsTests {
         #expect(journal.names == ["peer 1", "peer 2", "local 1", "local 2"])
     }
 
-    @Test func `builds take turns, however much each has waiting`() async throws {
+    @Test func `builds take turns regardless of their queue lengths`() async throws {
         let slots = Slots(count: 1, clock: SystemClock())
         let journal = Journal()
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
@@ -120,7 +120,7 @@ struct SlotsTests {
         #expect(journal.names == ["wide 1", "one 1", "two 1", "wide 2", "one 2", "wide 3", "wide 4"])
     }
 
-    @Test func `a cancelled waiter leaves the line at once`() async throws {
+    @Test func `a cancelled waiter leaves the queue at once`() async throws {
         let slots = Slots(count: 1, clock: SystemClock())
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
         await withTaskGroup(of: Void.self) { group in

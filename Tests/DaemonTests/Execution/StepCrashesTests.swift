@@ -12,7 +12,7 @@ struct StepCrashesTests {
     private let key = CacheKey(Digest.of([1]))
     private func node(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
 
-    @Test func `only nodes that crash while they run the step count`() {
+    @Test func `only nodes that crash while running the step are counted`() {
         let crashes = StepCrashes()
         // It only waited on node 1, had ended on node 2, and node 3 was stopped.
         crashes.ended(key, lost: node(1))
@@ -31,7 +31,7 @@ struct StepCrashesTests {
         #expect(crashes.failure(of: CacheKey(Digest.of([2]))) == nil)
     }
 
-    @Test func `the client is told of crashes, and of attempts on the coordinator until it drains`() {
+    @Test func `the client is notified of crashes, and of attempts on the coordinator until it drains`() {
         final class Client: Sendable { let counted = Mutex<Set<String>>([]) }
         let client = Client()
         let crashes = StepCrashes(coordinator: node(1)) { attempt, counts in

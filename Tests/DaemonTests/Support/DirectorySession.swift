@@ -8,9 +8,9 @@ import Synchronization
 final class DirectorySession: ClientSession {
     private struct NotServed: Error {}
 
-    /// One sync of the directory, by names on its top level.
+    /// One sync of the directory, by its top-level names.
     struct Sync: Sendable, Equatable {
-        /// What the receiver had before.
+        /// The names that the receiver already had.
         var found: Set<String>
         var sent: Set<String>
     }
@@ -20,13 +20,13 @@ final class DirectorySession: ClientSession {
     private let directory: String
     private let secrets: [String: String]
     private let login: RegistryCredentials?
-    /// Decides about sources; nil for a client without a policy.
+    /// The source policy; nil for a client without one.
     private let policy: Policy?
     private let log = Mutex<[Sync]>([])
 
     typealias Policy = @Sendable (Pb_SourceOp, ResolvedSource?) async throws -> PolicyDecision
 
-    /// All syncs so far, in their order.
+    /// All syncs so far, in order.
     var syncs: [Sync] { log.withLock { $0 } }
 
     init(
@@ -71,7 +71,7 @@ final class DirectorySession: ClientSession {
         for name in sent {
             let (source, copy) = (directory + "/" + name, target + "/" + name)
             try files.copyItem(atPath: source, toPath: copy)
-            // As clients send it.
+            // Preserve the time, as real clients do.
             let modified = try files.attributesOfItem(atPath: source)[.modificationDate] as Any
             try files.setAttributes([.modificationDate: modified], ofItemAtPath: copy)
         }

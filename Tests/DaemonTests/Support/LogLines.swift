@@ -1,13 +1,13 @@
 import Logging
 import Synchronization
 
-/// What one node logs, without metadata.
+/// The log messages of one node, without metadata.
 final class LogLines: LogHandler, Sendable {
     private let messages = Mutex<[String]>([])
 
     func lines(with text: String) -> [String] { messages.withLock { $0.filter { $0.contains(text) } } }
 
-    // One level and no metadata for all loggers of the node: nothing here depends on either.
+    // All loggers of the node share one level and have no metadata; no test depends on either.
     var logLevel: Logger.Level {
         get { .info }
         set {}

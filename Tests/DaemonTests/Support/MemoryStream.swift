@@ -1,7 +1,7 @@
 import ClusterModel
 import Synchronization
 
-/// Two ends of a peer stream in memory.
+/// One end of an in-memory peer stream.
 final class MemoryStream: PeerStream {
     private struct Broken: PeerStreamFailure {
         var isLinkLost = false
@@ -43,7 +43,7 @@ final class MemoryStream: PeerStream {
         peer?.inbox.finish(throwing: Broken())
     }
 
-    /// Ends both directions as the loss of the whole link does.
+    /// Ends both directions, like the loss of the whole link.
     func breakLink() {
         inbox.finish(throwing: Broken(isLinkLost: true))
         peer?.inbox.finish(throwing: Broken(isLinkLost: true))

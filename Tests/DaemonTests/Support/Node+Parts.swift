@@ -7,7 +7,7 @@ import CacheRecords
 @testable import Daemon
 @testable import Execution
 
-/// Short names for the parts of a node that tests look at.
+/// Short names for the components of a node that tests inspect.
 extension Node {
     var cluster: ClusterShell { peers.cluster }
     var digests: CacheMapShell { peers.digests }

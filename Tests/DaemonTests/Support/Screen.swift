@@ -1,7 +1,7 @@
 import Interfaces
 import Synchronization
 
-/// What a build has shown so far.
+/// The progress output of a build so far.
 final class Screen: Sendable {
     private let text = Mutex(("", [String]()))
 

@@ -11,20 +11,21 @@ import Testing
 @testable import Daemon
 @testable import Cluster
 
-/// Real nodes in this process, on loopback, each with its own root directory, and a directory that is a small root file
-/// system for their steps.
+/// Real nodes in this process, connected over loopback.
+///
+/// Each node has its own root directory. A shared directory provides a small root file system for their steps.
 struct TestCluster: Sendable {
-    /// Longest wait for something that ought to happen soon; this machine may be busy.
+    /// The timeout for something that should happen soon; it is generous because the machine may be busy.
     static let timeout = Duration.seconds(60)
 
     let root: String
     let nodes: [Node]
-    /// What the nodes log, in the order of the nodes.
+    /// The log of each node, in the order of the nodes.
     let logs: [LogLines]
 
     var context: String { root + "/context" }
 
-    /// Runs `body` with `count` nodes that know each other; takes everything down afterwards.
+    /// Runs `body` with a cluster of `count` nodes, and shuts it down afterwards.
     static func with(
         _ count: Int, slots: Int = 2, keys: (Int) throws -> ClusterKeyRing = { _ in try .withoutKey() },
         change: (inout NodeConfiguration) -> Void = { _ in }, _ body: @Sendable (TestCluster) async throws -> Void
@@ -80,7 +81,7 @@ struct TestCluster: Sendable {
         }
     }
 
-    /// Waits until a condition holds; fails after a while.
+    /// Waits until a condition holds; fails after `timeout`.
     static func wait(_ what: String, _ condition: () async throws -> Bool) async throws {
         let clock = ContinuousClock()
         let deadline = clock.now + timeout
@@ -94,7 +95,7 @@ struct TestCluster: Sendable {
         DirectorySession(id: id, directory: context, secrets: secrets, sharedKey: sharedKey)
     }
 
-    /// Steps that were carried out anywhere.
+    /// Returns the number of steps executed on all nodes.
     func executed() async -> UInt64 {
         var sum: UInt64 = 0
         for node in nodes { sum += await node.counters().verticesExecuted }

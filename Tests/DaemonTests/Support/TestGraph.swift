@@ -7,7 +7,7 @@ import SwiftProtobuf
 struct TestGraph {
     private var definition = Pb_Definition()
 
-    /// A client's directory: of the session of that id, else of the build's own.
+    /// A client's directory, from the session with that id or else from the build's own.
     mutating func directory(of session: String? = nil) -> Pb_Input {
         add(
             .with {
@@ -18,7 +18,8 @@ struct TestGraph {
 
     /// A shell command with the root as its output.
     ///
-    /// `reading` is another tree that it sees at `/side`, `device` one that it needs; `change` edits the operation.
+    /// `reading` is another input that is mounted at `/side`, `device` is a device that it needs, and `change` edits
+    /// the operation.
     mutating func run(
         _ script: String, on root: Pb_Input, secret: String? = nil, reading side: Pb_Input? = nil,
         device: String? = nil, change: (inout Pb_Op) -> Void = { _ in }
@@ -54,7 +55,7 @@ struct TestGraph {
             })
     }
 
-    /// Gives on `output` once all others are made.
+    /// Passes on `output` once all others are built.
     mutating func pass(_ output: Pb_Input, requiring others: [Pb_Input]) -> Pb_Input {
         add(
             .with {
@@ -65,7 +66,7 @@ struct TestGraph {
     }
 
     mutating func add(_ operation: Pb_Op) -> Pb_Input {
-        // Equal operations have equal digests, as clients make them.
+        // Equal operations must have equal digests, as they do from real clients.
         var options = BinaryEncodingOptions()
         options.useDeterministicOrdering = true
         let bytes: [UInt8] = (try? operation.serializedBytes(options: options)) ?? []
@@ -79,7 +80,7 @@ struct TestGraph {
         return whole
     }
 
-    /// Steps one after the other.
+    /// Sequential steps.
     static func chain(
         _ scripts: [String], secret: String? = nil, session: String? = nil
     ) throws -> Pb_Definition {
