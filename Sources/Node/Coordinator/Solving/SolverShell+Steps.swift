@@ -1,20 +1,19 @@
-internal import Scheduler
-internal import ClusterCache
-internal import Execution
 internal import CacheMap
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution
+internal import Gossip
 internal import Interfaces
 internal import LLB
 internal import Logging
 internal import OCI
 internal import Provenance
+internal import Scheduler
 internal import Solver
 
 extension SolverShell {
-    /// Has the dispatcher run a vertex for all builds that want it, and gives the outcome to the solver.
+    /// Dispatches a vertex for all builds that share it, and passes the outcome to the solver.
     func run(_ assignment: Assignment) async {
         let id = assignment.vertex
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
@@ -25,7 +24,7 @@ extension SolverShell {
         build.priority = sharers.map(\.identity.priority).max() ?? .normal
         let widest = sharers.max { $0.limits.stepsMax ?? .max < $1.limits.stepsMax ?? .max } ?? client
         var work = Dispatcher.Work(
-            assignment: assignment, vertex: pinned, build: build, parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id), feed: feed(of: id),
+            assignment: assignment, vertex: pinned, build: build, parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id), broadcaster: broadcaster(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
         work.buildLabels = sharers.map(\.limits.labels)
@@ -58,7 +57,7 @@ extension SolverShell {
         switch outcome {
         case .finished(let result, let outcome):
             handle(.finished(id, result, outcome))
-            // A revocation may have overtaken the result on its way here.
+            // A revocation may have arrived before the result.
             if let entry = records.invalidations.table[assignment.key], entry.holder == nil { invalidated([entry]) }
         case .failed(var failure):
             failure.inputs = assignment.inputs
@@ -75,6 +74,29 @@ extension SolverShell {
             handle(.refused(id, refusal))
         case .unplaceable(let reason): handle(.unplaceable(id, reason: reason))
         case .inputLost(let index): handle(.inputLost(id, input: index))
+        }
+    }
+}
+
+/// Failover of builds between coordinators.
+extension SolverShell {
+    /// Whether a build that shares the vertex had another coordinator, which may have known of more results.
+    func hasFailedOver(_ id: VertexID) -> Bool { owners(of: id).contains { $0.1.traits.hasFailedOver } }
+
+    /// Lets the work outlive this coordinator.
+    ///
+    /// Returns the result of a `--no-cache` step that ran for an earlier coordinator.
+    func prepareForFailover(_ work: inout Dispatcher.Work, _ client: Client) async -> FoundRecord? {
+        work.link = client.link
+        guard case .exec = work.vertex.operation.op else { return nil }
+        work.checkpoints = client.checkpoints
+        guard client.traits.keepsReference, client.traits.hasFailedOver || !dialer.livePeers.isEmpty,
+            let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: work.build.id, solver)
+        else { return nil }
+        work.keyInBuild = key
+        guard client.traits.hasFailedOver else { return nil }
+        return await records.find(key, queriesAll: true) { [inputs = work.assignment.lineage] in
+            $0.result.lineage.agrees(with: inputs)
         }
     }
 }
