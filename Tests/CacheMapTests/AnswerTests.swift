@@ -171,7 +171,7 @@ struct AnswerTests {
     @Test(
         arguments: [
             (400, 256, 1), (400, 257, 2), (600, 300, 1), (600, 301, 2), (300, 256, 1), (300, 257, 2),
-        ] as [(Int, Int, UInt32)]) func `a new history begins when more than half goes, and more than 256`(
+        ] as [(Int, Int, UInt32)]) func `removing over half of the keys, and over 256, starts a new epoch`(
             held: Int, gone: Int, epoch: UInt32
         ) throws
     {

@@ -273,9 +273,9 @@ struct DigestTests {
         var owner = try digest(keys: 0..<500)
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)
-        let early = view.note(confirmed: 0, denied: 150, by: peer)
-        let late = view.note(confirmed: 40, denied: 10, by: peer)
-        let honest = view.note(confirmed: 197, denied: 3, by: peer)
+        let early = view.record(confirmed: 0, denied: 150, by: peer)
+        let late = view.record(confirmed: 40, denied: 10, by: peer)
+        let honest = view.record(confirmed: 197, denied: 3, by: peer)
         #expect(!early && late && !honest)
     }
 }

@@ -18,7 +18,7 @@ struct MessageTests {
             .buckets((0..<UInt32(DigestMessage.bucketCount)).map { $0 &* 77_777 }),
             .summaries([MapSummary(owner: peer, position: position)]),
             .have(HaveQuery(number: 1, keys: [mapKey(1), mapKey(2)])),
-            .haveAnswer(
+            .haveResponse(
                 HaveResponse(number: 1, sizes: [nil, 5], running: 1, queued: 2)),
         ]
         return messages + others.map { $0.encoded() }

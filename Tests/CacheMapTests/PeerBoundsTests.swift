@@ -261,13 +261,13 @@ struct PeerBoundsTests {
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)
         #expect(owner.rate.oneIn == 640)
-        let verdict = view.note(confirmed: confirmed, denied: denied, by: peer)
+        let verdict = view.record(confirmed: confirmed, denied: denied, by: peer)
         #expect(verdict == isTooMuch)
         // The count restarts after each check and after a whole digest.
-        let rest = view.note(confirmed: 0, denied: confirmed + denied < 200 ? 1 : 199, by: peer)
+        let rest = view.record(confirmed: 0, denied: confirmed + denied < 200 ? 1 : 199, by: peer)
         #expect(rest == (confirmed + denied < 200))
         try view.repair(from: &owner, .everything)
-        let fresh = view.note(confirmed: 0, denied: 199, by: peer)
+        let fresh = view.record(confirmed: 0, denied: 199, by: peer)
         #expect(!fresh)
     }
 

@@ -24,7 +24,7 @@ struct ReplicationPlanTests {
             }
         }
         let possible = min(copies, nodes.count - unwilling.count)
-        for (result, keepers) in zip(results, plan.keepers) {
+        for (result, keepers) in zip(results, plan.confirmedBy) {
             let holders = result.hinted.count { !unwilling.contains($0) }
             let moved = keepers.count { !result.hinted.contains($0) }
             #expect([keepers.count, Set(keepers).count, moved] == [possible, possible, max(0, possible - holders)])

@@ -28,7 +28,7 @@ extension Registry {
                 // Messages that an owner gets: here they stand for the beginning and the end of a fetch.
                 case .request: digests.beginFetch(from: owner)
                 case .summaryRequest: digests.endFetch(from: owner)
-                case .buckets, .have, .haveAnswer: continue
+                case .buckets, .have, .haveResponse: continue
                 }
                 _ = digests.holders(of: keys)
             }

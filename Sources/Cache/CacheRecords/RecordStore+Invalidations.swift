@@ -1,6 +1,5 @@
 package import CacheMap
 internal import ClusterModel
-internal import OCI
 
 /// Stores this node's replica of the cluster's `InvalidationTable`, and deletes the records that it invalidates.
 extension RecordStore {

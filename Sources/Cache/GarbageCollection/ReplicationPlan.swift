@@ -23,7 +23,7 @@ package struct ReplicationPlan: Sendable {
     private static let refusalsMax = 4
 
     /// The nodes that have confirmed a replica of each result.
-    package private(set) var keepers: [[PeerID]]
+    package private(set) var confirmedBy: [[PeerID]]
     /// The nodes that receive no more offers.
     package private(set) var failed: Set<PeerID> = []
     private var candidates: [ArraySlice<PeerID>]
@@ -32,7 +32,7 @@ package struct ReplicationPlan: Sendable {
     /// Creates a plan for `copies` replicas of each result among `targets`.
     package init(_ results: [Item], copies: Int, among targets: [PeerID]) {
         self.copies = copies
-        keepers = results.map { _ in [] }
+        confirmedBy = results.map { _ in [] }
         candidates = results.map { result in
             let ranked = targets.map { (RendezvousHash.weight(of: $0, for: result.anchor), $0) }.sorted(by: >).map(\.1)
             let hinted = Set(result.hinted)
@@ -46,8 +46,8 @@ package struct ReplicationPlan: Sendable {
     /// The round is empty when the plan is complete. All responses of a round must be recorded before the next one.
     package mutating func nextRound() -> [(target: PeerID, results: [Int])] {
         var round: [PeerID: [Int]] = [:]
-        for index in keepers.indices {
-            var missing = copies - keepers[index].count
+        for index in confirmedBy.indices {
+            var missing = copies - confirmedBy[index].count
             while missing > 0, let target = candidates[index].popFirst() {
                 guard !failed.contains(target) else { continue }
                 round[target, default: []].append(index)
@@ -58,7 +58,7 @@ package struct ReplicationPlan: Sendable {
     }
 
     /// Records that a node stores the result at `index`.
-    package mutating func markStored(_ index: Int, by target: PeerID) { keepers[index].append(target) }
+    package mutating func markStored(_ index: Int, by target: PeerID) { confirmedBy[index].append(target) }
 
     /// Records that a node accepts no more replicas.
     package mutating func markFailed(on target: PeerID) { failed.insert(target) }

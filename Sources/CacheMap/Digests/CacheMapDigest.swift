@@ -193,9 +193,9 @@ package struct CacheMapDigest: Sendable {
         var (adds, removes) = (adds, removes)
         var deltas: [MapDelta] = []
         while !adds.isEmpty || !removes.isEmpty {
-            let room = settings.pageBytes - DigestMessage.tagBytes - MapDelta.headerBytes
-            let added = MapDelta.fitting(adds, bytes: room - 1)
-            let removed = MapDelta.fitting(removes, bytes: room - added.bytes)
+            let capacity = settings.pageBytes - DigestMessage.tagBytes - MapDelta.headerBytes
+            let added = MapDelta.fitting(adds, bytes: capacity - 1)
+            let removed = MapDelta.fitting(removes, bytes: capacity - added.bytes)
             precondition(added.count + removed.count > 0, "a page of \(settings.pageBytes) bytes takes no hash")
             let (some, gone) = (Array(adds.prefix(added.count)), Array(removes.prefix(removed.count)))
             adds = adds.dropFirst(added.count)

@@ -81,11 +81,11 @@ package enum DigestMessage: Hashable, Sendable {
     /// Sent by datagram.
     case have(HaveQuery)
     /// Sent by datagram.
-    case haveAnswer(HaveResponse)
+    case haveResponse(HaveResponse)
 
     private enum Tag: UInt8 {
         case delta = 1
-        case request, pages, moved, buckets, summaries, summaryRequest, have, haveAnswer
+        case request, pages, moved, buckets, summaries, summaryRequest, have, haveResponse
     }
 
     package static let tagBytes = 1
@@ -112,7 +112,7 @@ package enum DigestMessage: Hashable, Sendable {
             for summary in summaries { summary.encode(into: &writer) }
         case .summaryRequest: break
         case .have(let request): writer.append(contentsOf: request.encoded())
-        case .haveAnswer(let answer): writer.append(contentsOf: answer.encoded())
+        case .haveResponse(let answer): writer.append(contentsOf: answer.encoded())
         }
         return writer.bytes
     }
@@ -127,7 +127,7 @@ package enum DigestMessage: Hashable, Sendable {
         case .summaries: .summaries
         case .summaryRequest: .summaryRequest
         case .have: .have
-        case .haveAnswer: .haveAnswer
+        case .haveResponse: .haveResponse
         }
     }
 
@@ -156,7 +156,7 @@ package enum DigestMessage: Hashable, Sendable {
             self = .summaries(summaries)
         case .summaryRequest: self = .summaryRequest
         case .have: self = .have(try HaveQuery(decoding: try reader.read(count: reader.remaining)))
-        case .haveAnswer: self = .haveAnswer(try HaveResponse(decoding: try reader.read(count: reader.remaining)))
+        case .haveResponse: self = .haveResponse(try HaveResponse(decoding: try reader.read(count: reader.remaining)))
         }
         try reader.finish()
     }

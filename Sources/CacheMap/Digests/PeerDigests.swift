@@ -12,10 +12,10 @@ package struct PeerDigests: Sendable {
         /// Deltas are missing.
         case behind
         /// The replica cannot be trusted or extended, so the whole digest must be fetched.
-        case unusable(Fault)
+        case unusable(Cause)
     }
 
-    package enum Fault: Hashable, Sendable {
+    package enum Cause: Hashable, Sendable {
         /// No digest of this epoch was known.
         case unknown
         /// The root after a delta differs from the owner's.
@@ -35,7 +35,7 @@ package struct PeerDigests: Sendable {
     /// The number of responses after which a peer's denial rate is checked.
     package static let responsesPerCheck = 200
 
-    private struct Answers: Sendable {
+    private struct ResponseCounts: Sendable {
         var confirmed = 0
         var denied = 0
     }
@@ -46,7 +46,7 @@ package struct PeerDigests: Sendable {
     private var partialResponses: [PeerID: [DigestPage]] = [:]
     /// Deltas that arrived during a fetch.
     private var deferredDeltas: [PeerID: [MapDelta]] = [:]
-    private var answers: [PeerID: Answers] = [:]
+    private var responseCounts: [PeerID: ResponseCounts] = [:]
     private var pageCount = 0
     /// The number of times that a peer with a digest has gone down.
     private var downCount: UInt64 = 0
@@ -130,7 +130,7 @@ package struct PeerDigests: Sendable {
         view.isLive = views[peer]?.isLive ?? true
         view.downSequence = views[peer]?.downSequence ?? 0
         store(view, of: peer)
-        answers[peer] = nil
+        responseCounts[peer] = nil
         return .applied
     }
 
@@ -218,22 +218,22 @@ package struct PeerDigests: Sendable {
     package mutating func forget(_ peer: PeerID) {
         pageCount -= views[peer]?.pages.pages.count ?? 0
         views[peer] = nil
-        answers[peer] = nil
+        responseCounts[peer] = nil
         endFetch(from: peer)
     }
 
     /// Counts a peer's responses to queries that its digest caused.
     ///
     /// Returns true if it denies far more than its false hit rate explains, so its pages must be fetched again.
-    package mutating func note(confirmed: Int, denied: Int, by peer: PeerID) -> Bool {
-        var count = answers[peer] ?? Answers()
+    package mutating func record(confirmed: Int, denied: Int, by peer: PeerID) -> Bool {
+        var count = responseCounts[peer] ?? ResponseCounts()
         count.confirmed += confirmed
         count.denied += denied
-        answers[peer] = count
+        responseCounts[peer] = count
         guard count.confirmed + count.denied >= Self.responsesPerCheck, let rate = views[peer]?.rate.rate else {
             return false
         }
-        answers[peer] = nil
+        responseCounts[peer] = nil
         return Double(count.denied) > (3 * rate + 0.02) * Double(count.confirmed + count.denied)
     }
 

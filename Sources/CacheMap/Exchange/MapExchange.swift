@@ -56,7 +56,7 @@ package struct MapExchange: Sendable {
         var failures = 0
         var fetch: FetchID?
         /// Whether the last part of the response has arrived.
-        var isAnswered = false
+        var isComplete = false
     }
 
     package let selfID: PeerID
@@ -128,7 +128,7 @@ package struct MapExchange: Sendable {
             if let due = flushAt, due <= now { flush(at: now) }
             if let due = resizeAt, due <= now { resize(at: now) }
         case .answered(let peer, let confirmed, let denied):
-            if digests.note(confirmed: confirmed, denied: denied, by: peer) {
+            if digests.record(confirmed: confirmed, denied: denied, by: peer) {
                 counters.unreliable += 1
                 effects.append(.notice(.unreliable(peer)))
                 scheduleRepair(peer, isWhole: true, after: .zero, at: now)
@@ -324,7 +324,7 @@ package struct MapExchange: Sendable {
             case .buckets(let theirs): answer(theirs, peer)
             case .summaries(let summaries): observe(summaries, at: now)
             case .have(let request): effects.append(.asked(request, by: peer))
-            case .haveAnswer(let answer): effects.append(.answered(answer, by: peer))
+            case .haveResponse(let answer): effects.append(.answered(answer, by: peer))
             default: throw .invalid(field: "digest datagram")
             }
         } catch {
@@ -402,7 +402,7 @@ package struct MapExchange: Sendable {
             let id = open(peer, .request(request), isSummary: false)
             digests.beginFetch(from: peer)
             peers[peer]?.repair?.fetch = id
-            peers[peer]?.repair?.isAnswered = false
+            peers[peer]?.repair?.isComplete = false
         }
     }
 
@@ -442,7 +442,7 @@ package struct MapExchange: Sendable {
                 if answer.isWhole, answer.isFirst { counters.wholeDigests += 1 }
                 let outcome = digests.apply(answer, from: peer)
                 if peers[peer]?.isLive == true { digests.setLive(peer, true) }
-                if answer.isLast, outcome == .applied || outcome == .behind { peers[peer]?.repair?.isAnswered = true }
+                if answer.isLast, outcome == .applied || outcome == .behind { peers[peer]?.repair?.isComplete = true }
                 if outcome == .unusable(.refused) { failed(id, peer, at: now) }
                 follow(outcome, peer, target: answer.position, at: now)
             case .summaries(let summaries) where isSummary: observe(summaries, at: now)
@@ -459,7 +459,7 @@ package struct MapExchange: Sendable {
         guard !isSummary else { return }
         digests.endFetch(from: peer)
         guard let repair = peers[peer]?.repair, repair.fetch == id else { return }
-        guard repair.isAnswered else { return retry(peer, at: now) }
+        guard repair.isComplete else { return retry(peer, at: now) }
         // The owner's response supersedes other nodes' reports, unless they name a newer position.
         let isOpen = repair.target.flatMap { target in digests.position(of: peer)?.isBehind(target) } ?? false
         let hasGap = digests.views[peer]?.hasGap == true
@@ -517,8 +517,8 @@ package struct MapExchange: Sendable {
         let period = settings.period
         if differences.lastAt.map({ now - $0 > period * 2 }) ?? true { differences.since = now }
         differences.lastAt = now
-        if differences.askedAt.map({ now - $0 >= period / 4 }) ?? true {
-            differences.askedAt = now
+        if differences.bucketsSentAt.map({ now - $0 >= period / 4 }) ?? true {
+            differences.bucketsSentAt = now
             effects.append(.direct(DigestMessage.buckets(bucketRoots()).encoded(), to: peer))
         }
         guard let since = differences.since, now - since > period * 2,
@@ -540,6 +540,6 @@ package struct MapExchange: Sendable {
 struct RootDifferences: Sendable {
     var since: MonotonicInstant?
     var lastAt: MonotonicInstant?
-    var askedAt: MonotonicInstant?
+    var bucketsSentAt: MonotonicInstant?
     var streamedAt: MonotonicInstant?
 }

@@ -7,13 +7,13 @@ package struct HaveExchange: Sendable {
     package enum Effect: Sendable, Hashable {
         case send(HaveQuery, to: PeerID)
         /// The peer has responded to a query.
-        case answered(QuestionID, HaveResponse, by: PeerID)
+        case answered(QueryID, HaveResponse, by: PeerID)
         /// The query timed out or does not fit a datagram; use a stream instead.
-        case unanswered(QuestionID, by: PeerID)
+        case unanswered(QueryID, by: PeerID)
     }
 
     /// Identifies one query to one peer.
-    package struct QuestionID: Hashable, Sendable {
+    package struct QueryID: Hashable, Sendable {
         package let number: UInt32
     }
 
@@ -40,9 +40,9 @@ package struct HaveExchange: Sendable {
     /// The outcome is an effect of this call or a later one.
     package mutating func ask(
         _ keys: [CacheKey], _ peer: PeerID, datagramBytesMax: Int, at now: MonotonicInstant
-    ) -> (QuestionID, [Effect]) {
+    ) -> (QueryID, [Effect]) {
         number &+= 1
-        let id = QuestionID(number: number)
+        let id = QueryID(number: number)
         let request = HaveQuery(number: number, keys: keys)
         let fits = keys.count <= HaveQuery.keysPerDatagramMax && request.byteCount <= datagramBytesMax
         guard fits, queries.count < Self.queriesMax else { return (id, [.unanswered(id, by: peer)]) }
@@ -59,14 +59,14 @@ package struct HaveExchange: Sendable {
             query.keys.count == answer.sizes.count
         else { return [] }
         queries[answer.number] = nil
-        return [.answered(QuestionID(number: answer.number), answer, by: peer)]
+        return [.answered(QueryID(number: answer.number), answer, by: peer)]
     }
 
     /// Expires overdue queries.
     package mutating func expire(at now: MonotonicInstant) -> [Effect] {
         let overdue = queries.filter { $0.value.deadline <= now }.sorted { $0.key < $1.key }
         for (number, _) in overdue { queries[number] = nil }
-        return overdue.map { .unanswered(QuestionID(number: $0.key), by: $0.value.peer) }
+        return overdue.map { .unanswered(QueryID(number: $0.key), by: $0.value.peer) }
     }
 
     /// The time at which `expire` must be called next.

@@ -1,4 +1,3 @@
-internal import CacheMap
 package import CacheRecords
 package import ContentStore
 package import Snapshots

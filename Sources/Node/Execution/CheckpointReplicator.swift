@@ -2,8 +2,6 @@ package import CacheMap
 internal import CacheRecords
 internal import Cluster
 package import ClusterCache
-internal import ClusterModel
-internal import Gossip
 internal import Interfaces
 internal import OCI
 internal import Solver
@@ -54,17 +52,17 @@ package final class CheckpointReplicator: Sendable {
         let end = Promise<Void>()
         last.withLock { $0 = (end, .now + batch.timeout) }
         executor.jobs.start { [self] in
-            if await !give(batch) { results.withLock { $0.refused(batch) } }
+            if await !replicate(batch) { results.withLock { $0.refused(batch) } }
             end.fulfil(())
         }
     }
 
     /// Replicates a batch, and returns whether one node has stored all of it.
-    private func give(_ batch: CheckpointPolicy.Batch) async -> Bool {
+    private func replicate(_ batch: CheckpointPolicy.Batch) async -> Bool {
         // Mounts come first: a result that survived its cache mount writes would keep its step from repeating them.
-        let giver = MountReplicator(mounts)
-        await giver.runPass(only: usedMounts.withLock(\.self))
-        guard await giver.remaining == 0 else { return false }
+        let mountReplicator = MountReplicator(mounts)
+        await mountReplicator.runPass(only: usedMounts.withLock(\.self))
+        guard await mountReplicator.remaining == 0 else { return false }
         return await ReplicationClient.checkpoint(
             batch.keys, of: build, bytesMax: batch.bytesMax, from: store, dialer: executor.dialer)
     }

@@ -1,6 +1,5 @@
 package import Cluster
 package import ClusterCache
-internal import ClusterModel
 internal import ContentStore
 internal import Files
 package import GarbageCollection
@@ -10,7 +9,6 @@ package import Interfaces
 package import Logging
 package import Registry
 internal import Scheduler
-internal import Solver
 package import Worker
 
 /// The components of a node that run steps for the whole cluster and fetch their inputs.

@@ -256,7 +256,7 @@ package actor CacheMapShell {
     }
 
     private func send(_ answer: HaveResponse, to peer: PeerID) {
-        outgoingFeed.yield(.direct(DigestMessage.haveAnswer(answer).encoded(), peer))
+        outgoingFeed.yield(.direct(DigestMessage.haveResponse(answer).encoded(), peer))
     }
 
     // MARK: Effects

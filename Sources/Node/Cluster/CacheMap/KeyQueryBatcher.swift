@@ -16,7 +16,7 @@ package struct KeyQueryBatcher: Sendable {
     private var exchange: HaveExchange
     private let datagramBytesMax: Int
     private var gathered: [PeerID: [(key: CacheKey, waiter: Waiter)]] = [:]
-    private var waiting: [HaveExchange.QuestionID: [Waiter]] = [:]
+    private var waiting: [HaveExchange.QueryID: [Waiter]] = [:]
 
     /// Numbers queries from `first` on.
     ///
@@ -59,7 +59,7 @@ package struct KeyQueryBatcher: Sendable {
     mutating func expire(at now: MonotonicInstant) -> [HaveExchange.Effect] { exchange.expire(at: now) }
 
     /// Resumes the waiters, and returns the numbers of confirmed and denied keys.
-    mutating func finish(_ id: HaveExchange.QuestionID, _ answer: HaveResponse) -> (confirmed: Int, denied: Int) {
+    mutating func finish(_ id: HaveExchange.QueryID, _ answer: HaveResponse) -> (confirmed: Int, denied: Int) {
         let waiters = waiting.removeValue(forKey: id) ?? []
         for (waiter, bytes) in zip(waiters, answer.sizes) {
             waiter.resume(returning: Answer(bytes: bytes, load: Int(answer.running) + Int(answer.queued)))
@@ -68,7 +68,7 @@ package struct KeyQueryBatcher: Sendable {
         return (confirmed, answer.sizes.count - confirmed)
     }
 
-    mutating func giveUp(_ id: HaveExchange.QuestionID) {
+    mutating func giveUp(_ id: HaveExchange.QueryID) {
         for waiter in waiting.removeValue(forKey: id) ?? [] { waiter.resume(returning: nil) }
     }
 }

@@ -9,7 +9,6 @@ package import OCI
 package import Registry
 internal import Synchronization
 internal import Tasks
-internal import Worker
 
 /// Pulls each registry blob once per cluster, and streams it to other nodes while it is still downloading.
 package final class ImageShare: ImageSharing {

@@ -7,7 +7,6 @@ internal import Interfaces
 package import Logging
 package import OCI
 internal import Snapshots
-internal import Solver
 internal import Synchronization
 internal import Tasks
 

@@ -5,7 +5,6 @@ package import ClusterModel
 package import Gossip
 internal import Interfaces
 package import Logging
-internal import OCI
 internal import Solver
 internal import SwiftProtobuf
 

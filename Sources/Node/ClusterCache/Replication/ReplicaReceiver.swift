@@ -2,11 +2,9 @@ internal import CacheMap
 internal import CacheRecords
 package import Cluster
 package import ClusterModel
-internal import ContentStore
 internal import Foundation
 internal import Interfaces
 internal import OCI
-internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
 internal import Tasks

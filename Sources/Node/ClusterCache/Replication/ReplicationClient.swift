@@ -3,7 +3,6 @@ package import CacheRecords
 package import Cluster
 internal import ClusterModel
 internal import Foundation
-internal import Gossip
 package import OCI
 internal import Solver
 internal import SwiftProtobuf

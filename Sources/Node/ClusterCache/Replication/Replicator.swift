@@ -7,7 +7,6 @@ internal import Gossip
 internal import Interfaces
 package import Logging
 internal import OCI
-internal import Snapshots
 internal import SwiftProtobuf
 internal import Tasks
 
@@ -43,7 +42,7 @@ package actor Replicator {
     private let records: RecordIndex
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
-    private var replicated: [CacheKey: (keepers: [PeerID], lastUsed: Int64)] = [:]
+    private var replicated: [CacheKey: (confirmedBy: [PeerID], lastUsed: Int64)] = [:]
     /// The plan for the current batch.
     private var plan = ReplicationPlan([], copies: 0, among: [])
     /// Updated during a pass.
@@ -99,14 +98,14 @@ package actor Replicator {
         var targets = dialer.peersInService
         let (counted, listed) = (Set(targets), Set(entries.map(\.key)))
         replicated = replicated.filter { listed.contains($0.key) }.mapValues {
-            ($0.keepers.filter(counted.contains), $0.lastUsed)
+            ($0.confirmedBy.filter(counted.contains), $0.lastUsed)
         }
-        let underReplicated = entries.filter { (replicated[$0.key]?.keepers.count ?? 0) < copies }
+        let underReplicated = entries.filter { (replicated[$0.key]?.confirmedBy.count ?? 0) < copies }
         (status.remaining, status.complete) = (underReplicated.count, entries.count - underReplicated.count)
         status.lastError = targets.count < copies ? Self.tooFewTargets(of: targets.count) : nil
         let possible = min(copies, targets.count)
         var rest = entries.filter { entry in
-            replicated[entry.key].map { $0.keepers.count < possible || $0.lastUsed < entry.lastUsed } ?? true
+            replicated[entry.key].map { $0.confirmedBy.count < possible || $0.lastUsed < entry.lastUsed } ?? true
         }[...]
         while !rest.isEmpty, !targets.isEmpty {
             try await replicate(rest.prefix(Self.batchSize), to: targets)
@@ -128,7 +127,7 @@ package actor Replicator {
                 held.hold(record.outputs.layers.map(\.id))
             {
                 page.append(record)
-            } else if (replicated[entry.key]?.keepers.count ?? 0) < copies {
+            } else if (replicated[entry.key]?.confirmedBy.count ?? 0) < copies {
                 // Its layers were evicted, so there is nothing left to lose.
                 status.remaining -= 1
             }
@@ -136,7 +135,7 @@ package actor Replicator {
         let offers = try page.map { ReplicationClient.offer($0, aliases: try stores.records.aliasesWithReads(of: $0.key)) }
         let hints = await digests.holders(of: page.map(\.key))
         plan = ReplicationPlan(
-            zip(page, hints).map { .init(anchor: Self.anchor(of: $0), hinted: $1 + (replicated[$0.key]?.keepers ?? [])) },
+            zip(page, hints).map { .init(anchor: Self.anchor(of: $0), hinted: $1 + (replicated[$0.key]?.confirmedBy ?? [])) },
             copies: copies, among: targets)
         for record in page { update([], of: record) }
         while case let round = plan.nextRound(), !round.isEmpty {
@@ -181,12 +180,12 @@ package actor Replicator {
         }
         status.bytes += min(max(0, response.bytes), record.bytes)
         plan.markStored(index, by: target)
-        update(plan.keepers[index], of: record)
+        update(plan.confirmedBy[index], of: record)
     }
 
-    private func update(_ keepers: [PeerID], of record: CacheRecord) {
-        let before = replicated.updateValue((keepers, record.lastUsed), forKey: record.key)?.keepers.count ?? 0
-        let gain = (keepers.count >= copies ? 1 : 0) - (before >= copies ? 1 : 0)
+    private func update(_ confirmedBy: [PeerID], of record: CacheRecord) {
+        let before = replicated.updateValue((confirmedBy, record.lastUsed), forKey: record.key)?.confirmedBy.count ?? 0
+        let gain = (confirmedBy.count >= copies ? 1 : 0) - (before >= copies ? 1 : 0)
         status.complete += gain
         status.remaining -= gain
     }

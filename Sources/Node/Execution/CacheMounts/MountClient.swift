@@ -1,11 +1,9 @@
 internal import Cluster
 internal import ClusterModel
 internal import Foundation
-internal import Gossip
 internal import OCI
 internal import Solver
 internal import SwiftProtobuf
-internal import Tasks
 internal import Transfer
 
 /// The client of the `mounts` peer service.

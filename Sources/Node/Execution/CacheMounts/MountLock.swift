@@ -2,9 +2,7 @@ internal import CacheMap
 internal import Cluster
 internal import ClusterModel
 internal import Gossip
-internal import OCI
 internal import Scheduler
-internal import Solver
 
 /// The cluster-wide lock of a `sharing=locked` cache mount: a claim on its name that never has an outcome.
 ///

@@ -2,10 +2,8 @@ internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Foundation
-internal import Gossip
 internal import Interfaces
 internal import Logging
-internal import OCI
 internal import Snapshots
 internal import Solver
 internal import Transfer

@@ -3,7 +3,6 @@ internal import ClusterModel
 internal import Foundation
 internal import OCI
 internal import Snapshots
-internal import Solver
 internal import Synchronization
 internal import Transfer
 internal import Worker

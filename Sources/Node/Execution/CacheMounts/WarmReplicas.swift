@@ -5,7 +5,6 @@ internal import Files
 internal import Gossip
 internal import Interfaces
 internal import Logging
-internal import OCI
 internal import Scheduler
 internal import Snapshots
 internal import Solver
@@ -125,8 +124,8 @@ final class WarmReplicas: Sendable {
         guard mounts.adopt(status.generation, of: key).id == status.generation.id,
             !mounts.status(of: key).vector.covers(status.vector)
         else { return }
-        let (directory, giveBack) = try await shelf.lease(key, mounts.pendingReset(of: key))
-        defer { giveBack() }
+        let (directory, release) = try await shelf.lease(key, mounts.pendingReset(of: key))
+        defer { release() }
         var update = MountSync(mounts.mount(of: directory, id: offer.id), of: mounts)
         update.snapshotter.fetcher = mounts.snapshotter.fetcher.forReplication
         try await update.pull(status.vector, from: offer.holder)

@@ -1,12 +1,11 @@
 internal import CacheMap
+internal import Cluster
 internal import ClusterModel
 internal import Foundation
 internal import Gossip
 internal import Logging
 internal import OCI
-internal import Cluster
 internal import Scheduler
-internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
 

@@ -1,7 +1,7 @@
 internal import CacheMap
+internal import Cluster
 internal import ClusterModel
 internal import Gossip
-internal import Cluster
 internal import Interfaces
 internal import Scheduler
 internal import Solver

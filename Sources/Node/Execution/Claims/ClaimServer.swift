@@ -1,10 +1,8 @@
 internal import CacheMap
+internal import Cluster
 package import ClusterModel
 internal import Foundation
-internal import OCI
-internal import Cluster
 internal import Scheduler
-internal import Solver
 internal import SwiftProtobuf
 
 /// Serves the claims that this node arbitrates, both local and from peers: the shell of `ClaimArbiter`.

@@ -1,10 +1,8 @@
-internal import CacheMap
+internal import Cluster
 internal import ClusterModel
 internal import DashboardModel
-internal import Logging
-internal import Cluster
 internal import Interfaces
-internal import Solver
+internal import Logging
 internal import Synchronization
 internal import Tasks
 

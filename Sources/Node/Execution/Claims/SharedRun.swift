@@ -1,10 +1,8 @@
 internal import CacheMap
 internal import Cluster
-internal import ClusterModel
 internal import Interfaces
 internal import Logging
 internal import Scheduler
-internal import Solver
 internal import Synchronization
 internal import Tasks
 internal import Telemetry

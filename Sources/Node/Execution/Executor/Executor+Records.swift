@@ -2,7 +2,6 @@ package import CacheMap
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
-internal import Interfaces
 internal import Solver
 internal import Tasks
 

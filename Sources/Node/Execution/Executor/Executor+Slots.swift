@@ -1,11 +1,10 @@
-internal import ClusterModel
 internal import Cluster
 internal import ClusterCache
+internal import ClusterModel
 internal import Interfaces
 internal import LLB
 internal import Logging
 internal import Scheduler
-internal import Solver
 internal import Synchronization
 internal import Tasks
 internal import Telemetry
@@ -49,10 +48,10 @@ extension Executor {
         _ request: SlotRequest, _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T? {
-        let (asked, wait) = (clock.elapsed, Span.begin("wait for a slot"))
+        let (requestedAt, wait) = (clock.elapsed, Span.begin("wait for a slot"))
         return try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { isSpare in
             wait?.end()
-            counters.meters.update { $0.queueWaits.add(clock.elapsed - asked) }
+            counters.meters.update { $0.queueWaits.add(clock.elapsed - requestedAt) }
             let report = MemoryReport()
             // A step in a spare slot gets more CPU weight than all regular slots together.
             let share = StepResourceOptions(cpuWeight: isSpare ? slots.count + 1 : 1) { use in

@@ -3,7 +3,6 @@ package import Cluster
 package import ClusterModel
 package import Interfaces
 package import LLB
-internal import OCI
 package import Scheduler
 package import Solver
 internal import Synchronization

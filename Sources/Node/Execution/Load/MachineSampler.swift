@@ -1,7 +1,6 @@
 internal import Files
 package import Gossip
 package import Scheduler
-internal import Solver
 
 /// The machine's resource usage, as published in a load record.
 package struct MachineSample: Hashable, Sendable {

@@ -5,9 +5,6 @@ package import ClusterModel
 internal import Foundation
 package import Interfaces
 internal import LLB
-internal import OCI
-internal import Scheduler
-internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Telemetry

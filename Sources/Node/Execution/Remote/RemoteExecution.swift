@@ -2,14 +2,10 @@ internal import CacheMap
 internal import Cluster
 package import ClusterModel
 internal import Foundation
-internal import LLB
 internal import OCI
-internal import Scheduler
-internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
-internal import Telemetry
 
 /// Runs a vertex on a peer: the client of the `execute` service.
 package struct RemoteExecution: Sendable {

@@ -1,10 +1,9 @@
+internal import Cluster
 internal import ClusterModel
 internal import Foundation
-internal import Cluster
 internal import Interfaces
 internal import Solver
 internal import SwiftProtobuf
-internal import Synchronization
 
 /// A client session as seen from an executor.
 ///
