@@ -13,7 +13,7 @@ struct AddressTests {
         ("tcp://[::]:80", .tcp(host: "::", port: 80), false),
         ("tcp://127.evil.example:80", .tcp(host: "127.evil.example", port: 80), false),
     ])
-    func `addresses are parsed and printed, and known as local or not`(
+    func `addresses are parsed, printed and classified as local or remote`(
         text: String, address: APIAddress, isLocal: Bool
     ) throws {
         #expect(try APIAddress(text) == address)
@@ -22,17 +22,17 @@ struct AddressTests {
     }
 
     @Test(arguments: ["", "/run/a.sock", "unix://a.sock", "tcp://host", "tcp://:80", "tcp://h:70000", "http://h:1"])
-    func `an address that is none is refused with what was expected`(text: String) {
+    func `an invalid address is rejected with the expected format`(text: String) {
         let error = #expect(throws: APIServerError.self) { try APIAddress(text) }
         #expect(error?.description.hasPrefix("address '\(text)' is not valid: ") == true)
     }
 
-    @Test func `a Unix path that the kernel can't take is refused`() {
+    @Test func `a Unix socket path that the kernel cannot accept is rejected`() {
         #expect(throws: APIServerError.self) { try APIAddress("unix:///" + String(repeating: "a", count: 107)) }
         #expect(throws: Never.self) { try APIAddress("unix:///" + String(repeating: "a", count: 106)) }
     }
 
-    @Test func `plaintext for other machines needs a permission`() throws {
+    @Test func `plaintext on a non-local address must be allowed explicitly`() throws {
         let open = try APIAddress("tcp://0.0.0.0:1234")
         let local = try APIAddress("unix:///a")
         #expect(throws: APIServerError.exposed(open)) {
@@ -43,7 +43,7 @@ struct AddressTests {
         try APIAddress.checkExposure([local], hasTLS: false, allowsPlaintext: false)
     }
 
-    @Test func `an address in use is refused, a stale socket is replaced, and a file is left alone`() throws {
+    @Test func `an address in use is rejected, a stale socket is replaced, and a regular file is kept`() throws {
         let directory = NSTemporaryDirectory() + "pbaddr-" + UUID().uuidString.prefix(8)
         defer { try? FileManager.default.removeItem(atPath: directory) }
         let path = directory + "/api.sock"
@@ -74,7 +74,7 @@ struct AddressTests {
         #expect(FileManager.default.contents(atPath: file) == Data("x".utf8))
     }
 
-    @Test func `a TCP port in use is refused by name, and port 0 becomes a real one`() throws {
+    @Test func `the error for a TCP port in use names it, and port 0 binds a free port`() throws {
         let first = try server([try APIAddress("tcp://127.0.0.1:0")])
         guard case .tcp(_, let port) = first.addresses[0], port != 0 else {
             Issue.record("no port: \(first.addresses)")
@@ -83,7 +83,7 @@ struct AddressTests {
         #expect(throws: APIServerError.inUse(first.addresses[0])) { try server(first.addresses) }
     }
 
-    @Test func `a TLS file that can't be read is named`() throws {
+    @Test func `the error for an unreadable TLS file names it`() throws {
         let error = #expect(throws: APIServerError.self) {
             try APIServer(
                 addresses: [try APIAddress("tcp://127.0.0.1:0")],

@@ -1,11 +1,11 @@
 import ControlAPI
 import Testing
 
-/// What an attached client sees of a build that changes its home.
+/// An attached client's view of a build that moves to another coordinator.
 struct AttachStateTests {
     private typealias Look = (second: Int, status: AttachState.BuildStatus, step: AttachState.Step)
 
-    /// `whole` are the seconds at which a log that is followed comes to its end.
+    /// `whole` lists the seconds at which a followed log ends.
     private func check(wasRunning: Bool = false, whole: Set<Int> = [], _ looks: [Look]) {
         var state = AttachState(wasRunning: wasRunning)
         for look in looks {
@@ -22,19 +22,19 @@ struct AttachStateTests {
             [(0, .running(created: 1), .follow(created: 1)), (1, .ended(created: 1), .end(showsLog: false))])
     }
 
-    @Test func `an unknown build is looked for shortly, and one that ran as long as its client may need`() {
+    @Test func `an unknown build is awaited briefly, and a running one long enough for failover`() {
         check([(0, .nothing, .wait), (2, .nothing, .wait), (3, .nothing, .unknown)])
         check(wasRunning: true, [(0, .nothing, .announceLoss), (44, .nothing, .wait), (45, .nothing, .lost)])
     }
 
-    @Test func `the failure of a home that stops counts only if the build does not go on`() {
+    @Test func `a stopping coordinator's failure counts only if the build does not continue`() {
         let stopped = AttachState.BuildStatus.interrupted(created: 1, ago: .zero)
         check([(0, stopped, .announceLoss), (1, .running(created: 2), .follow(created: 2))])
         check([(0, stopped, .announceLoss), (45, stopped, .end(showsLog: true))])
         check([(0, .interrupted(created: 1, ago: .seconds(45)), .end(showsLog: true))])
     }
 
-    @Test func `of two homes the earlier one has no say, even while the later one cannot be reached`() {
+    @Test func `the earlier of two coordinators is ignored, even while the later one is unreachable`() {
         check([
             (0, .running(created: 2), .follow(created: 2)), (1, .running(created: 1), .announceLoss),
             (2, .ended(created: 1), .wait), (3, .ended(created: 2), .end(showsLog: true)),

@@ -7,7 +7,7 @@ import OCI
 import SwiftProtobuf
 import Synchronization
 
-/// Secrets and credentials of a client.
+/// Serves a client's secrets and credentials.
 struct Keeper: RegistrableRPCService {
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
         Secrets().registerMethods(with: &router)
@@ -53,7 +53,7 @@ struct Keeper: RegistrableRPCService {
     }
 }
 
-/// A client whose policy does what the name of an image says.
+/// A client whose policy decision is encoded in the image name.
 struct Judge: Moby_Buildkit_V1_Sourcepolicy_Policysession_PolicyVerifier.SimpleServiceProtocol {
     typealias Request = Moby_Buildkit_V1_Sourcepolicy_Policysession_CheckPolicyRequest
     typealias Response = Moby_Buildkit_V1_Sourcepolicy_Policysession_CheckPolicyResponse
@@ -109,7 +109,7 @@ struct Judge: Moby_Buildkit_V1_Sourcepolicy_Policysession_PolicyVerifier.SimpleS
     }
 }
 
-/// A client that answers no ping.
+/// A client that never responds to health checks.
 struct Hanging: Grpc_Health_V1_Health.SimpleServiceProtocol {
     func check(
         request: Grpc_Health_V1_HealthCheckRequest, context: ServerContext
@@ -128,7 +128,7 @@ struct Hanging: Grpc_Health_V1_Health.SimpleServiceProtocol {
     ) async throws {}
 }
 
-/// An agent that answers, after the half-close, with its name and the question backwards.
+/// An agent that responds after the half-close with its name and the reversed request.
 struct Agent: Moby_Sshforward_V1_SSH.StreamingServiceProtocol {
     func checkAgent(
         request: StreamingServerRequest<Moby_Sshforward_V1_CheckAgentRequest>, context: ServerContext
@@ -156,7 +156,7 @@ struct Agent: Moby_Sshforward_V1_SSH.StreamingServiceProtocol {
     }
 }
 
-/// A client that takes an exporter's file.
+/// A client that receives an exporter's file.
 final class FileTaker: Moby_Filesync_V1_FileSend.StreamingServiceProtocol {
     private let state = Mutex((bytes: [UInt8](), headers: [String]()))
     var bytes: [UInt8] { state.withLock { $0.bytes } }
@@ -178,7 +178,7 @@ final class FileTaker: Moby_Filesync_V1_FileSend.StreamingServiceProtocol {
     }
 }
 
-/// A client that chooses an exporter for each result, and hears what came of it.
+/// A client that chooses an exporter for each result and records the outcome.
 final class Chooser: Moby_Exporter_V1_Exporter.SimpleServiceProtocol {
     private let state = Mutex([String: String]())
     var told: [String: String] { state.withLock { $0 } }
@@ -259,7 +259,7 @@ final class BlobStore: Containerd_Services_Content_V1_Content.SimpleServiceProto
                 throw RPCError(code: .failedPrecondition, message: "unexpected digest")
             }
             state.withLock { $0.blobs[message.expected] = whole }
-            // Go's clients answer a commit twice.
+            // Go's clients respond to a commit twice.
             try await response.write(.with { $0.action = .commit })
         }
     }
@@ -339,7 +339,7 @@ final class DirectorySource: RegistrableRPCService, Moby_Filesync_V1_FileSync.St
     ) async throws -> StreamingServerResponse<Fsutil_Types_Packet> { throw RPCError(code: .unimplemented, message: "") }
 }
 
-/// A client that takes a directory: the method of `FileSend` with the messages of `FileSync`.
+/// A client that receives a directory, using the `FileSend` method with `FileSync` messages.
 struct DirectoryTaker: RegistrableRPCService {
     let root: String
 

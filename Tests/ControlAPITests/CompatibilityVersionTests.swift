@@ -1,13 +1,13 @@
 import Interfaces
 import Testing
 
-/// Builds that want the defaults of an earlier BuildKit.
+/// Builds that request the defaults of an earlier BuildKit.
 @Suite struct CompatibilityVersionTests {
     private static func image(_ type: ExporterType = .image, _ attributes: [String: String] = [:]) -> ExporterRequest {
         ExporterRequest(type: type, attributes: attributes)
     }
 
-    @Test func `a number that no release has is refused`() throws {
+    @Test func `an unknown compatibility version is rejected`() throws {
         #expect(try CompatibilityVersion(requested: 0) == .current)
         for version in CompatibilityVersion.allCases {
             #expect(try CompatibilityVersion(requested: Int64(version.rawValue)) == version)
@@ -21,7 +21,7 @@ import Testing
         }
     }
 
-    @Test func `zstd is refused where the release had none`() throws {
+    @Test func `zstd is rejected for a release that did not support it`() throws {
         let zstd = ["compression": "zstd"]
         let error = #expect(throws: BuildError.self) {
             try CompatibilityVersion.release0_13.check([Self.image(), Self.image("oci", zstd)])

@@ -2,9 +2,9 @@ import LLB
 import Interfaces
 import Synchronization
 
-/// A container in which each process gives back what it gets, until its input ends.
+/// A container in which each process echoes its input.
 ///
-/// The slow start of `killall` ends the others.
+/// Starting `killall` is slow, and ends the other processes.
 final class EchoContainer: BuildContainer {
     private let processes = Mutex<[EchoProcess]>([])
 
@@ -26,7 +26,7 @@ final class EchoContainer: BuildContainer {
     func release() async throws {}
 }
 
-/// Ends with 0 when its input does, or by a signal.
+/// Exits with 0 at the end of its input, unless a signal ends it first.
 final class EchoProcess: ContainerProcess {
     private let bytes: AsyncStream<ProcessOutput>
     private let sink: AsyncStream<ProcessOutput>.Continuation

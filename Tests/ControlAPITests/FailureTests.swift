@@ -29,7 +29,7 @@ struct FailureTests {
     }
 
     @Test(arguments: [1, 50, 400, 3000, 100_000])
-    func `trailers are bounded whatever the Dockerfile, and keep the lines that failed`(lines: Int) throws {
+    func `trailers are bounded for any Dockerfile, and keep the failing lines`(lines: Int) throws {
         let error = ErrorStatus.rpcError(for: Self.failure(lines: lines, at: Int32(max(1, lines - 5))))
         let encoded = error.metadata.reduce(error.message.utf8.count) {
             $0 + $1.key.utf8.count + $1.value.encoded().utf8.count
@@ -47,7 +47,7 @@ struct FailureTests {
         #expect(kept[max(1, lines - 5) - 1].hasPrefix("RUN \(max(1, lines - 5)) x"))
     }
 
-    @Test func `a client is told why its own policy refused a source`() throws {
+    @Test func `a client learns why its own policy denied a source`() throws {
         var error = BuildError("not allowed")
         error.denyMessages = ["too old", "use another"]
         let detail = try #require(ErrorStatus.status(of: error).details.first)
@@ -57,13 +57,13 @@ struct FailureTests {
                 == #"{"action":"DENY","denyMessages":[{"message":"too old"},{"message":"use another"}]}"#)
     }
 
-    @Test func `a message of any length and script fits`() {
+    @Test func `a message of any length and alphabet fits into the trailers`() {
         let error = ErrorStatus.rpcError(for: BuildError(String(repeating: "ß", count: 50_000)))
         #expect(error.message.utf8.count <= ErrorStatus.messageBytesMax + 8)
         #expect(error.code == .unknown)
     }
 
-    @Test func `debuggers are told the op that failed, unless it is large`() throws {
+    @Test func `the failed op is included for debuggers unless it is large`() throws {
         var error = BuildError("it failed")
         var step = Pb_Op.with {
             $0.exec.meta.args = ["false"]
@@ -95,7 +95,7 @@ struct FailureTests {
         #expect(try detail() == nil)
     }
 
-    @Test func `what the client returned is cut as well`() {
+    @Test func `an error returned by the client is truncated too`() {
         let status = Google_Rpc_Status.with {
             $0.code = 2
             $0.message = "no"
@@ -107,7 +107,7 @@ struct FailureTests {
         #expect(kept?.details.map(\.typeURL) == ["small"])
     }
 
-    @Test func `errors of the session and of cancellation have the codes that clients expect`() {
+    @Test func `session and cancellation errors have the codes that clients expect`() {
         #expect(ErrorStatus.rpcError(for: RPCError(code: .notFound, message: "x")).code == .unknown)
         #expect(ErrorStatus.rpcError(for: CancellationError()).code == .cancelled)
         var cancelled = BuildError("context canceled")

@@ -4,7 +4,7 @@ import Testing
 @testable import ControlAPI
 
 struct FrontendCacheOptionsTests {
-    @Test func `caches are also named in the options of a frontend`() throws {
+    @Test func `cache imports are also read from frontend options`() throws {
         let imports = try FrontendCacheOptions.imports([
             "cache-imports": #"[{"Type":"local","Attrs":{"src":"/cache"}},{"Type":"gha","Attrs":null}]"#,
             "cache-from": "example.com/a:1, example.com/b,",

@@ -11,10 +11,12 @@ import Testing
 
 @testable import ControlAPI
 
-/// A frontend that is an image: here its process is a client in this one.
+/// Frontend images.
+///
+/// An in-process client stands in for the frontend's process.
 @Suite(.timeLimit(.minutes(1)))
 struct FrontendImageTests {
-    /// A container whose process speaks the gateway API over its streams, and ends with `code`.
+    /// A container whose process uses the gateway API over its streams and exits with `code`.
     private final class Frontend: BuildContainer, ContainerProcess {
         let tunnel = HTTP2Tunnel(.client, limits: HTTP2Limits())
         let ended = Promise<ProcessEnd>()
@@ -51,7 +53,7 @@ struct FrontendImageTests {
         return RecordingBackend(behaviour)
     }
 
-    @Test func `its process asks and returns what the client gets`() async throws {
+    @Test func `the result that the frontend process returns reaches the client`() async throws {
         let frontend = Frontend()
         try await Harness.run(Self.backend(frontend)) { harness in
             async let solved = harness.control.solve(
@@ -60,7 +62,7 @@ struct FrontendImageTests {
                     $0.frontend = "gateway.v0"
                     $0.frontendAttrs = ["source": "example.com/frontend:1", "target": "x"]
                 })
-            // Its calls go through the process's streams, which the node carries: no connection has to be run.
+            // The node relays the process's streams, so the connection does not have to be run.
             let client = GRPCClient(transport: HTTP2ClientTransport(frontend.tunnel))
             let bridge = Bridge.Client(wrapping: client)
             #expect(try await bridge.ping(.init()).workers.first?.id == "node-1")
@@ -87,7 +89,7 @@ struct FrontendImageTests {
         }
     }
 
-    @Test func `one that ends without a result fails the build`() async throws {
+    @Test func `a frontend that exits without a result fails the build`() async throws {
         let frontend = Frontend()
         frontend.ended.fulfil(.exited(2))
         try await Harness.run(Self.backend(frontend)) { harness in
@@ -104,7 +106,7 @@ struct FrontendImageTests {
         }
     }
 
-    @Test func `an image that cannot be found is a failure of the line that names it`() async {
+    @Test func `a missing frontend image is reported at the line that names it`() async {
         struct NotFound: Error, CustomStringConvertible {
             var description: String { "example.com/frontend:1: not found" }
         }
@@ -119,7 +121,7 @@ struct FrontendImageTests {
         }
     }
 
-    @Test func `the config says what runs and what the frontend can do`() throws {
+    @Test func `the image config determines the command and the frontend's capabilities`() throws {
         let config = try FrontendImageConfig(
             Array(
                 """

@@ -28,7 +28,7 @@ struct GatewayContainerTests {
             })
     }
 
-    /// What the server says of processes, without their bytes' borders.
+    /// Summarizes the server's messages for a process, ignoring chunk boundaries.
     private static func words(_ messages: [Message], of id: String) -> [String] {
         messages.filter { $0.processID == id }.map { message in
             switch message.input {
@@ -87,7 +87,7 @@ struct GatewayContainerTests {
         }
     }
 
-    @Test func `the answer to a start comes before the things that other processes did meanwhile`() async throws {
+    @Test func `the response to a start precedes the events of other processes in the meantime`() async throws {
         try await Harness.run { harness in
             let header = Harness.metadata("b1")
             async let solved = harness.control.solve(.with { $0.ref = "b1" })
@@ -109,7 +109,7 @@ struct GatewayContainerTests {
         }
     }
 
-    @Test func `signals have Linux's numbers`() {
+    @Test func `signals use Linux's numbers`() {
         let known = ["HUP": 1, "KILL": 9, "TERM": 15, "CHLD": 17, "WINCH": 28, "SYS": 31]
         for (name, number) in known { #expect(SignalName.number(name) == Int32(number)) }
         #expect(SignalName.number("SIGTERM") == nil)

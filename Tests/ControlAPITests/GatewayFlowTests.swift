@@ -16,7 +16,7 @@ struct GatewayFlowTests {
         .with { $0.def = [Data(text.utf8)] }
     }
 
-    @Test func `caches that a client names with a definition are read before it is loaded`() async throws {
+    @Test func `cache imports sent with a definition are read before it is loaded`() async throws {
         let backend = RecordingBackend(.init(finish: { _, _ in [:] }))
         try await Harness.run(backend) { harness in
             async let solved = harness.control.solve(.with { $0.ref = "b1" })
@@ -36,9 +36,9 @@ struct GatewayFlowTests {
         }
     }
 
-    /// Clients of BuildKit v0.32 take messages of 16 MiB, and buildx has every graph sent to it.
+    /// Clients of BuildKit v0.32 accept messages of 16 MiB, and buildx requests every graph.
     @Test(arguments: [(megabytes: 7, areSent: true), (megabytes: 9, areSent: false)])
-    func `graphs that are too long for a client together stay at the node`(megabytes: Int, areSent: Bool) throws {
+    func `graphs are not sent if together they exceed the client's message limit`(megabytes: Int, areSent: Bool) throws {
         let graph = Pb_Definition.with { $0.def = [Data(count: megabytes << 20)] }
         let platforms = ["one", "two"].map { ($0, BuildReference(id: $0, definition: graph)) }
         let response = try ResultMessage.response(
@@ -76,7 +76,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `a probe build returns an empty reference and ends well without a session`() async throws {
+    @Test func `a probe build returns an empty reference and succeeds without a session`() async throws {
         try await Harness.run { harness in
             async let solved = harness.control.solve(
                 .with {
@@ -97,7 +97,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `a gateway call without a build fails with NotFound after its patience`() async throws {
+    @Test func `a gateway call without a build times out with NotFound`() async throws {
         try await Harness.run { harness in
             let error = await #expect(throws: RPCError.self) {
                 try await harness.bridge.ping(.init(), metadata: Harness.metadata("nobody"))
@@ -107,7 +107,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `a frontend's error comes out of both solves with its details`() async throws {
+    @Test func `both solves report a frontend's error with its details`() async throws {
         let backend = RecordingBackend(
             .init(frontend: { _, _, _ in
                 var error = BuildError("dockerfile parse error on line 2", vertex: Digest.of([1]), exitCode: 7)
@@ -157,7 +157,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `a second Return is refused`() async throws {
+    @Test func `a second Return is rejected`() async throws {
         let backend = RecordingBackend(
             .init(finish: { build, _ in
                 _ = await eventually { build.calls.contains("evaluate ") || build.warnings.count == 1 }
@@ -181,7 +181,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `two builds under one reference at once are refused, and one after the other are not`() async throws {
+    @Test func `a reference can be reused sequentially but not concurrently`() async throws {
         try await Harness.run { harness in
             let empty = Moby_Buildkit_V1_Frontend_ReturnRequest.with { $0.result = .with { $0.ref = .init() } }
             for _ in 0..<2 {
@@ -250,7 +250,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `a client reads a result before it says where that is exported`() async throws {
+    @Test func `a client can read a result before it chooses the exporters`() async throws {
         let backend = RecordingBackend(
             .init(finish: { build, _ in
                 _ = await eventually { build.calls.last?.hasPrefix("readFile") == true }
@@ -339,7 +339,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `attestations of a client's result are read of its references, and those of images are shown`()
+    @Test func `attestations are read from a result's references, and those of images are returned`()
         async throws
     {
         try await Harness.run { harness in
@@ -396,7 +396,7 @@ struct GatewayFlowTests {
 }
 
 extension BuildResult.References {
-    /// The reference of a build, as an optional of an optional: `.some(.none)` is "nothing was built".
+    /// A build's reference; `.some(.none)` means that nothing was built.
     fileprivate var probe: BuildReference?? {
         switch self {
         case .none: .some(.none)

@@ -11,7 +11,7 @@ typealias Control = Moby_Buildkit_V1_Control
 typealias Bridge = Moby_Buildkit_V1_Frontend_LLBBridge
 typealias NodeClient = GRPCClient<HTTP2ClientTransport>
 
-/// What a test has of a server: a client on its socket, and its backend.
+/// A test server's backend, and a client connected to its socket.
 struct Harness: Sendable {
     let client: NodeClient
     let backend: RecordingBackend
@@ -23,7 +23,7 @@ struct Harness: Sendable {
     var bridge: Bridge.Client<HTTP2ClientTransport> { .init(wrapping: client) }
     var socket: String { directory + "/api.sock" }
 
-    /// Runs a server on a Unix socket in a directory of its own, and everything down again.
+    /// Runs a server on a Unix socket in a temporary directory, and cleans up afterwards.
     static func run(
         _ backend: RecordingBackend = RecordingBackend(), _ body: @Sendable (Harness) async throws -> Void
     ) async throws {
@@ -53,7 +53,7 @@ struct Harness: Sendable {
     /// Gateway calls name their build in a header.
     static func metadata(_ reference: String) -> Metadata { ["buildkit-controlapi-buildid": .string(reference)] }
 
-    /// Opens a session through which `services` can be called, as `buildctl` does it, while `body` runs.
+    /// Keeps a session that serves `services` open while `body` runs, as `buildctl` does.
     func withSession(
         id: String, sharedKey: String = "", methods: [String], services: [any RegistrableRPCService],
         headers: [String: String] = [:], _ body: @Sendable @escaping () async throws -> Void

@@ -11,7 +11,7 @@ import Testing
 
 @testable import ControlAPI
 
-/// Records of builds as `buildx history` and `buildctl` ask for them.
+/// Build records as `buildx history` and `buildctl` request them.
 @Suite(.timeLimit(.minutes(1)))
 struct HistoryTests {
     typealias Record = Moby_Buildkit_V1_BuildHistoryRecord
@@ -85,7 +85,7 @@ struct HistoryTests {
             let log = try await Self.content(harness, record.logs.digest)
             #expect(Int64(log.count) == record.logs.size)
             var reader = StatusLog.Reader()
-            // However the bytes are cut.
+            // Chunk boundaries must not matter.
             let messages = try log.flatMap { try reader.messages(in: [$0]) }
             #expect(messages.flatMap(\.logs).map(\.msg) == [Data("hi\n".utf8)])
             let trace = try await Self.content(harness, record.trace.digest).split(separator: UInt8(ascii: "\n"))
@@ -110,7 +110,7 @@ struct HistoryTests {
         }
     }
 
-    @Test func `who listens hears of builds, pins and deletions`() async throws {
+    @Test func `listeners are notified of builds, pins and deletions`() async throws {
         try await Harness.run { harness in
             try await Self.solve(harness, "old")
             try await harness.control.listenBuildHistory(.init()) { response in
@@ -148,7 +148,7 @@ struct HistoryTests {
         }
     }
 
-    @Test func `content that no record refers to is not found, and none can be changed`() async throws {
+    @Test func `unreferenced content is not found, and all content is read-only`() async throws {
         try await Harness.run { harness in
             let client = Containerd_Services_Content_V1_Content.Client(wrapping: harness.client)
             let missing = await #expect(throws: RPCError.self) {
@@ -164,7 +164,7 @@ struct HistoryTests {
 
     // MARK: Values
 
-    @Test func `a build whose record could not be read is news again`() {
+    @Test func `a build whose record could not be read is reported again`() {
         var listener = HistoryListener(isActiveOnly: false)
         var build = HistoryEntry(reference: "b", created: 1)
         #expect(listener.first([build], newestFirst: false) == [build])
@@ -205,7 +205,7 @@ struct HistoryTests {
         (["completedAt>1970-01-01T00:00:01Z"], ["a"]), (["startedAt<30m", "status==running"], ["a", "b"]),
         (["startedAt<30m,status==running"], []), ([#""ref==a""#], ["a"]), ([], ["a", "b"]),
     ])
-    func `filters choose records`(expressions: [String], expected: [String]) throws {
+    func `filters select records`(expressions: [String], expected: [String]) throws {
         let records = [
             Self.record("a", started: 100, completed: 200, ["vcs:source": "here"]),
             Self.record("b", started: 7_000, completed: nil, ["context": "https://example.com/x.git#main:dir"]),
@@ -215,16 +215,16 @@ struct HistoryTests {
     }
 
     @Test(arguments: ["color==red", "duration>soon", "startedAt<yesterday", "duration==1s", "ref=a"])
-    func `a filter that means nothing is refused`(expression: String) {
+    func `an invalid filter is rejected`(expression: String) {
         #expect(throws: FilterError.self) { try HistoryFilter([expression], now: 0) }
     }
 
-    @Test func `the digest of an image is no host that one logs in to`() {
+    @Test func `an image digest is not mistaken for a host with credentials`() {
         let image = "oci-layout://layouts@\(Digest.of([1]))"
         #expect(SecretRedaction.redactingSecrets(["context:base": image]) == ["context:base": image])
     }
 
-    @Test func `secrets stay out of records`() {
+    @Test func `records contain no secrets`() {
         let kept = SecretRedaction.redactingSecrets([
             "build-arg:NPM_TOKEN": "abc", "build-arg:VERSION": "1", "context": "https://token@host/a.git",
             "build-arg:HTTP_PROXY": "http://u:p@proxy:1/ and http://v:q@other", "source": "ssh://git@host/a.git",
@@ -239,7 +239,7 @@ struct HistoryTests {
             ])
     }
 
-    @Test func `a record that is too long for an entry loses its longest options`() throws {
+    @Test func `an oversized record drops its longest options`() throws {
         let long = String(repeating: "x", count: HistoryEntry.documentBytesMax)
         let record = Self.record("a", started: 1, completed: 2, ["long": long, "short": "y"])
         let kept = try Record(serializedBytes: HistoryRecord.document(record))

@@ -7,10 +7,9 @@ import SwiftProtobuf
 import Synchronization
 import Testing
 
-/// The unmodified clients against this server.
+/// Runs the unmodified clients against this server.
 ///
-/// Name them in the environment to run these: `PEERBUILD_TEST_BUILDCTL` and
-/// `PEERBUILD_TEST_BUILDX` are paths of the programs.
+/// To enable these tests, set `PEERBUILD_TEST_BUILDCTL` and `PEERBUILD_TEST_BUILDX` to the paths of the programs.
 @Suite(.timeLimit(.minutes(2)), .serialized)
 struct RealClientTests {
     private static let buildctl = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDCTL"]
@@ -101,7 +100,7 @@ struct RealClientTests {
     }
 
     @Test(.enabled(if: buildctl != nil, "PEERBUILD_TEST_BUILDCTL names no buildctl"))
-    func `buildctl takes a tarball, shows a failure with its source, and administers`() async throws {
+    func `buildctl receives a tarball, shows a failure with its source, and runs admin commands`() async throws {
         try await Harness.run(Self.backend()) { harness in
             try Self.writeContext(harness)
             let buildctl = try #require(Self.buildctl)
@@ -161,7 +160,7 @@ struct RealClientTests {
     }
 
     @Test(.enabled(if: buildctl != nil, "PEERBUILD_TEST_BUILDCTL names no buildctl"))
-    func `a killed client abandons its build and leaves the server well`() async throws {
+    func `a killed client abandons its build and the server keeps working`() async throws {
         let backend = RecordingBackend(
             .init(
                 frontend: { build, _, _ in
@@ -192,7 +191,9 @@ struct RealClientTests {
         try Data("s3cret".utf8).write(to: URL(filePath: harness.directory + "/token"))
     }
 
-    /// Runs a program to its end without blocking a thread of the tests' pool; its output goes through a file.
+    /// Runs a program to completion without blocking a thread of the pool.
+    ///
+    /// Its output goes through a file.
     private static func run(
         _ program: String, _ arguments: [String], in directory: String
     ) async throws -> (status: Int32, output: String) {

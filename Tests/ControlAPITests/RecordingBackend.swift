@@ -5,7 +5,7 @@ import Interfaces
 import SourcePolicies
 import Synchronization
 
-/// A backend that builds nothing but keeps every call, and does what a test tells it to.
+/// A scriptable backend that records every call and builds nothing.
 final class RecordingBackend: BuildBackend, LocalCache {
     struct Behaviour: Sendable {
         var load: @Sendable (RecordingBuild, Pb_Definition) async throws -> BuildReference = { build, definition in
@@ -159,7 +159,7 @@ final class RecordingBuild: BuildHandle {
         return resolved
     }
 
-    /// Of any image.
+    /// Returned for every image.
     static var attestations: AttestationChain {
         var chain = AttestationChain(root: Digest.of([1]), image: Digest.of([2]))
         chain.attestations = Digest.of([3])

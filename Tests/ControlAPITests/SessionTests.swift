@@ -9,10 +9,10 @@ import SwiftProtobuf
 import Synchronization
 import Testing
 
-/// What a build asks of its session is answered by real services at the other end of a real tunnel.
+/// Session calls, served by real services at the other end of a real tunnel.
 @Suite(.timeLimit(.minutes(1)))
 struct SessionTests {
-    @Test func `secrets and credentials come from the client, and what it lacks is nil`() async throws {
+    @Test func `secrets and credentials come from the client, and missing ones are nil`() async throws {
         try await run(methods: ["/moby.filesync.v1.auth/credentials"], services: [Keeper()], sharedKey: "dir:1") {
             session in
             #expect(session.id == "s1")
@@ -33,7 +33,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a client without a service for secrets has none`() async throws {
+    @Test func `a client without a secrets service has no secrets`() async throws {
         try await run(methods: [], services: []) { session in
             let secret = try await session.secret("token")
             #expect(secret == nil)
@@ -41,7 +41,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a client may choose exporters once there is a result, and hears what came of them`() async throws {
+    @Test func `a client can choose exporters after the solve, and receives their responses`() async throws {
         let chooser = Chooser()
         try await run(methods: [], services: [chooser]) { session in
             let chosen = try await session.findExporters(
@@ -59,7 +59,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `the client decides about sources, and may ask what they are first`() async throws {
+    @Test func `the client decides on sources, and can request their metadata first`() async throws {
         try await run(methods: [], services: [Judge()]) { session in
             @Sendable func ask(_ name: String, known: ResolvedSource? = nil) async -> String {
                 let source = Pb_SourceOp.with {
@@ -102,7 +102,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `an agent's connection carries bytes both ways and ends with its half-close`() async throws {
+    @Test func `an agent connection relays both directions and ends on half-close`() async throws {
         try await run(
             methods: ["/moby.sshforward.v1.SSH/CheckAgent", "/moby.sshforward.v1.SSH/ForwardAgent"], services: [Agent()]
         ) { session in
@@ -118,7 +118,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a file goes to the client in order with its headers, and a client that has it is content`() async throws
+    @Test func `a file is sent in order with its headers, and a client may already have it`() async throws
     {
         let sink = FileTaker()
         try await run(methods: ["/moby.filesync.v1.FileSend/DiffCopy"], services: [sink]) { session in
@@ -129,7 +129,7 @@ struct SessionTests {
             }
             #expect(sink.bytes == bytes)
             #expect(sink.headers == ["2", "sha256:1"])
-            // The client refuses at once with AlreadyExists; that is a success.
+            // The client rejects it with AlreadyExists, which counts as success.
             try await session.sendFile(exporter: 9, metadata: [:]) { out in
                 for _ in 0..<1000 { try await out.write([UInt8](repeating: 0, count: 65_536)) }
             }
@@ -153,7 +153,7 @@ struct SessionTests {
             try await content.write(digest, size: Int64(blob.count), name: "layer-1") { out in try await out.write(blob)
             }
             #expect(try await content.size(of: digest) == Int64(blob.count))
-            // Present already: a success.
+            // An existing blob counts as success.
             try await content.write(digest, size: Int64(blob.count), name: "layer-1") { out in try await out.write(blob)
             }
             let read = Mutex([UInt8]())
@@ -171,7 +171,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a directory is synced, and only what changed the next time`() async throws {
+    @Test func `a second sync of a directory transfers only the changes`() async throws {
         let base = NSTemporaryDirectory() + "pbsync-" + UUID().uuidString.prefix(8)
         defer { try? FileManager.default.removeItem(atPath: base) }
         for name in ["/src/sub", "/out"] {
@@ -200,7 +200,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a directory goes to the client`() async throws {
+    @Test func `a directory is sent to the client`() async throws {
         let base = NSTemporaryDirectory() + "pbsend-" + UUID().uuidString.prefix(8)
         defer { try? FileManager.default.removeItem(atPath: base) }
         for name in ["/src/sub", "/out"] {
@@ -214,7 +214,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a second session under the same id is refused`() async throws {
+    @Test func `a second session with the same id is rejected`() async throws {
         try await Harness.run { harness in
             async let solved = harness.control.solve(
                 .with {
@@ -223,7 +223,7 @@ struct SessionTests {
                     $0.definition.def = [Data([1])]
                 })
             try await harness.withSession(id: "s1", methods: [], services: []) {
-                // A build begins as soon as its session is there.
+                // A build starts as soon as its session is open.
                 #expect(await eventually { !harness.backend.builds.isEmpty })
                 let error = await #expect(throws: RPCError.self) {
                     try await harness.control.session(
@@ -236,7 +236,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `calls under way fail when the client goes away`() async throws {
+    @Test func `active calls fail when the client disconnects`() async throws {
         let failure = Mutex<String?>(nil)
         let backend = RecordingBackend(
             .init(finish: { build, _ in
@@ -266,7 +266,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a client that hangs is found out in the time that it asked for`() async throws {
+    @Test func `a hanging client is detected within its requested timeout`() async throws {
         let failure = Mutex<String?>(nil)
         let backend = RecordingBackend(
             .init(finish: { build, _ in
@@ -316,7 +316,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a build whose session never comes runs without one`() async throws {
+    @Test func `a build whose session never opens runs without one`() async throws {
         let backend = RecordingBackend(
             .init(finish: { build, _ in
                 let session = try #require(build.request.session)

@@ -6,9 +6,9 @@ import Interfaces
 import SwiftProtobuf
 import Testing
 
-/// A server that stops while clients wait for answers.
+/// A server that stops while clients wait for responses.
 @Suite struct ShutdownTests {
-    /// A backend whose frontend goes on when `release` is finished, unless it is cancelled.
+    /// A backend whose frontend blocks until `release` is finished or it is cancelled.
     private static func heldBackend() -> (RecordingBackend, release: AsyncStream<Void>.Continuation) {
         let (held, release) = AsyncStream<Void>.makeStream()
         let backend = RecordingBackend(
@@ -21,7 +21,7 @@ import Testing
         return (backend, release)
     }
 
-    @Test func `a call under way is answered within the grace, and nobody new is served`() async throws {
+    @Test func `an active call completes within the grace period, and new calls are rejected`() async throws {
         let (backend, release) = Self.heldBackend()
         try await Harness.run(backend) { harness in
             let solving = Task { try await Self.solve(harness) }
@@ -34,7 +34,7 @@ import Testing
         }
     }
 
-    @Test func `a call that is not done when the grace is over ends`() async throws {
+    @Test func `a call that outlasts the grace period is ended`() async throws {
         // Never finished: only cancellation ends the frontend.
         let (backend, release) = Self.heldBackend()
         defer { release.finish() }

@@ -54,10 +54,10 @@ struct StatusTests {
         }
     }
 
-    @Test func `headers come before the build does`() async throws {
+    @Test func `headers are sent before the build starts`() async throws {
         try await Harness.run { harness in
             try await harness.control.status(.with { $0.ref = "late" }) { response in
-                // Reached while nobody has called Solve; the time is in the headers.
+                // Solve has not been called yet; the headers carry the time.
                 #expect(response.metadata[stringValues: "buildkit-current-timestamp"].contains { !$0.isEmpty })
                 async let solved = harness.control.solve(
                     .with {
@@ -70,7 +70,7 @@ struct StatusTests {
         }
     }
 
-    @Test func `the status of a refused build ends at once`() async throws {
+    @Test func `the status of a rejected build ends immediately`() async throws {
         try await Harness.run { harness in
             async let status = Self.responses(harness, "b1")
             let error = await #expect(throws: RPCError.self) {
@@ -88,7 +88,7 @@ struct StatusTests {
         }
     }
 
-    @Test func `policies of a request reach the build, and a rule without a selector is refused`() async throws {
+    @Test func `a request's policies reach the build, and a rule without a selector is rejected`() async throws {
         try await Harness.run { harness in
             let policy = Moby_Buildkit_V1_Sourcepolicy_Policy.with {
                 $0.rules = [
@@ -132,7 +132,7 @@ struct StatusTests {
         }
     }
 
-    @Test func `a definition without ops is the empty file system, and nobody is waited for`() async throws {
+    @Test func `a definition without ops yields the empty file system without waiting for the client`() async throws {
         try await Harness.run { harness in
             _ = try await harness.control.solve(
                 .with {
@@ -144,7 +144,7 @@ struct StatusTests {
         }
     }
 
-    @Test func `status of a build that never comes is NotFound`() async throws {
+    @Test func `status of a build that never starts is NotFound`() async throws {
         try await Harness.run { harness in
             let error = await #expect(throws: RPCError.self) { _ = try await Self.responses(harness, "nobody") }
             #expect(error?.code == .notFound)

@@ -6,14 +6,14 @@ import GRPCTransport
 import Logging
 import Testing
 
-/// Mutual TLS with certificates that `openssl` makes for the test.
+/// Mutual TLS with certificates that `openssl` generates for the test.
 @Suite(.timeLimit(.minutes(1)))
 struct TLSTests {
     private static let openssl = "/usr/bin/openssl"
     private static let hasOpenSSL = FileManager.default.isExecutableFile(atPath: openssl)
 
     @Test(.enabled(if: hasOpenSSL, "there is no /usr/bin/openssl"))
-    func `only a client with a certificate of the authority is served`() async throws {
+    func `only a client with a certificate signed by the CA is served`() async throws {
         let directory = NSTemporaryDirectory() + "pbtls-" + UUID().uuidString.prefix(8)
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         defer { try? FileManager.default.removeItem(atPath: directory) }

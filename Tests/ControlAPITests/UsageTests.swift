@@ -15,13 +15,13 @@ struct UsageTests {
         return usage
     }
 
-    @Test func `a filter that is none is an invalid argument`() {
+    @Test func `a malformed filter is an invalid argument`() {
         let error = #expect(throws: RPCError.self) { try RPCError.validatingFilter { try UsageFilter(["type==regular,until==24h"]) } }
         #expect(error?.code == .invalidArgument && error?.message.contains("'until'") == true)
         #expect(throws: RPCError.self) { try RPCError.validatingFilter { try ContainerdFilter(["id=a"]) } }
     }
 
-    @Test func `du and prune answer from the backend`() async throws {
+    @Test func `du and prune return the backend's records`() async throws {
         let backend = RecordingBackend(usage: [Self.usage("a"), Self.usage("b", inUse: true)])
         try await Harness.run(backend) { harness in
             let used = try await harness.control.diskUsage(.with { $0.filter = [""] })
@@ -37,7 +37,7 @@ struct UsageTests {
         }
     }
 
-    @Test func `the cluster's du and prune tell each node's word, also that it has none`() async throws {
+    @Test func `cluster du and prune report each node's response, or its absence`() async throws {
         try await Harness.run { harness in
             let cluster = Peerbuild_V1_Cluster.Client(wrapping: harness.client)
             let listed = try await cluster.diskUsage(.with { $0.filter = ["type==regular"] }) { response in
@@ -53,7 +53,7 @@ struct UsageTests {
         }
     }
 
-    @Test func `a filter that is none, and a node that nobody knows, fail as a whole`() async throws {
+    @Test func `a malformed filter or an unknown node fails the whole request`() async throws {
         try await Harness.run { harness in
             let cluster = Peerbuild_V1_Cluster.Client(wrapping: harness.client)
             func code(_ request: Peerbuild_V1_ClusterUsageRequest) async throws -> RPCError.Code? {

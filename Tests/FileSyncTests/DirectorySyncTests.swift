@@ -33,7 +33,7 @@ internal import Testing
     }
 
     @Test(arguments: [false, true])
-    func `a torture tree arrives equal, and a second sync asks for nothing`(isPrivate: Bool) async throws {
+    func `a torture tree arrives intact, and a second sync requests nothing`(isPrivate: Bool) async throws {
         let (source, target) = (try Self.torture(), try TestTree())
         let sender = DirectorySender(root: source.path)
         let first = try await Exchange.run(sender, DirectoryReceiver(root: target.path, isPrivate: isPrivate))
@@ -49,7 +49,7 @@ internal import Testing
         #expect(try target.listing() == source.listing())
     }
 
-    @Test func `a changed tree is followed: what is gone goes, what changed comes`() async throws {
+    @Test func `a sync applies deletions and changes`() async throws {
         let (source, target) = (try Self.torture(), try TestTree())
         let sender = DirectorySender(root: source.path)
         _ = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
@@ -65,7 +65,7 @@ internal import Testing
         #expect(exchange.backward.count(of: .packetReq) == 2)
     }
 
-    @Test func `a file that a killed process left half written is replaced, and its other name keeps it`() async throws
+    @Test func `a half-written file is replaced without changing its other hard link`() async throws
     {
         let (source, target, layer) = (try TestTree(), try TestTree(), try TestTree())
         try source.file("a", "whole")
@@ -76,7 +76,7 @@ internal import Testing
         #expect(target.text("a") == "whole" && layer.text("a") == "wh\0\0\0")
     }
 
-    /// fsutil's sender reads no requests while nobody reads its answers.
+    /// fsutil's sender reads no requests while its responses go unread.
     @Test func `a list that runs far ahead of the content leaves at most 4,096 requests open`() async throws {
         let (target, forward, backward) = (try TestTree(), PacketWire(), PacketWire())
         let count: UInt32 = 4_200
@@ -100,7 +100,7 @@ internal import Testing
         #expect(openMax == 4_096 && asked == count && backward.count(of: .packetFin) == 1)
     }
 
-    /// The paths in a list that a receiver noted.
+    /// Returns the paths in a receiver's metadata file.
     private static func noted(in tree: TestTree) throws -> [String] {
         var rest = try Data(contentsOf: URL(fileURLWithPath: tree.path + "/.fsutil-metadata"))[...]
         var paths: [String] = []
@@ -113,7 +113,7 @@ internal import Testing
         return paths
     }
 
-    @Test func `of a directory that is wanted in part the rest is only noted`() async throws {
+    @Test func `entries outside the wanted patterns are recorded as metadata only`() async throws {
         let (source, target) = (try TestTree(), try TestTree())
         for name in ["dir/deep", "other"] { try source.directory(name) }
         for name in ["data", "dir/deep/a1", "dir/deep/a2", "dir/file1", "foo", "other/b1"] {
@@ -126,7 +126,7 @@ internal import Testing
         let first = try await Exchange.run(sender, receiver)
         let made = ["dir/deep/a1", "dir/file1", "foo"]
         for name in made { #expect(target.text(name) == "in " + name) }
-        // Its other name is not here.
+        // Its other hard link was not selected.
         #expect(target.text("zlink") == "in data")
         for name in ["data", "dir/deep/a2", "other"] { #expect(target.stat(name) == nil, "\(name)") }
         #expect(try Self.noted(in: target) == first.listed.filter { $0 != ".fsutil-metadata" })
@@ -140,7 +140,7 @@ internal import Testing
         #expect(try Self.noted(in: target) == second.listed.filter { $0 != ".fsutil-metadata" })
     }
 
-    @Test func `a file with several names keeps its old content under the others`() async throws {
+    @Test func `updating a file keeps the old content under its other hard links`() async throws {
         let (source, target) = (try TestTree(), try TestTree())
         try source.file("file", "one")
         let sender = DirectorySender(root: source.path)
@@ -153,7 +153,7 @@ internal import Testing
         #expect(clone.text("file") == "one")
     }
 
-    @Test func `two names of one file become two files when the sender has two`() async throws {
+    @Test func `two hard links become separate files if the sender has two files`() async throws {
         let (source, target) = (try TestTree(), try TestTree())
         try source.file("one", "same")
         try source.file("two", "same")
@@ -165,7 +165,7 @@ internal import Testing
         #expect(target.stat("one")?.st_ino != target.stat("two")?.st_ino)
     }
 
-    @Test func `another directory is found out though its files agree in size and time`() async throws {
+    @Test func `a different directory is detected although sizes and times match`() async throws {
         let (one, other, target) = (try TestTree(), try TestTree(), try TestTree())
         for (tree, text) in [(one, "from-web"), (other, "from-api")] {
             try tree.file("f", text)
@@ -185,11 +185,11 @@ internal import Testing
         #expect(target.text("f") == "from-api")
     }
 
-    /// How a second directory of 200 files differs from the first, beside the content of its last file.
+    /// The difference between two directories of 200 files, apart from the content of the last file.
     enum Twin: CaseIterable { case lastFileIsNewest, timesAreWholeSeconds, mostTimesDiffer }
 
     @Test(arguments: Twin.allCases)
-    func `without a key, a large twin is found out by its one other file`(_ twin: Twin) async throws {
+    func `without a key, one differing file reveals a large lookalike directory`(_ twin: Twin) async throws {
         let (one, other, target) = (try TestTree(), try TestTree(), try TestTree())
         for (tree, text) in [(one, "from-web"), (other, "from-api")] {
             for number in 100..<300 {
@@ -207,7 +207,7 @@ internal import Testing
         #expect(try await Exchange.run(DirectorySender(root: other.path), receiver).outcome.isDifferentDirectory)
     }
 
-    @Test func `merging keeps what was there and takes the owner it is told`() async throws {
+    @Test func `merging keeps existing entries and applies the given owner`() async throws {
         let (source, target) = (try Self.torture(), try TestTree())
         try target.file("mine", "kept")
         try target.directory("a")
@@ -230,7 +230,7 @@ internal import Testing
         #expect(target.stat("empty").map { $0.st_mode & S_IFMT } == S_IFDIR)
     }
 
-    @Test func `patterns choose entries, parents come along, and the owner is reset`() async throws {
+    @Test func `patterns select entries with their parents, and the owner is reset`() async throws {
         let (source, target) = (try Self.torture(), try TestTree())
         let sender = DirectorySender(
             root: source.path, include: ["deep/er/est", "a*"], exclude: ["a-b", "deep/er/est/*", "!deep/er/est/file"],
@@ -240,7 +240,7 @@ internal import Testing
         #expect(exchange.forward.sent.allSatisfy { $0.stat.uid == 0 })
     }
 
-    @Test func `followed paths bring the links on the way and their targets`() async throws {
+    @Test func `followed paths include intermediate links and their targets`() async throws {
         let (source, target) = (try TestTree(), try TestTree())
         try source.directory("real/dir")
         try source.file("real/dir/file", "found")
@@ -254,7 +254,7 @@ internal import Testing
         #expect(target.text("way/alias/file") == nil || target.text("real/dir/file") == "found")
     }
 
-    @Test func `go modes and kernel modes are each other's inverse`() {
+    @Test func `Go modes and kernel modes round-trip`() {
         for type in [S_IFREG, S_IFDIR, S_IFLNK, S_IFCHR, S_IFBLK, S_IFIFO, S_IFSOCK] {
             for bits: UInt32 in [0o644, 0o755, 0o4755, 0o2711, 0o1777, 0] {
                 #expect(GoFileMode.toStat(GoFileMode.fromStat(type | bits)) == type | bits)

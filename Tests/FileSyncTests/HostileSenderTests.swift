@@ -50,7 +50,7 @@ internal import Testing
         #expect(!left.contains { $0.hasPrefix(".peerbuild-") })
     }
 
-    @Test(arguments: [false, true]) func `a sender that goes away leaves no half file`(isPrivate: Bool) async throws {
+    @Test(arguments: [false, true]) func `a sender that disconnects leaves no partial file`(isPrivate: Bool) async throws {
         let (target, forward) = (try TestTree(), PacketWire())
         for packet: Fsutil_Types_Packet in [.entry("a", size: 10), .of(.packetData, id: 0, "half")] {
             forward.send(packet)
@@ -82,7 +82,7 @@ internal import Testing
         #expect(target.stat("f").map { $0.st_mode & S_IFMT } == S_IFREG)
     }
 
-    @Test func `overlayfs attributes of a sender are not taken over`() async throws {
+    @Test func `a sender's overlayfs attributes are dropped`() async throws {
         let (target, forward) = (try TestTree(), PacketWire())
         var entry = Fsutil_Types_Packet.entry("d", mode: Self.directory)
         entry.stat.xattrs = ["trusted.overlay.opaque": Data("y".utf8)]
@@ -97,7 +97,7 @@ internal import Testing
         #expect(back.forward.sent.allSatisfy { $0.stat.xattrs.isEmpty })
     }
 
-    @Test func `a receiver that asks for what it may not have is refused`() async throws {
+    @Test func `an invalid file request is rejected`() async throws {
         let source = try TestTree()
         try source.directory("d")
         try source.file("f", "once")
@@ -105,7 +105,7 @@ internal import Testing
             let (forward, backward) = (PacketWire(), PacketWire())
             for id in requests { backward.send(.of(.packetReq, id: id)) }
             await #expect(throws: FileSyncError.self) {
-                // Requests stand in the queue before the list, so those of id 1 are too early as well.
+                // The requests are queued before the list is sent, so the one for id 1 is also too early.
                 try await DirectorySender(root: source.path).run(packets: backward.packets) { forward.send($0) }
             }
             backward.end()

@@ -2,7 +2,7 @@ internal import Protos
 internal import FileSync
 internal import Synchronization
 
-/// Packets of one direction in memory, with all that passed kept for inspection.
+/// An in-memory channel for one direction, which records all packets.
 final class PacketWire: Sendable {
     let packets: AsyncStream<Fsutil_Types_Packet>
     private let continuation: AsyncStream<Fsutil_Types_Packet>.Continuation
@@ -20,7 +20,7 @@ final class PacketWire: Sendable {
     func count(of type: Fsutil_Types_Packet.PacketType) -> Int { sent.count { $0.type == type } }
 }
 
-/// What one exchange did.
+/// The record of one exchange.
 struct Exchange {
     let outcome: DirectoryReceiver.Outcome
     /// From sender to receiver.

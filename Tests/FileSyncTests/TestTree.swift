@@ -35,7 +35,7 @@ final class TestTree {
         return lstat("\(path)/\(name)", &result) == 0 ? result : nil
     }
 
-    /// One line an entry, with all that a sync must keep; times of modification only where asked for.
+    /// Returns one line per entry with everything a sync must preserve; `times` includes modification times.
     func listing(times: Bool = true) throws -> [String] {
         let names = (FileManager.default.enumerator(atPath: path)?.allObjects as? [String] ?? []).sorted()
         var firstNames: [UInt64: String] = [:]

@@ -5,7 +5,7 @@ import Testing
 @Suite(.timeLimit(.minutes(1)))
 struct CallTests {
     @Test
-    func `messages of every size come back in order`() async throws {
+    func `messages of every size are echoed in order`() async throws {
         try await EchoServer.run { server, _ in
             try await server.withClient { client in
                 let messages = [0, 1, 5, 16_379, 16_384, 70_000, 5 << 20, 3].enumerated().map { index, size in
@@ -18,7 +18,7 @@ struct CallTests {
     }
 
     @Test
-    func `a status comes with its message and details`() async throws {
+    func `a status carries its message and details`() async throws {
         try await EchoServer.run { server, _ in
             try await server.withClient { client in
                 let error = await #expect(throws: RPCError.self) { try await client.exchange(.fail, [[1]]) }
@@ -50,7 +50,7 @@ struct CallTests {
     }
 
     @Test
-    func `calls run side by side on one connection`() async throws {
+    func `calls run concurrently on one connection`() async throws {
         try await EchoServer.run { server, _ in
             try await server.withClient { client in
                 try await withThrowingTaskGroup(of: Int.self) { group in
@@ -66,7 +66,7 @@ struct CallTests {
     }
 
     @Test
-    func `an answer may come before the request has ended`() async throws {
+    func `a response may arrive before the request has ended`() async throws {
         try await EchoServer.run { server, _ in
             try await server.withClient { client in
                 let large = [[UInt8]](repeating: [UInt8](repeating: 1, count: 1 << 20), count: 20)

@@ -3,11 +3,11 @@ import Testing
 
 @testable import GRPCTransport
 
-/// Messages as clients send them that were told to compress.
+/// Requests from clients that compress their messages.
 @Suite(.timeLimit(.minutes(1)))
 struct CompressionTests {
     private static let hello = Array("hello, hello, hello".utf8)
-    /// The same as `gzip` writes it.
+    /// The same text as compressed by `gzip`.
     private static let helloInGzip: [UInt8] = [
         31, 139, 8, 0, 0, 0, 0, 0, 2, 3, 203, 72, 205, 201, 201, 215, 81, 200, 64, 162, 0, 159, 161, 202, 9, 19, 0, 0,
         0,
@@ -19,7 +19,7 @@ struct CompressionTests {
     ]
 
     @Test
-    func `a compressed message is read as it was`() throws {
+    func `a compressed message is decompressed`() throws {
         #expect(try GzipMessage.inflated(Self.helloInGzip, bytesMax: 19) == Self.hello)
         #expect(
             try GzipMessage.inflated(Self.helloInGzip + Self.helloInGzip, bytesMax: 100) == Self.hello + Self.hello)
@@ -28,14 +28,14 @@ struct CompressionTests {
     }
 
     @Test
-    func `a message that is larger than it looks is refused`() {
+    func `a message that decompresses beyond the limit is rejected`() {
         #expect(throws: GzipMessage.Failure.tooLarge(max: 4_999)) {
             try GzipMessage.inflated(Self.zerosInGzip, bytesMax: 4_999)
         }
     }
 
     @Test
-    func `damaged messages are refused wherever they end`() {
+    func `a message truncated at any point is rejected`() {
         for count in 0..<Self.helloInGzip.count {
             #expect(throws: GzipMessage.Failure.damaged("unexpected end of data")) {
                 try GzipMessage.inflated(Array(Self.helloInGzip.prefix(count)), bytesMax: 100)
@@ -45,7 +45,7 @@ struct CompressionTests {
     }
 
     @Test
-    func `calls may mix compressed and plain messages, and answers are plain`() async throws {
+    func `calls may mix compressed and plain messages, and responses are plain`() async throws {
         try await EchoServer.run { server, _ in
             let client = try await FrameClient(server)
             try await client.send(
@@ -64,7 +64,7 @@ struct CompressionTests {
     }
 
     @Test(arguments: [true, false])
-    func `a message that cannot be read ends its call only`(isDamaged: Bool) async throws {
+    func `an unreadable message ends only its own call`(isDamaged: Bool) async throws {
         var limits = HTTP2Limits()
         limits.messageBytesMax = 1_000
         try await EchoServer.run(limits: limits) { server, _ in
@@ -86,7 +86,7 @@ struct CompressionTests {
     }
 
     @Test
-    func `other encodings are refused with those that are taken`() {
+    func `an unsupported encoding is rejected with a list of the supported ones`() {
         let fields = [
             HeaderField(":method", "POST"), HeaderField(":path", "/a.B/C"),
             HeaderField("content-type", "application/grpc"), HeaderField("grpc-encoding", "snappy"),

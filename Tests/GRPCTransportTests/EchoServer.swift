@@ -2,7 +2,7 @@ import Foundation
 import GRPCCore
 import GRPCTransport
 
-/// Messages as they are.
+/// Passes messages through unchanged.
 struct Raw: MessageSerializer, MessageDeserializer {
     func serialize<Bytes: GRPCContiguousBytes>(_ message: [UInt8]) throws -> Bytes { Bytes(message) }
     func deserialize<Bytes: GRPCContiguousBytes>(_ bytes: Bytes) throws -> [UInt8] {
@@ -17,20 +17,20 @@ extension MethodDescriptor {
     static let many = MethodDescriptor(fullyQualifiedService: "test.Echo", method: "Many")
     /// Sends as many mebibytes as the first byte says, in messages of one each.
     static let bulk = MethodDescriptor(fullyQualifiedService: "test.Echo", method: "Bulk")
-    /// Answers with an error.
+    /// Responds with an error.
     static let fail = MethodDescriptor(fullyQualifiedService: "test.Echo", method: "Fail")
-    /// Sends no message; ends when its context says that the client has gone.
+    /// Sends no message, and ends when its context is cancelled.
     static let hang = MethodDescriptor(fullyQualifiedService: "test.Echo", method: "Hang")
-    /// The same, but looks only at its task.
+    /// Like `hang`, but observes only task cancellation.
     static let deaf = MethodDescriptor(fullyQualifiedService: "test.Echo", method: "Deaf")
-    /// Answers without reading its request.
+    /// Responds without reading the request.
     static let hasty = MethodDescriptor(fullyQualifiedService: "test.Echo", method: "Hasty")
 }
 
 struct EchoService: RegistrableRPCService {
-    /// Told when a call without messages has begun, and when it has ended.
+    /// Called when a hanging call starts and when it ends.
     var hanging: @Sendable (Bool) -> Void = { _ in }
-    /// Told of each large message that was written.
+    /// Called for each large message written.
     var wrote: @Sendable () -> Void = {}
 
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
@@ -156,7 +156,7 @@ struct EchoServer: Sendable {
 }
 
 extension GRPCClient {
-    /// Sends messages and collects the answers.
+    /// Sends messages and collects the responses.
     func exchange(_ method: MethodDescriptor, _ messages: [[UInt8]], metadata: Metadata = [:]) async throws -> [[UInt8]]
     {
         try await bidirectionalStreaming(

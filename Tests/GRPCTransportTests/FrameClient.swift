@@ -46,7 +46,7 @@ struct Frame {
             .headers, flags: endHeaders, stream: stream, fields.flatMap { literal($0.0) + literal($0.1, first: []) })
     }
 
-    /// A string of fewer than 127 bytes; a name begins a field that enters no table.
+    /// Encodes a string of fewer than 127 bytes as an HPACK literal without indexing.
     static func literal(_ text: String, first: [UInt8] = [0]) -> [UInt8] {
         first + [UInt8(text.utf8.count)] + text.utf8
     }
@@ -56,7 +56,7 @@ struct Frame {
     }
 }
 
-/// An HTTP/2 client frame by frame, for what no well-made client says.
+/// A frame-level HTTP/2 client, for sending what a correct client never would.
 final class FrameClient {
     static let preface = Array("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".utf8)
 
@@ -87,7 +87,7 @@ final class FrameClient {
         return frame
     }
 
-    /// Reads to the end and gives the code of the last GOAWAY; nil when there was none.
+    /// Reads to the end and returns the code of the last GOAWAY, or nil if there was none.
     func farewell() async -> UInt32? {
         var code: UInt32?
         while let frame = try? await next() {
@@ -109,10 +109,9 @@ final class FrameClient {
 }
 
 extension FrameClient {
-    /// Reads as Go's gRPC does, which answers data with a PING whenever none is under way, and with window updates, until
-    /// `isOver` says so.
+    /// Reads until `isOver` returns true, responding to data with PINGs and window updates as Go's gRPC does.
     ///
-    /// - Returns: the number of frames without content that the server got for it; nil when it ended the connection.
+    /// - Returns: The number of frames without content sent to the server, or nil if it closed the connection.
     func readLikeGo(until isOver: (Frame) async throws -> Bool) async throws -> Int? {
         var isPinging = false
         var count = 0

@@ -1,11 +1,11 @@
 import GRPCTransport
 import Testing
 
-/// What Go's clients do in large builds, which other servers take for an attack.
+/// The behaviour of Go's clients in large builds, which other servers mistake for an attack.
 @Suite(.timeLimit(.minutes(1)))
 struct HonestClientTests {
     @Test
-    func `two hundred megabytes answered with PINGs and window updates arrive`() async throws {
+    func `200 MB arrive at a client that responds with PINGs and window updates`() async throws {
         try await EchoServer.run { server, _ in
             let client = try await FrameClient(server)
             try await client.send(.call("Bulk", stream: 1), .message([200], stream: 1, flags: Frame.endStream))
@@ -20,7 +20,7 @@ struct HonestClientTests {
     }
 
     @Test
-    func `five thousand small answers, each with its PING, keep the connection`() async throws {
+    func `5,000 small responses with a PING each do not close the connection`() async throws {
         try await EchoServer.run { server, _ in
             let client = try await FrameClient(server)
             try await client.send(.call("Echo", stream: 1), .message([0], stream: 1))
@@ -36,7 +36,7 @@ struct HonestClientTests {
     }
 
     @Test
-    func `thousands of calls may be reset after their answers began`() async throws {
+    func `thousands of calls may be reset after their responses started`() async throws {
         try await EchoServer.run { server, _ in
             let client = try await FrameClient(server)
             var stream: UInt32 = 1

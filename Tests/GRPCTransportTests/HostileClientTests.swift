@@ -2,7 +2,7 @@ import GRPCCore
 import GRPCTransport
 import Testing
 
-/// Attacks end their own connection, with a reason, and nobody else's.
+/// An attack closes its own connection with a reason, and affects no other.
 @Suite(.timeLimit(.minutes(1)))
 struct HostileClientTests {
     struct Attack: Sendable, CustomTestStringConvertible {
@@ -50,7 +50,7 @@ struct HostileClientTests {
     ]
 
     @Test(arguments: attacks)
-    func `an attack ends its connection and leaves others alone`(attack: Attack) async throws {
+    func `an attack closes only its own connection`(attack: Attack) async throws {
         try await EchoServer.run { server, _ in
             try await server.withClient { neighbour in
                 let attacker = try await FrameClient(server)
@@ -64,7 +64,7 @@ struct HostileClientTests {
     }
 
     @Test
-    func `an HTTP/1 request is hung up on`() async throws {
+    func `an HTTP/1 request closes the connection`() async throws {
         try await EchoServer.run { server, _ in
             let client = try await FrameClient(server, opening: Array("GET / HTTP/1.1\r\nHost: x\r\n\r\n".utf8))
             _ = await client.farewell()
@@ -88,7 +88,7 @@ struct HostileClientTests {
     }
 
     @Test
-    func `a header list above the limit costs its call only`() async throws {
+    func `an oversized header list fails only its own call`() async throws {
         var limits = HTTP2Limits()
         limits.headerBytesMax = 4_096
         try await EchoServer.run(limits: limits) { server, _ in
@@ -104,7 +104,7 @@ struct HostileClientTests {
     }
 
     @Test
-    func `a message above the limit is refused with both numbers`() async throws {
+    func `an oversized message is rejected with its size and the limit`() async throws {
         var limits = HTTP2Limits()
         limits.messageBytesMax = 1_000
         try await EchoServer.run(limits: limits) { server, _ in

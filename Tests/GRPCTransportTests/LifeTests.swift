@@ -3,7 +3,7 @@ import GRPCTransport
 import Synchronization
 import Testing
 
-/// How calls and connections end, and who waits for whom.
+/// The termination of calls and connections, and backpressure.
 @Suite(.timeLimit(.minutes(1)))
 struct LifeTests {
     @Test(arguments: [MethodDescriptor.hang, .deaf])
@@ -21,7 +21,7 @@ struct LifeTests {
                     await #expect(throws: RPCError.self) { try await group.waitForAll() }
                 }
                 #expect(await event.next() == false)
-                // The connection goes on.
+                // The connection stays open.
                 let answers = try await client.exchange(.echo, [[1]])
                 #expect(answers == [[1]])
             }
@@ -42,7 +42,7 @@ struct LifeTests {
     }
 
     @Test
-    func `calls under way end in order when the server shuts down, and new ones are refused`() async throws {
+    func `shutdown lets active calls finish and rejects new ones`() async throws {
         try await EchoServer.run { server, control in
             try await server.withClient { client in
                 let (asked, ask) = AsyncStream<[UInt8]>.makeStream()
@@ -75,7 +75,7 @@ struct LifeTests {
     }
 
     @Test
-    func `who does not read stops its own writer and no other call`() async throws {
+    func `a stalled reader blocks only its own call`() async throws {
         let written = Mutex(0)
         try await EchoServer.run(EchoService(wrote: { written.withLock { $0 += 1 } })) { server, _ in
             try await server.withClient { client in
@@ -97,7 +97,7 @@ struct LifeTests {
         }
     }
 
-    /// A whole window can arrive between a reader's look for a message and the start of its wait.
+    /// A whole window can arrive between a reader's check for a message and the start of its wait.
     @Test
     func `a stream of messages larger than the window never stalls`() async throws {
         var limits = HTTP2Limits()
@@ -120,7 +120,7 @@ struct LifeTests {
     }
 
     @Test
-    func `calls go through a tunnel in the messages of something else`() async throws {
+    func `calls work through a tunnel`() async throws {
         let (near, far) = (HTTP2Tunnel(.client, limits: HTTP2Limits()), HTTP2Tunnel(.server, limits: HTTP2Limits()))
         let server = GRPCServer(transport: HTTP2ServerTransport(far), services: [EchoService()])
         let client = GRPCClient(transport: HTTP2ClientTransport(near))

@@ -3,10 +3,10 @@ import Testing
 
 @testable import GRPCTransport
 
-/// What is decided without a connection.
+/// Logic that needs no connection.
 struct ValueTests {
     @Test(arguments: [1, 2, 5, 6, 1_000])
-    func `messages are found however their bytes are cut`(piece: Int) throws {
+    func `messages are parsed regardless of chunk boundaries`(piece: Int) throws {
         let messages: [[UInt8]] = [[], [1], Array(0..<200), [], [9, 9]]
         let bytes = messages.flatMap { MessageReader.prefix(count: $0.count) + $0 }
         var reader = MessageReader(bytesMax: 200)
@@ -21,7 +21,7 @@ struct ValueTests {
     }
 
     @Test
-    func `compressed and too large messages are faults`() {
+    func `unexpectedly compressed and oversized messages are errors`() {
         var reader = MessageReader(bytesMax: 200)
         #expect(throws: MessageReader.Failure.compressed) {
             try [1, 0, 0, 0, 1].withUnsafeBytes { (bytes) in try reader.take(bytes) { _, _ in } }
@@ -33,7 +33,7 @@ struct ValueTests {
     }
 
     @Test
-    func `unsent messages come out as one run of bytes`() {
+    func `queued messages are read as one byte stream`() {
         var unsent = UnsentBytes()
         let messages: [[UInt8]] = [[1], [UInt8](repeating: 2, count: 20_000), []]
         for message in messages { unsent.append(message: message) }
@@ -50,16 +50,16 @@ struct ValueTests {
     @Test(arguments: [
         ("plain", "plain"), ("100 %", "100 %25"), ("a\nb", "a%0Ab"), ("»", "%C2%BB"), ("", ""),
     ])
-    func `status texts are escaped and read again`(text: String, escaped: String) {
+    func `status messages round-trip through percent-encoding`(text: String, escaped: String) {
         #expect(GRPCMessageEncoding.encoded(text) == escaped)
         #expect(GRPCMessageEncoding.decoded(escaped) == text)
     }
 
     @Test(arguments: [("%", "%"), ("%4", "%4"), ("%zz1", "%zz1"), ("%41%", "A%")])
-    func `what is no escape stays`(escaped: String, text: String) { #expect(GRPCMessageEncoding.decoded(escaped) == text) }
+    func `invalid escapes are left unchanged`(escaped: String, text: String) { #expect(GRPCMessageEncoding.decoded(escaped) == text) }
 
     @Test
-    func `only gRPC calls are taken`() {
+    func `only gRPC calls are accepted`() {
         let good = [
             HeaderField(":method", "POST"), HeaderField(":path", "/a.B/C"),
             HeaderField("content-type", "application/grpc+proto"), HeaderField("x", "1"),
@@ -111,7 +111,7 @@ struct ValueTests {
     }
 
     @Test
-    func `resets count only for calls without an answer`() {
+    func `only resets of unanswered calls are counted`() {
         let start = ContinuousClock.now
         var floodGuard = FloodGuard(now: start)
         func allowed() -> Int {

@@ -6,9 +6,9 @@ import Testing
 
 @Suite(.timeLimit(.minutes(1)))
 struct WaitTests {
-    /// Whoever cancels a task holds a lock of the runtime while the task's handlers run; resuming the task takes the same one.
+    /// Cancelling a task holds a runtime lock while its handlers run, and resuming the task takes the same lock.
     @Test(arguments: 1...10)
-    func `a task goes on that is woken while it is cancelled`(round: Int) async {
+    func `waking a task while it is being cancelled does not deadlock`(round: Int) async {
         let connection = HTTP2Connection(.client, limits: HTTP2Limits())
         let state = CallState(messageBytesMax: 1)
         let task = Task { await connection.wait(on: state, \.readers) { true } }
@@ -20,7 +20,7 @@ struct WaitTests {
                 task.cancel()
             }
             while !isCancelling.load(ordering: .acquiring) { sched_yield() }
-            // Most often the canceller now waits for the lock that is held here.
+            // The canceller is now most likely waiting for the lock held here.
             for _ in 0..<1_000 { sched_yield() }
             connection.wake(&state.readers)
         }

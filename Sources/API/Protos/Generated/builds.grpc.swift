@@ -1,4 +1,4 @@
-/// PeerBuild's own service for builds of any node and any client: `peerbuild attach` and `peerbuild cancel`.
+/// PeerBuild's service for the builds of all nodes and clients, used by `peerbuild attach` and `peerbuild cancel`.
 
 // DO NOT EDIT.
 // swift-format-ignore-file
@@ -124,7 +124,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Asked from time to time by a client that can take its build to another node.
+        /// > Polled by a client that can move its build to another node.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_HandOverRequest` messages.
@@ -142,7 +142,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows all that goes on in the cluster, then each change.
+        /// > Streams the cluster's current state, and then each change.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_WatchRequest` messages.
@@ -160,7 +160,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows a build that runs or has a record. The build does not depend on this call.
+        /// > Streams a running or recorded build. The build does not depend on this call.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_AttachRequest` messages.
@@ -178,7 +178,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Answers when the build has ended as cancelled; fails when it has ended otherwise.
+        /// > Returns once the build is cancelled; fails if it ended in another way.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_CancelRequest` messages.
@@ -196,7 +196,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Tells why steps of a build that has ended were not cached.
+        /// > Explains why steps of a finished build were not cached.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_WhyRequest` messages.
@@ -223,7 +223,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Asked from time to time by a client that can take its build to another node.
+        /// > Polled by a client that can move its build to another node.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_HandOverRequest` message.
@@ -241,7 +241,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows all that goes on in the cluster, then each change.
+        /// > Streams the cluster's current state, and then each change.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
@@ -259,7 +259,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows a build that runs or has a record. The build does not depend on this call.
+        /// > Streams a running or recorded build. The build does not depend on this call.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_AttachRequest` message.
@@ -277,7 +277,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Answers when the build has ended as cancelled; fails when it has ended otherwise.
+        /// > Returns once the build is cancelled; fails if it ended in another way.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_CancelRequest` message.
@@ -295,7 +295,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Tells why steps of a build that has ended were not cached.
+        /// > Explains why steps of a finished build were not cached.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
@@ -320,7 +320,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Asked from time to time by a client that can take its build to another node.
+        /// > Polled by a client that can move its build to another node.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_HandOverRequest` message.
@@ -338,7 +338,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows all that goes on in the cluster, then each change.
+        /// > Streams the cluster's current state, and then each change.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_WatchRequest` message.
@@ -357,7 +357,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows a build that runs or has a record. The build does not depend on this call.
+        /// > Streams a running or recorded build. The build does not depend on this call.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_AttachRequest` message.
@@ -376,7 +376,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Answers when the build has ended as cancelled; fails when it has ended otherwise.
+        /// > Returns once the build is cancelled; fails if it ended in another way.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_CancelRequest` message.
@@ -394,7 +394,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Tells why steps of a build that has ended were not cached.
+        /// > Explains why steps of a finished build were not cached.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_WhyRequest` message.
@@ -621,7 +621,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Asked from time to time by a client that can take its build to another node.
+        /// > Polled by a client that can move its build to another node.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_HandOverRequest` message.
@@ -644,7 +644,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows all that goes on in the cluster, then each change.
+        /// > Streams the cluster's current state, and then each change.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
@@ -667,7 +667,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows a build that runs or has a record. The build does not depend on this call.
+        /// > Streams a running or recorded build. The build does not depend on this call.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_AttachRequest` message.
@@ -690,7 +690,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Answers when the build has ended as cancelled; fails when it has ended otherwise.
+        /// > Returns once the build is cancelled; fails if it ended in another way.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_CancelRequest` message.
@@ -713,7 +713,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Tells why steps of a build that has ended were not cached.
+        /// > Explains why steps of a finished build were not cached.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
@@ -753,7 +753,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Asked from time to time by a client that can take its build to another node.
+        /// > Polled by a client that can move its build to another node.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_HandOverRequest` message.
@@ -787,7 +787,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows all that goes on in the cluster, then each change.
+        /// > Streams the cluster's current state, and then each change.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
@@ -819,7 +819,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows a build that runs or has a record. The build does not depend on this call.
+        /// > Streams a running or recorded build. The build does not depend on this call.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_AttachRequest` message.
@@ -851,7 +851,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Answers when the build has ended as cancelled; fails when it has ended otherwise.
+        /// > Returns once the build is cancelled; fails if it ended in another way.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_CancelRequest` message.
@@ -885,7 +885,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Tells why steps of a build that has ended were not cached.
+        /// > Explains why steps of a finished build were not cached.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
@@ -924,7 +924,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Asked from time to time by a client that can take its build to another node.
+    /// > Polled by a client that can move its build to another node.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_HandOverRequest` message.
@@ -953,7 +953,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Shows all that goes on in the cluster, then each change.
+    /// > Streams the cluster's current state, and then each change.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
@@ -980,7 +980,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Shows a build that runs or has a record. The build does not depend on this call.
+    /// > Streams a running or recorded build. The build does not depend on this call.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_AttachRequest` message.
@@ -1007,7 +1007,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Answers when the build has ended as cancelled; fails when it has ended otherwise.
+    /// > Returns once the build is cancelled; fails if it ended in another way.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_CancelRequest` message.
@@ -1036,7 +1036,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Tells why steps of a build that has ended were not cached.
+    /// > Explains why steps of a finished build were not cached.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
@@ -1069,7 +1069,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Asked from time to time by a client that can take its build to another node.
+    /// > Polled by a client that can move its build to another node.
     ///
     /// - Parameters:
     ///   - message: request message to send.
@@ -1102,7 +1102,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Shows all that goes on in the cluster, then each change.
+    /// > Streams the cluster's current state, and then each change.
     ///
     /// - Parameters:
     ///   - message: request message to send.
@@ -1133,7 +1133,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Shows a build that runs or has a record. The build does not depend on this call.
+    /// > Streams a running or recorded build. The build does not depend on this call.
     ///
     /// - Parameters:
     ///   - message: request message to send.
@@ -1164,7 +1164,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Answers when the build has ended as cancelled; fails when it has ended otherwise.
+    /// > Returns once the build is cancelled; fails if it ended in another way.
     ///
     /// - Parameters:
     ///   - message: request message to send.
@@ -1197,7 +1197,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Tells why steps of a build that has ended were not cached.
+    /// > Explains why steps of a finished build were not cached.
     ///
     /// - Parameters:
     ///   - message: request message to send.

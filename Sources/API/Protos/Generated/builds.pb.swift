@@ -8,7 +8,7 @@
 // For information on using the generated types, please see the documentation:
 //   https://github.com/apple/swift-protobuf/
 
-/// PeerBuild's own service for builds of any node and any client: `peerbuild attach` and `peerbuild cancel`.
+/// PeerBuild's service for the builds of all nodes and clients, used by `peerbuild attach` and `peerbuild cancel`.
 
 #if canImport(FoundationEssentials)
 package import FoundationEssentials
@@ -34,7 +34,7 @@ package nonisolated struct Peerbuild_V1_AttachRequest: Sendable {
 
   package var ref: String = String()
 
-  /// The client has seen the build run, by a node that is gone: it may be on its way to another home.
+  /// The client saw the build running through a node that is gone, so it may be moving to another coordinator.
   package var wasRunning: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -49,7 +49,7 @@ package nonisolated struct Peerbuild_V1_AttachEvent: Sendable {
 
   package var event: Peerbuild_V1_AttachEvent.OneOf_Event? = nil
 
-  /// Progress from the build's beginning, and anew from each later home.
+  /// Progress from the start of the build. It restarts with each new coordinator.
   package var status: Moby_Buildkit_V1_StatusResponse {
     get {
       if case .status(let v)? = event {return v}
@@ -79,7 +79,7 @@ package nonisolated struct Peerbuild_V1_AttachEvent: Sendable {
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
-    /// Progress from the build's beginning, and anew from each later home.
+    /// Progress from the start of the build. It restarts with each new coordinator.
     case status(Moby_Buildkit_V1_StatusResponse)
     /// A line for the user.
     case notice(String)
@@ -88,7 +88,7 @@ package nonisolated struct Peerbuild_V1_AttachEvent: Sendable {
 
   }
 
-  /// How a build ended.
+  /// The outcome of a build.
   package nonisolated struct End: Sendable {
     // SwiftProtobuf.Message conformance is added in an extension below. See the
     // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -146,7 +146,7 @@ package nonisolated struct Peerbuild_V1_HandOverRequest: Sendable {
 
   package var ref: String = String()
 
-  /// The client has found another node: end the build here, and let its steps go on.
+  /// The client has found another node: end the build here, but let its steps continue.
   package var leaves: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -159,10 +159,10 @@ package nonisolated struct Peerbuild_V1_HandOverResponse: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// The node drains, and wants its builds to go on elsewhere.
+  /// The node is draining, and asks for its builds to continue elsewhere.
   package var wanted: Bool = false
 
-  /// Where other nodes in service listen for clients.
+  /// The client addresses of the other nodes that are in service.
   package var nodes: [Peerbuild_V1_HandOverResponse.Node] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -172,7 +172,7 @@ package nonisolated struct Peerbuild_V1_HandOverResponse: Sendable {
     // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
     // methods supported on all messages.
 
-    /// As its worker has it.
+    /// The id of the node's worker.
     package var id: String = String()
 
     package var address: String = String()
@@ -219,7 +219,7 @@ package nonisolated struct Peerbuild_V1_WhyRequest: Sendable {
   /// Empty for the newest build with such a step.
   package var ref: String = String()
 
-  /// The build to compare with; empty for the earlier ones that are most like it.
+  /// The build to compare with; empty for the most similar earlier builds.
   package var against: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()

@@ -1,4 +1,4 @@
-/// PeerBuild's own client service: what `peerbuild status` and its kin ask a node.
+/// PeerBuild's service for cluster administration, used by `peerbuild status` and related commands.
 
 // DO NOT EDIT.
 // swift-format-ignore-file
@@ -208,7 +208,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        /// > Stops placing steps on a node (`peerbuild cordon`), or returns it to service. Does not wait.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_DrainRequest` messages.
@@ -226,7 +226,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        /// > Also rejects new clients, waits for the node's work, and replicates its results to other nodes.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_DrainFullyRequest` messages.
@@ -276,7 +276,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows or changes the cluster keys, here and at all live members; answers once they all have the change.
+        /// > Lists or changes the cluster keys. Returns once all live members have the change.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_KeysRequest` messages.
@@ -294,7 +294,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > What the nodes keep between builds; one that fails is an event among others.
+        /// > Lists the nodes' caches. A node's failure is reported as an event.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_ClusterUsageRequest` messages.
@@ -312,7 +312,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Removes cache on the nodes, and tells what has gone as it goes.
+        /// > Prunes the nodes' caches, and streams the removed records.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_ClusterPruneRequest` messages.
@@ -367,7 +367,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        /// > Stops placing steps on a node (`peerbuild cordon`), or returns it to service. Does not wait.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_DrainRequest` message.
@@ -385,7 +385,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        /// > Also rejects new clients, waits for the node's work, and replicates its results to other nodes.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_DrainFullyRequest` message.
@@ -435,7 +435,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows or changes the cluster keys, here and at all live members; answers once they all have the change.
+        /// > Lists or changes the cluster keys. Returns once all live members have the change.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_KeysRequest` message.
@@ -453,7 +453,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > What the nodes keep between builds; one that fails is an event among others.
+        /// > Lists the nodes' caches. A node's failure is reported as an event.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_ClusterUsageRequest` message.
@@ -471,7 +471,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Removes cache on the nodes, and tells what has gone as it goes.
+        /// > Prunes the nodes' caches, and streams the removed records.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_ClusterPruneRequest` message.
@@ -524,7 +524,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        /// > Stops placing steps on a node (`peerbuild cordon`), or returns it to service. Does not wait.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_DrainRequest` message.
@@ -542,7 +542,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        /// > Also rejects new clients, waits for the node's work, and replicates its results to other nodes.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_DrainFullyRequest` message.
@@ -593,7 +593,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows or changes the cluster keys, here and at all live members; answers once they all have the change.
+        /// > Lists or changes the cluster keys. Returns once all live members have the change.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_KeysRequest` message.
@@ -611,7 +611,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > What the nodes keep between builds; one that fails is an event among others.
+        /// > Lists the nodes' caches. A node's failure is reported as an event.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_ClusterUsageRequest` message.
@@ -630,7 +630,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Removes cache on the nodes, and tells what has gone as it goes.
+        /// > Prunes the nodes' caches, and streams the removed records.
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_ClusterPruneRequest` message.
@@ -1040,7 +1040,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        /// > Stops placing steps on a node (`peerbuild cordon`), or returns it to service. Does not wait.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_DrainRequest` message.
@@ -1063,7 +1063,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        /// > Also rejects new clients, waits for the node's work, and replicates its results to other nodes.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_DrainFullyRequest` message.
@@ -1128,7 +1128,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows or changes the cluster keys, here and at all live members; answers once they all have the change.
+        /// > Lists or changes the cluster keys. Returns once all live members have the change.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_KeysRequest` message.
@@ -1151,7 +1151,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > What the nodes keep between builds; one that fails is an event among others.
+        /// > Lists the nodes' caches. A node's failure is reported as an event.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_ClusterUsageRequest` message.
@@ -1174,7 +1174,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Removes cache on the nodes, and tells what has gone as it goes.
+        /// > Prunes the nodes' caches, and streams the removed records.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_ClusterPruneRequest` message.
@@ -1274,7 +1274,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        /// > Stops placing steps on a node (`peerbuild cordon`), or returns it to service. Does not wait.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_DrainRequest` message.
@@ -1308,7 +1308,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        /// > Also rejects new clients, waits for the node's work, and replicates its results to other nodes.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_DrainFullyRequest` message.
@@ -1404,7 +1404,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Shows or changes the cluster keys, here and at all live members; answers once they all have the change.
+        /// > Lists or changes the cluster keys. Returns once all live members have the change.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_KeysRequest` message.
@@ -1438,7 +1438,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > What the nodes keep between builds; one that fails is an event among others.
+        /// > Lists the nodes' caches. A node's failure is reported as an event.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_ClusterUsageRequest` message.
@@ -1470,7 +1470,7 @@ extension Peerbuild_V1_Cluster {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Removes cache on the nodes, and tells what has gone as it goes.
+        /// > Prunes the nodes' caches, and streams the removed records.
         ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_ClusterPruneRequest` message.
@@ -1557,7 +1557,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+    /// > Stops placing steps on a node (`peerbuild cordon`), or returns it to service. Does not wait.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_DrainRequest` message.
@@ -1586,7 +1586,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+    /// > Also rejects new clients, waits for the node's work, and replicates its results to other nodes.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_DrainFullyRequest` message.
@@ -1667,7 +1667,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Shows or changes the cluster keys, here and at all live members; answers once they all have the change.
+    /// > Lists or changes the cluster keys. Returns once all live members have the change.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_KeysRequest` message.
@@ -1696,7 +1696,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > What the nodes keep between builds; one that fails is an event among others.
+    /// > Lists the nodes' caches. A node's failure is reported as an event.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_ClusterUsageRequest` message.
@@ -1723,7 +1723,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Removes cache on the nodes, and tells what has gone as it goes.
+    /// > Prunes the nodes' caches, and streams the removed records.
     ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_ClusterPruneRequest` message.
@@ -1812,7 +1812,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+    /// > Stops placing steps on a node (`peerbuild cordon`), or returns it to service. Does not wait.
     ///
     /// - Parameters:
     ///   - message: request message to send.
@@ -1845,7 +1845,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+    /// > Also rejects new clients, waits for the node's work, and replicates its results to other nodes.
     ///
     /// - Parameters:
     ///   - message: request message to send.
@@ -1938,7 +1938,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Shows or changes the cluster keys, here and at all live members; answers once they all have the change.
+    /// > Lists or changes the cluster keys. Returns once all live members have the change.
     ///
     /// - Parameters:
     ///   - message: request message to send.
@@ -1971,7 +1971,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > What the nodes keep between builds; one that fails is an event among others.
+    /// > Lists the nodes' caches. A node's failure is reported as an event.
     ///
     /// - Parameters:
     ///   - message: request message to send.
@@ -2002,7 +2002,7 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Removes cache on the nodes, and tells what has gone as it goes.
+    /// > Prunes the nodes' caches, and streams the removed records.
     ///
     /// - Parameters:
     ///   - message: request message to send.

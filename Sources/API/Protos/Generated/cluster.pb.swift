@@ -8,7 +8,7 @@
 // For information on using the generated types, please see the documentation:
 //   https://github.com/apple/swift-protobuf/
 
-/// PeerBuild's own client service: what `peerbuild status` and its kin ask a node.
+/// PeerBuild's service for cluster administration, used by `peerbuild status` and related commands.
 
 package import SwiftProtobuf
 
@@ -32,7 +32,7 @@ package nonisolated struct Peerbuild_V1_StatusRequest: Sendable {
   package init() {}
 }
 
-/// One member as the answering node sees it.
+/// One member as the responding node sees it.
 package nonisolated struct Peerbuild_V1_Member: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -105,43 +105,43 @@ package nonisolated struct Peerbuild_V1_Member: @unchecked Sendable {
     set {_uniqueStorage()._version = newValue}
   }
 
-  /// True for the node that answers.
+  /// True for the responding node.
   package var self_p: Bool {
     get {_storage._self_p}
     set {_uniqueStorage()._self_p = newValue}
   }
 
-  /// Seconds since the member wrote the load that is shown; negative when none has arrived yet.
+  /// The age of the member's load report; negative if none has arrived yet.
   package var loadAgeSeconds: Double {
     get {_storage._loadAgeSeconds}
     set {_uniqueStorage()._loadAgeSeconds = newValue}
   }
 
-  /// More ways to it, host:port each.
+  /// Additional addresses, as host:port.
   package var alternatives: [String] {
     get {_storage._alternatives}
     set {_uniqueStorage()._alternatives = newValue}
   }
 
-  /// What is wrong with it beside its state: stalled, udp-blocked, address-doubtful, draining, disk-low, key-set-differs.
+  /// Problems in addition to its state: stalled, udp-blocked, address-doubtful, draining, disk-low, key-set-differs.
   package var conditions: [String] {
     get {_storage._conditions}
     set {_uniqueStorage()._conditions = newValue}
   }
 
-  /// Share of its processors' time that is used, 0 to 1.
+  /// CPU utilization, from 0 to 1.
   package var cpuBusy: Double {
     get {_storage._cpuBusy}
     set {_uniqueStorage()._cpuBusy = newValue}
   }
 
-  /// Bytes of memory that processes there could still get; 0 when not known.
+  /// Available memory in bytes; 0 if unknown.
   package var memoryFree: UInt64 {
     get {_storage._memoryFree}
     set {_uniqueStorage()._memoryFree = newValue}
   }
 
-  /// Bytes that its root directory's file system still takes; 0 when not known.
+  /// Free bytes on the file system of its root directory; 0 if unknown.
   package var diskFree: UInt64 {
     get {_storage._diskFree}
     set {_uniqueStorage()._diskFree = newValue}
@@ -154,7 +154,7 @@ package nonisolated struct Peerbuild_V1_Member: @unchecked Sendable {
   fileprivate var _storage = _StorageClass.defaultInstance
 }
 
-/// One way to other nodes, as it was given, and what came of it last.
+/// A configured seed, and the result of its last resolution.
 package nonisolated struct Peerbuild_V1_Seed: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -178,7 +178,7 @@ package nonisolated struct Peerbuild_V1_Key: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// 16 hex digits; commands take the first few.
+  /// 16 hex digits; commands accept a prefix.
   package var fingerprint: String = String()
 
   /// seals, opens or retired.
@@ -194,7 +194,7 @@ package nonisolated struct Peerbuild_V1_Key: Sendable {
   package init() {}
 }
 
-/// What gossip has done and met on the answering node.
+/// The gossip statistics of the responding node.
 package nonisolated struct Peerbuild_V1_Gossip: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -207,7 +207,7 @@ package nonisolated struct Peerbuild_V1_Gossip: Sendable {
 
   package var keys: [Peerbuild_V1_Key] = []
 
-  /// What an operator should look at, in words.
+  /// Warnings for the operator.
   package var warnings: [String] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -215,7 +215,7 @@ package nonisolated struct Peerbuild_V1_Gossip: Sendable {
   package init() {}
 }
 
-/// A build that runs now, at its home node.
+/// A running build.
 package nonisolated struct Peerbuild_V1_RunningBuild: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -256,21 +256,21 @@ package nonisolated struct Peerbuild_V1_Counters: Sendable {
 
   package var bloomHitsDenied: UInt64 = 0
 
-  /// Bytes of pulled layers that other layers of the node had, and that an earlier pull, cut off, had brought.
+  /// Bytes of pulled layers reused from other local layers, and from an interrupted pull.
   package var layerBytesDeduplicated: UInt64 = 0
 
   package var layerBytesResumed: UInt64 = 0
 
-  /// Bytes of content that registries gave.
+  /// Bytes pulled from registries.
   package var registryBytesPulled: UInt64 = 0
 
-  /// Bytes of pulled layers that no step here reads, and that stayed where they were.
+  /// Bytes of pulled layers that were skipped because no local step reads them.
   package var layerBytesLeftOut: UInt64 = 0
 
-  /// Of the pulled bytes: those that came before a step waited for them.
+  /// The pulled bytes that arrived before a step waited for them.
   package var layerBytesPrefetched: UInt64 = 0
 
-  /// Of the peer links; dots in the names are levels of `status --format json`.
+  /// Counters of the peer links; dots in the names are levels of `status --format json`.
   package var links: Dictionary<String,UInt64> = [:]
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -278,7 +278,7 @@ package nonisolated struct Peerbuild_V1_Counters: Sendable {
   package init() {}
 }
 
-/// One link to a peer, since it was made.
+/// One link to a peer, with totals since it was established.
 package nonisolated struct Peerbuild_V1_PeerLink: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -511,7 +511,7 @@ package nonisolated struct Peerbuild_V1_VertexReport: Sendable {
 
   package var name: String = String()
 
-  /// Where it ran or was found.
+  /// The node that ran it or had it cached.
   package var node: String = String()
 
   /// executed, cached-local, cached-peer or merged.
@@ -525,8 +525,8 @@ package nonisolated struct Peerbuild_V1_VertexReport: Sendable {
 
   package var attempts: UInt32 = 0
 
-  /// What did not have to be pulled: other layers of the node had it; an earlier pull, cut off, had brought it; the step
-  /// does not read it.
+  /// Bytes that were not pulled because, respectively, other local layers had them, an interrupted pull had fetched them,
+  /// or the step does not read them.
   package var bytesDeduplicated: UInt64 = 0
 
   package var bytesResumed: UInt64 = 0
@@ -536,7 +536,7 @@ package nonisolated struct Peerbuild_V1_VertexReport: Sendable {
   /// From registries.
   package var registryBytes: UInt64 = 0
 
-  /// Of the pulled bytes: those that came before the step waited for them, and what each node served, by its name.
+  /// The pulled bytes that arrived before the step waited for them, and the bytes served by each node, by name.
   package var bytesPrefetched: UInt64 = 0
 
   package var bytesServed: Dictionary<String,UInt64> = [:]
@@ -563,7 +563,7 @@ package nonisolated struct Peerbuild_V1_ExplainResponse: Sendable {
 
   package var cached: UInt32 = 0
 
-  /// Sums as of the vertices, with those of the export.
+  /// Totals over the vertices and the export.
   package var bytesDeduplicated: UInt64 = 0
 
   package var bytesResumed: UInt64 = 0
@@ -576,7 +576,7 @@ package nonisolated struct Peerbuild_V1_ExplainResponse: Sendable {
 
   package var bytesServed: Dictionary<String,UInt64> = [:]
 
-  /// Steps that the home node runs at once, and the live nodes of its cluster.
+  /// The coordinator's slots, and the number of live nodes in its cluster.
   package var coordinatorSlots: UInt32 = 0
 
   package var nodes: UInt32 = 0
@@ -619,7 +619,7 @@ package nonisolated struct Peerbuild_V1_DrainFullyRequest: Sendable {
   /// Name or id; empty is the addressed node.
   package var node: String = String()
 
-  /// Without it the node's own limit counts.
+  /// Defaults to the node's configured timeout.
   package var timeoutMilliseconds: UInt32 {
     get {_timeoutMilliseconds ?? 0}
     set {_timeoutMilliseconds = newValue}
@@ -641,7 +641,7 @@ package nonisolated struct Peerbuild_V1_DrainProgress: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// One line for people.
+  /// A human-readable line.
   package var text: String = String()
 
   /// This is the last message.
@@ -683,7 +683,7 @@ package nonisolated struct Peerbuild_V1_ClusterUsageRequest: Sendable {
   /// Names or ids; none means all nodes of the cluster.
   package var nodes: [String] = []
 
-  /// Of BuildKit's DiskUsageRequest.
+  /// Filters as in BuildKit's DiskUsageRequest.
   package var filter: [String] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -699,7 +699,7 @@ package nonisolated struct Peerbuild_V1_ClusterPruneRequest: Sendable {
   /// Names or ids; none means all nodes of the cluster.
   package var nodes: [String] = []
 
-  /// What each of them does on its own disk.
+  /// The request that each node applies to its own disk.
   package var prune: Moby_Buildkit_V1_PruneRequest {
     get {_prune ?? Moby_Buildkit_V1_PruneRequest()}
     set {_prune = newValue}
@@ -716,7 +716,7 @@ package nonisolated struct Peerbuild_V1_ClusterPruneRequest: Sendable {
   fileprivate var _prune: Moby_Buildkit_V1_PruneRequest? = nil
 }
 
-/// What one of the asked nodes says.
+/// One event from a queried node.
 package nonisolated struct Peerbuild_V1_NodeUsage: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -726,7 +726,7 @@ package nonisolated struct Peerbuild_V1_NodeUsage: Sendable {
 
   package var event: Peerbuild_V1_NodeUsage.OneOf_Event? = nil
 
-  /// What it keeps, or has removed.
+  /// A record that it stores or has removed.
   package var record: Moby_Buildkit_V1_UsageRecord {
     get {
       if case .record(let v)? = event {return v}
@@ -735,7 +735,7 @@ package nonisolated struct Peerbuild_V1_NodeUsage: Sendable {
     set {event = .record(newValue)}
   }
 
-  /// It has told everything.
+  /// Its report is complete.
   package var done: Peerbuild_V1_NodeUsage.Disk {
     get {
       if case .done(let v)? = event {return v}
@@ -744,7 +744,7 @@ package nonisolated struct Peerbuild_V1_NodeUsage: Sendable {
     set {event = .done(newValue)}
   }
 
-  /// Why it has not.
+  /// The error that ended its report.
   package var error: String {
     get {
       if case .error(let v)? = event {return v}
@@ -753,7 +753,7 @@ package nonisolated struct Peerbuild_V1_NodeUsage: Sendable {
     set {event = .error(newValue)}
   }
 
-  /// Why it was not asked.
+  /// The reason why it was not queried.
   package var absence: String {
     get {
       if case .absence(let v)? = event {return v}
@@ -765,18 +765,18 @@ package nonisolated struct Peerbuild_V1_NodeUsage: Sendable {
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
-    /// What it keeps, or has removed.
+    /// A record that it stores or has removed.
     case record(Moby_Buildkit_V1_UsageRecord)
-    /// It has told everything.
+    /// Its report is complete.
     case done(Peerbuild_V1_NodeUsage.Disk)
-    /// Why it has not.
+    /// The error that ended its report.
     case error(String)
-    /// Why it was not asked.
+    /// The reason why it was not queried.
     case absence(String)
 
   }
 
-  /// The file system of its root directory; 0 when not known.
+  /// The file system of its root directory; 0 if unknown.
   package nonisolated struct Disk: Sendable {
     // SwiftProtobuf.Message conformance is added in an extension below. See the
     // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
