@@ -40,4 +40,11 @@ import Testing
         #expect(try PatternMatcher(["a/b/*.txt"]).mayMatchBelow("a"))
         #expect(!(try PatternMatcher(["a/b/*.txt"]).mayMatchBelow("c")))
     }
+
+    @Test(.timeLimit(.minutes(1))) func `many wildcards in one pattern do not cause exponential backtracking`() throws {
+        let matcher = try PatternMatcher([String(repeating: "**/a/", count: 20) + "b"])
+        let directory = String(repeating: "a/", count: 60)
+        #expect(matcher.matches(directory + "b"))
+        #expect(!matcher.matches(directory + "c"))
+    }
 }

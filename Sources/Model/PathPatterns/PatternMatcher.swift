@@ -69,23 +69,26 @@ package struct PatternMatcher: Sendable {
     }
 
     /// Whether the parts match the path or one of its parents.
+    ///
+    /// After a mismatch only the latest `**` is extended, so the time is at most `parts.count * components.count`.
     private static func covers(_ parts: [Part], _ components: [String]) -> Bool {
-        guard !parts.isEmpty else { return true }
-        return (1...max(1, components.count)).contains { count in
-            count <= components.count && match(parts[...], components[..<count])
+        var next = (part: 0, component: 0)
+        var afterWildcard: (part: Int, component: Int)?
+        while next.part < parts.count {
+            guard next.component < components.count else { return false }
+            switch parts[next.part] {
+            case .anyComponents:
+                next.part += 1
+                afterWildcard = next
+            case .component(let pattern) where pattern.matches(components[next.component]):
+                next = (next.part + 1, next.component + 1)
+            case .component:
+                guard let retry = afterWildcard else { return false }
+                next = (retry.part, retry.component + 1)
+                afterWildcard = next
+            }
         }
-    }
-
-    private static func match(_ parts: ArraySlice<Part>, _ components: ArraySlice<String>) -> Bool {
-        guard let part = parts.first else { return components.isEmpty }
-        switch part {
-        case .component(let pattern):
-            guard let component = components.first, pattern.matches(component) else { return false }
-            return match(parts.dropFirst(), components.dropFirst())
-        case .anyComponents:
-            if parts.count == 1 { return !components.isEmpty }
-            return (0...components.count).contains { match(parts.dropFirst(), components.dropFirst($0)) }
-        }
+        return true
     }
 
     /// Whether some path below `components` could be matched by the parts.
