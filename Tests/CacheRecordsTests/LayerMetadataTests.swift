@@ -91,7 +91,7 @@ private func withScratch(_ body: (String) throws -> Void) throws {
         }
     }
 
-    @Test func `deleting records deletes their layers' metadata, and records without layers are found`() throws {
+    @Test func `only the named layers lose their metadata on deletion, and records without layers are listed`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
             try store.store([(record(1, [1]), []), (record(2, [1, 2]), [key(20)]), (record(3, []), [])])

@@ -126,7 +126,7 @@ private final class StoredCount: Sendable {
         }
     }
 
-    @Test func `map entries include a record's aliases with the record's cost`() throws {
+    @Test func `cache map entries include a record's aliases, with the record's cost`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
             try store.store(record(1), aliases: [key(50)])

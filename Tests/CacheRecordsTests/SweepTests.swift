@@ -31,7 +31,7 @@ import Testing
         return record
     }
 
-    @Test func `a sweep deletes derived records and aliases that read the key, and keeps the rest`() throws {
+    @Test func `a sweep deletes the records and aliases derived from an invalidated key, and keeps the rest`() throws {
         try store.store((1_000..<1_600).map { (record($0, from: $0 % 2 == 0 ? [1] : []), []) })
         try store.addAlias(key(2), to: key(1_000))
         try store.addAlias(key(3), reads: lineage([1]), to: key(1_001))
@@ -43,7 +43,7 @@ import Testing
     }
 
     @Test(arguments: [true, false])
-    func `only a node that missed dropped invalidations deletes its older records`(hasMissed: Bool) throws {
+    func `a sweep deletes records older than the horizon only if the node missed invalidations`(hasMissed: Bool) throws {
         try store.store([(record(1, created: 10), []), (record(2, created: 30), [])])
         let horizon = 20 * Self.second
         try store.store([Invalidation(key: key(9), generation: hasMissed ? 1 : horizon, holder: PeerID(rawValue: .max))]

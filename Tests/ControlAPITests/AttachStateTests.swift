@@ -15,14 +15,14 @@ struct AttachStateTests {
         }
     }
 
-    @Test func `a log is shown once, live or from the record`() {
+    @Test func `an attached client sees a build's log once, live or from the history record`() {
         check([(0, .ended(created: 1), .end(showsLog: true))])
         check(
             whole: [0],
             [(0, .running(created: 1), .follow(created: 1)), (1, .ended(created: 1), .end(showsLog: false))])
     }
 
-    @Test func `an unknown build is awaited briefly, and a running one long enough for failover`() {
+    @Test func `attach waits 3 seconds for an unknown build, and 45 seconds for a lost one to fail over`() {
         check([(0, .nothing, .wait), (2, .nothing, .wait), (3, .nothing, .unknown)])
         check(wasRunning: true, [(0, .nothing, .announceLoss), (44, .nothing, .wait), (45, .nothing, .lost)])
     }

@@ -47,7 +47,7 @@ struct FailureTests {
         #expect(kept[max(1, lines - 5) - 1].hasPrefix("RUN \(max(1, lines - 5)) x"))
     }
 
-    @Test func `a client learns why its own policy denied a source`() throws {
+    @Test func `a policy denial's messages are included in the error details`() throws {
         var error = BuildError("not allowed")
         error.denyMessages = ["too old", "use another"]
         let detail = try #require(ErrorStatus.status(of: error).details.first)
@@ -95,7 +95,7 @@ struct FailureTests {
         #expect(try detail() == nil)
     }
 
-    @Test func `an error returned by the client is truncated too`() {
+    @Test func `oversized details are dropped from an error that the client returned`() {
         let status = Google_Rpc_Status.with {
             $0.code = 2
             $0.message = "no"

@@ -106,7 +106,7 @@ struct FrontendImageTests {
         }
     }
 
-    @Test func `a missing frontend image is reported at the line that names it`() async {
+    @Test func `an error in loading a frontend image is reported at the line that names the image`() async {
         struct NotFound: Error, CustomStringConvertible {
             var description: String { "example.com/frontend:1: not found" }
         }

@@ -41,7 +41,7 @@ struct GatewayContainerTests {
         }
     }
 
-    @Test func `one call carries all processes of a container`() async throws {
+    @Test func `one ExecProcess call carries the input, output, signals and exits of several processes`() async throws {
         try await Harness.run { harness in
             let header = Harness.metadata("b1")
             async let solved = harness.control.solve(.with { $0.ref = "b1" })
@@ -87,7 +87,7 @@ struct GatewayContainerTests {
         }
     }
 
-    @Test func `the response to a start precedes the events of other processes in the meantime`() async throws {
+    @Test func `a process's Started message precedes other processes' events that occur while it starts`() async throws {
         try await Harness.run { harness in
             let header = Harness.metadata("b1")
             async let solved = harness.control.solve(.with { $0.ref = "b1" })

@@ -38,7 +38,7 @@ struct GatewayFlowTests {
 
     /// Clients of BuildKit v0.32 accept messages of 16 MiB, and buildx requests every graph.
     @Test(arguments: [(megabytes: 7, areSent: true), (megabytes: 9, areSent: false)])
-    func `graphs are not sent if together they exceed the client's message limit`(megabytes: Int, areSent: Bool) throws {
+    func `definitions are omitted from a result that would exceed the client's message limit`(megabytes: Int, areSent: Bool) throws {
         let graph = Pb_Definition.with { $0.def = [Data(count: megabytes << 20)] }
         let platforms = ["one", "two"].map { ($0, BuildReference(id: $0, definition: graph)) }
         let response = try ResultMessage.response(
@@ -48,7 +48,7 @@ struct GatewayFlowTests {
         #expect(sent == ["one \(areSent)", "two \(areSent)"])
     }
 
-    @Test func `gateway calls that arrive before Solve wait for it, and the returned result is finished`() async throws
+    @Test func `gateway calls that arrive before Solve wait for it, and the returned result is exported`() async throws
     {
         let backend = RecordingBackend(
             .init(finish: { _, _ in ["containerimage.digest": "sha256:abc"] }))
@@ -107,7 +107,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `both solves report a frontend's error with its details`() async throws {
+    @Test func `the gateway's Solve and Control's Solve both report a frontend's error with its details`() async throws {
         let backend = RecordingBackend(
             .init(frontend: { _, _, _ in
                 var error = BuildError("dockerfile parse error on line 2", vertex: Digest.of([1]), exitCode: 7)
@@ -181,7 +181,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `a reference can be reused sequentially but not concurrently`() async throws {
+    @Test func `a build reference can be reused sequentially but not concurrently`() async throws {
         try await Harness.run { harness in
             let empty = Moby_Buildkit_V1_Frontend_ReturnRequest.with { $0.result = .with { $0.ref = .init() } }
             for _ in 0..<2 {
@@ -339,7 +339,7 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `attestations are read from a result's references, and those of images are returned`()
+    @Test func `the gateway returns an image's attestations, and accepts attestations in a result`()
         async throws
     {
         try await Harness.run { harness in

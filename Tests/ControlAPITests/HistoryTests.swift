@@ -110,7 +110,7 @@ struct HistoryTests {
         }
     }
 
-    @Test func `listeners are notified of builds, pins and deletions`() async throws {
+    @Test func `history listeners are notified of builds, pins and deletions`() async throws {
         try await Harness.run { harness in
             try await Self.solve(harness, "old")
             try await harness.control.listenBuildHistory(.init()) { response in
@@ -164,7 +164,7 @@ struct HistoryTests {
 
     // MARK: Values
 
-    @Test func `a build whose record could not be read is reported again`() {
+    @Test func `a build whose record could not be read is reported again, a limited number of times`() {
         var listener = HistoryListener(isActiveOnly: false)
         var build = HistoryEntry(reference: "b", created: 1)
         #expect(listener.first([build], newestFirst: false) == [build])
@@ -205,7 +205,7 @@ struct HistoryTests {
         (["completedAt>1970-01-01T00:00:01Z"], ["a"]), (["startedAt<30m", "status==running"], ["a", "b"]),
         (["startedAt<30m,status==running"], []), ([#""ref==a""#], ["a"]), ([], ["a", "b"]),
     ])
-    func `filters select records`(expressions: [String], expected: [String]) throws {
+    func `history filters select records by reference, status, repository and time`(expressions: [String], expected: [String]) throws {
         let records = [
             Self.record("a", started: 100, completed: 200, ["vcs:source": "here"]),
             Self.record("b", started: 7_000, completed: nil, ["context": "https://example.com/x.git#main:dir"]),
@@ -224,7 +224,7 @@ struct HistoryTests {
         #expect(SecretRedaction.redactingSecrets(["context:base": image]) == ["context:base": image])
     }
 
-    @Test func `records contain no secrets`() {
+    @Test func `tokens, URL credentials and cache secrets are redacted from build records`() {
         let kept = SecretRedaction.redactingSecrets([
             "build-arg:NPM_TOKEN": "abc", "build-arg:VERSION": "1", "context": "https://token@host/a.git",
             "build-arg:HTTP_PROXY": "http://u:p@proxy:1/ and http://v:q@other", "source": "ssh://git@host/a.git",

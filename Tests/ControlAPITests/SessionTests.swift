@@ -59,7 +59,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `the client decides on sources, and can request their metadata first`() async throws {
+    @Test func `the client's policy allows, denies or converts a source, or requests its metadata first`() async throws {
         try await run(methods: [], services: [Judge()]) { session in
             @Sendable func ask(_ name: String, known: ResolvedSource? = nil) async -> String {
                 let source = Pb_SourceOp.with {
@@ -102,7 +102,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `an agent connection relays both directions and ends on half-close`() async throws {
+    @Test func `an SSH agent connection relays both directions and ends on half-close`() async throws {
         try await run(
             methods: ["/moby.sshforward.v1.SSH/CheckAgent", "/moby.sshforward.v1.SSH/ForwardAgent"], services: [Agent()]
         ) { session in
@@ -118,7 +118,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a file is sent in order with its headers, and a client may already have it`() async throws
+    @Test func `a file is sent in order with its headers, and AlreadyExists counts as success`() async throws
     {
         let sink = FileTaker()
         try await run(methods: ["/moby.filesync.v1.FileSend/DiffCopy"], services: [sink]) { session in
@@ -266,7 +266,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a hanging client is detected within its requested timeout`() async throws {
+    @Test func `a client that does not answer health checks is reported as unresponsive`() async throws {
         let failure = Mutex<String?>(nil)
         let backend = RecordingBackend(
             .init(finish: { build, _ in
@@ -316,7 +316,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a build whose session never opens runs without one`() async throws {
+    @Test func `without its session, a build gets no credentials and fails when it needs a secret`() async throws {
         let backend = RecordingBackend(
             .init(finish: { build, _ in
                 let session = try #require(build.request.session)

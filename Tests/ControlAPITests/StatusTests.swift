@@ -21,7 +21,7 @@ struct StatusTests {
         return .vertex(vertex)
     }
 
-    @Test func `status replays a finished build and closes what was left open`() async throws {
+    @Test func `Status streams or replays a failed build, and marks its unfinished steps as cancelled`() async throws {
         let backend = RecordingBackend(
             .init(finish: { build, _ in
                 build.emit(Self.progress())
@@ -54,7 +54,7 @@ struct StatusTests {
         }
     }
 
-    @Test func `headers are sent before the build starts`() async throws {
+    @Test func `Status sends its response headers before the build starts`() async throws {
         try await Harness.run { harness in
             try await harness.control.status(.with { $0.ref = "late" }) { response in
                 // Solve has not been called yet; the headers carry the time.
@@ -151,7 +151,7 @@ struct StatusTests {
         }
     }
 
-    @Test func `a batch keeps the last progress, every vertex state and all of the log in bounded messages`() {
+    @Test func `status messages keep the latest progress and every vertex state, and split long logs`() {
         let bytes = [UInt8](repeating: 65, count: StatusBatch.logBytesMax + 10)
         let messages = StatusBatch.messages(of: [
             Self.progress(), Self.progress(started: 1), Self.progress(started: 1, completed: 2),

@@ -133,7 +133,7 @@ import Testing
         }
     }
 
-    @Test func `a command is rerun on a different node if one is available`() async throws {
+    @Test func `a step avoids the nodes in its anti-affinity list, unless the list has all nodes`() async throws {
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
             let coordinator = cluster.nodes[0]
@@ -167,7 +167,7 @@ import Testing
         }
     }
 
-    @Test func `an input from another build includes the request that produced it`() async throws {
+    @Test func `provenance includes the request of the other build that produced an input`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
             try Data("FROM scratch AS base\nCOPY bin /\nFROM scratch\nCOPY --from=linked / /\n".utf8)

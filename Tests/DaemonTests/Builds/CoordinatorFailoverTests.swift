@@ -34,7 +34,7 @@ struct CoordinatorFailoverTests {
             let screen = Screen()
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask { await screen.read(build.events()) }
-                // A partitioned coordinator keeps trying, although it has lost its client too.
+                // A partitioned coordinator keeps retrying, although it has lost its client too.
                 group.addTask { _ = try? await build.run(exporting: BuildResult(references: .single(reference))) }
                 try await TestCluster.wait("the step runs") { screen.log == "begun\n" }
                 #expect(coordinator.slots.current.running == 0)

@@ -48,7 +48,7 @@ import Testing
         return names
     }
 
-    @Test func `new patterns reuse files synced under other patterns, and show only their selection`() async throws {
+    @Test func `new include patterns reuse files that were already synced, and select only their own`() async throws {
         try await Self.with { sources, snapshots, directory in
             let client = Self.client(of: directory, sharedKey: "key")
             let first = try await Self.tree(sources, client, ["ignored", "large"])
@@ -62,7 +62,7 @@ import Testing
         }
     }
 
-    @Test func `new patterns start from the most recently used context`() async throws {
+    @Test func `a sync with new include patterns starts from the most recently used context`() async throws {
         try await Self.with { sources, _, directory in
             let client = Self.client(of: directory, sharedKey: "key")
             for patterns in [["ignored"], ["large"], ["ignored"], ["small"]] {

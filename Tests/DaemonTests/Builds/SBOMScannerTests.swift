@@ -34,7 +34,7 @@ struct SBOMScannerTests {
         throw DefinitionBuilderError.undecodable("no step")
     }
 
-    @Test func `the scanner step reads the snapshots and writes the result`() throws {
+    @Test func `the scanner step mounts the snapshots to scan and an output directory`() throws {
         let made = try Self.scanner(["X": "y=z"]).definition(
             name: "linux/amd64", core: try Self.tree("core"), extras: ["context": try Self.tree("context")],
             ignoresCache: false)

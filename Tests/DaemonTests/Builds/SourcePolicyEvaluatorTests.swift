@@ -55,7 +55,7 @@ struct SourcePolicyEvaluatorTests {
         #expect(try await Self.policy().evaluate(short, [SourcePolicy(rules: [convert])]).identifier == Self.busybox)
     }
 
-    @Test func `Git repositories are checked by the part that is read`() async throws {
+    @Test func `a Git source is checked by its real URL and its normalized subdirectory`() async throws {
         let deny = SourcePolicy.Rule(.deny, .init("git://h/a.git#main:absolute/path", match: .exact))
         let sources = [
             Self.source("git://h/a.git#main:../absolute/path"),

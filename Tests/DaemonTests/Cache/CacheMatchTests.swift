@@ -41,7 +41,7 @@ import Testing
         #expect(matches.roots(digest(2)).isEmpty)
     }
 
-    @Test func `a match reports the content from which it was built`() throws {
+    @Test func `a matched record reports the content-based keys of its inputs`() throws {
         let matches = CacheMatches(draft().config)
         let run = matches.records(digest(2), inputs: [[.init(records: matches.roots(digest(1)))]])
         let copy = matches.records(digest(4), inputs: [[.init(selector: "part", records: run)]])

@@ -44,7 +44,7 @@ struct CorruptBlobTests {
         }
     }
 
-    @Test func `a corrupt prefix from an interrupted peer neither spoils the blob nor distrusts a peer`()
+    @Test func `a corrupt prefix from an interrupted peer is discarded, and no peer is distrusted`()
         async throws
     {
         try await Bench.with { bench in

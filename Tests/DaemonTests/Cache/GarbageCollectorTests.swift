@@ -59,7 +59,7 @@ struct GarbageCollectorTests {
         }
     }
 
-    @Test func `no more space is freed for a step than its limit, and none after it exceeded the limit`() async {
+    @Test func `GC frees at most a step's disk limit for it, and exceeding that limit is not a full disk`() async {
         let disk = Disk(inUse: [false, false, false])
         let keeper = await disk.keeper()
         // The first scan, which evicts the oldest result.
@@ -96,7 +96,7 @@ struct GarbageCollectorTests {
         return (count, isDone != nil)
     }
 
-    @Test func `work that fills the disk is retried with more space, and finally with all of it`() async {
+    @Test func `work that fills the disk is retried after an eviction, but not if nothing can be evicted`() async {
         let disk = Disk(inUse: [false, true, false])
         #expect(await Self.attempts(failures: 0, on: disk) == (1, true))
         #expect(disk.names == ["0", "1", "2"])

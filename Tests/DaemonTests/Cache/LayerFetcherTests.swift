@@ -101,7 +101,7 @@ struct LayerFetcherTests {
                 try await TestCluster.wait("it is kept again and again") {
                     await executor.links().counters[key] ?? 0 >= before + 3
                 }
-                // Pruning everything unused leaves it.
+                // A prune of all unused entries keeps the leased layer.
                 let all = try await executor.diskUsage().records
                 let quickLayer = try #require(try made())
                 let removed = Mutex<[String]>([])

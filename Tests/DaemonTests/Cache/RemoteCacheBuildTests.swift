@@ -167,7 +167,7 @@ import Testing
         #expect(third.stamp == first.stamp)
     }
 
-    @Test func `a cache without a stage's results skips the stage if it has the final image`() async throws {
+    @Test func `a min-mode cache that has the final result skips an intermediate stage`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         let first = try await Self.build(exporting: [Self.option(registry)], asStage: true)
@@ -190,7 +190,7 @@ import Testing
         #expect(second.digest == first.digest)
     }
 
-    @Test func `a missing cache only costs a lookup`() async throws {
+    @Test func `a build that imports a missing cache runs all its steps`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         #expect(try await Self.build(importing: [Self.option(registry)]).executed == 2)

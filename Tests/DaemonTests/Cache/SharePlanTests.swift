@@ -99,7 +99,7 @@ import Testing
         .resolution(Descriptor(mediaType: "t", digest: Digest.of([2]), size: 3), ageSeconds: 9),
     ]
 
-    @Test func `an image message survives a round trip, and is refused when truncated`() throws {
+    @Test func `an image sharing message survives a round trip, and is refused when truncated`() throws {
         for message in Self.messages {
             let bytes: [UInt8] = try message.proto.serializedBytes()
             #expect(try ShareMessage(decoding: bytes) == message)
@@ -109,7 +109,7 @@ import Testing
         }
     }
 
-    @Test func `an image message with a negative size or a control character is refused`() throws {
+    @Test func `an image sharing message with a negative size or a control character is refused`() throws {
         let blob = Descriptor(mediaType: "t", digest: Digest.of([2]), size: -1)
         for message: ShareMessage in [.resolution(blob, ageSeconds: 0), .credentialsRequest(host: "a\nb")] {
             let bytes: [UInt8] = try message.proto.serializedBytes()

@@ -25,7 +25,7 @@ struct UsageTests {
         _ = try await handle.run(exporting: BuildResult(references: .single(try await handle.load(definition))))
     }
 
-    @Test func `a load report reads no directory`() async throws {
+    @Test func `a load report has the cache size without reading the layer directory`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
             try await build(["echo 12345 > /a"], at: node, "b", cluster)

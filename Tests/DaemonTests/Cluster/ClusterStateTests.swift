@@ -98,8 +98,8 @@ struct ClusterStateTests {
         }
     }
 
-    @Test func `a key that gets a local hit is published again although the budget was exhausted`() async throws {
-        // About 16 keys.
+    @Test func `a key that gets a local hit is published although the cache map's budget is exhausted`() async throws {
+        // The budget holds about 16 keys.
         try await TestCluster.with(2, change: { $0.cluster.mapBudget = 18 }) { cluster in
             let (owner, reader) = (cluster.nodes[0], cluster.nodes[1])
             let keys = (0..<40).map { CacheKey(Digest.of(Array("key \($0)".utf8))) }
@@ -126,7 +126,7 @@ struct ClusterStateTests {
         }
     }
 
-    @Test func `a node queries a peer whose digest it lacks, and trusts a digest that it has`() async throws {
+    @Test func `a lookup queries a peer whose cache map digest is missing, and trusts a digest it has`() async throws {
         try await TestCluster.with(2) { cluster in
             let (owner, reader) = (cluster.nodes[0], cluster.nodes[1])
             // The key is never announced, so only a query finds it.
@@ -149,7 +149,7 @@ struct ClusterStateTests {
         }
     }
 
-    @Test func `a node that has only the new key shares digests with those that keep the old map key`() async throws {
+    @Test func `a node that has only the new cluster key shares cache maps with one that rotated to it`() async throws {
         let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
         try await TestCluster.with(
             2,

@@ -121,7 +121,7 @@ struct DrainTests {
         }
     }
 
-    @Test func `of two nodes that hold a result, only one relies on the other's replica`() async throws {
+    @Test func `of two nodes that hold a result, only one counts it as held elsewhere`() async throws {
         try await TestCluster.with(2) { cluster in
             try await Self.build([Self.random], at: cluster.nodes[0], cluster)
             await Replicator(

@@ -75,7 +75,7 @@ import Testing
     }
 
     // Cancelling a listener holds the lock of its task and ends its stream; appending resumes that task.
-    @Test(.timeLimit(.minutes(1))) func `a subscriber can be cancelled while events are appended`() async {
+    @Test(.timeLimit(.minutes(1))) func `cancelling a subscriber while events are appended does not deadlock`() async {
         for round in 0..<3_000 {
             let log = EventLog()
             let listener = Task { for await _ in log.events() {} }

@@ -51,7 +51,7 @@ struct HistoryTests {
         }
     }
 
-    @Test func `a listing that tolerates stale data sends no new requests`() async throws {
+    @Test func `a history listing that tolerates stale data does not query peers again`() async throws {
         try await TestCluster.with(2) { cluster in
             let (coordinator, other) = (cluster.nodes[0].history, cluster.nodes[1].history)
             coordinator.begin(HistoryEntry(reference: "a", created: 1))

@@ -30,7 +30,7 @@ struct LatestValueTests {
             opener.yield()
             try await TestCluster.wait("the last is worked on") { worked.all.last == 100 }
             #expect(worked.all == [0, 100])
-            // It ends with the task.
+            // Cancelling the task ends the loop.
             group.cancelAll()
             try await group.waitForAll()
         }

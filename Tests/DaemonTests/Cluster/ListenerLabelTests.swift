@@ -51,7 +51,7 @@ struct ListenerLabelTests {
         #expect(metadata.isAcceptable)
     }
 
-    @Test func `an address that two machines share means the step's own, unless the member is local`() throws {
+    @Test func `a member's unadvertised addresses count as its hosts only if it is on this machine`() throws {
         var metadata = try Self.metadata("203.0.113.9:30946")
         _ = try Self.label("0.0.0.0:7946", ["0.0.0.0:1234"], advertised: "203.0.113.9:30946").write(to: &metadata)
         let there = ListenerLabel.listener(of: metadata, mark: "other")

@@ -104,7 +104,7 @@ struct NodeTests {
     }
 
     @Test(arguments: [false, true])
-    func `ending a build stops its step within a second`(isRemote: Bool) async throws {
+    func `ending a build stops its step, on the coordinator or on another node`(isRemote: Bool) async throws {
         try await TestCluster.with(2) { cluster in
             let coordinator = cluster.nodes[0]
             try await cluster.nodes[isRemote ? 0 : 1].setDraining(node: isRemote ? "n0" : "n1", true)
@@ -183,7 +183,7 @@ struct NodeTests {
         }
     }
 
-    @Test func `a node that has left the cluster can be stopped`() async throws {
+    @Test func `leaving the cluster twice is harmless, and the peer sees the node leave`() async throws {
         try await TestCluster.with(2) { cluster in
             await cluster.nodes[1].leave()
             await cluster.nodes[1].leave()

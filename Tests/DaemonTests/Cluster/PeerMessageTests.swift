@@ -39,7 +39,7 @@ struct PeerMessageTests {
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `truncated or bit-flipped records are refused or decode as other records`(seed: UInt64) throws {
+    func `decoding a truncated or bit-flipped record does not crash`(seed: UInt64) throws {
         let bytes: [UInt8] = try PeerMessage.record(record(seed)).serializedBytes()
         for count in bytes.indices {
             guard let message = try? Peerbuild_Peer_V1_Record(serializedBytes: Array(bytes.prefix(count))) else {
@@ -55,7 +55,7 @@ struct PeerMessageTests {
         }
     }
 
-    @Test func `counts and lengths are bounded`() throws {
+    @Test func `a record with excessive counts, wrong digest lengths or invalid sizes is refused`() throws {
         let good = PeerMessage.record(record(3))
         var hostile: [Peerbuild_Peer_V1_Record] = []
         hostile.append(
@@ -106,7 +106,7 @@ struct PeerMessageTests {
         for message in hostile { #expect(throws: PeerCallError.self) { try PeerMessage.record(message) } }
     }
 
-    @Test func `transfer statistics survive a round trip where they apply`() throws {
+    @Test func `transfer statistics survive a round trip, and invalid values are discarded`() throws {
         var moved = TransferredBytes()
         (moved.pulled, moved.prefetched, moved.deduplicated, moved.resumed) = (9, 4, 5, 6)
         (moved.leftOut, moved.registry) = (7, 8)

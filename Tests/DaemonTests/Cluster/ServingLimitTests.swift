@@ -25,7 +25,7 @@ struct ServingLimitTests {
                 try await stream.send(Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(layer.id.bytes) })
                 return stream
             }
-            // It requests nothing, but occupies the slot.
+            // This stream reads no data, but occupies the slot.
             let first = try await open()
             let second = try await open()
             let word = try #require(PeerService.layer.queuedMessage)

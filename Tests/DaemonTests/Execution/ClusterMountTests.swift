@@ -129,7 +129,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `initial content on a second node does not undo writes to it`() async throws {
+    @Test func `initializing a mount from its source on a second node does not undo another node's writes`() async throws {
         try await Self.with(2) { cluster in
             for name in ["a", "b"] {
                 try Data("0\n".utf8).write(to: URL(fileURLWithPath: "\(cluster.context)/etc/\(name)"))
@@ -246,7 +246,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `a mount moves from node to node as each is drained, and the last one reports it`()
+    @Test func `a mount moves on as each node is drained, and the last node reports it as unreplicated`()
         async throws
     {
         try await Self.with(3) { cluster in
@@ -325,7 +325,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `mount messages survive a round trip, and truncated ones are refused`() throws {
+    @Test func `a mount message survives a round trip, and no truncation decodes to the same message`() throws {
         var status = MountStatus(generation: MountGeneration().reset(by: 7, unixMilliseconds: 8))
         status.failure = .init(reason: "too large", isPermanent: true)
         let snapshot = TrackedMount.Snapshot(layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector)

@@ -55,7 +55,7 @@ struct ConcurrentBuildTests {
             _ = await task.result
         }
 
-        /// Its log once it has failed; empty if it succeeds.
+        /// Returns the build's log if it fails, or an empty string if it succeeds.
         func logOfFailure() async -> String { (try? await task.value) == nil ? screen.log : "" }
     }
 

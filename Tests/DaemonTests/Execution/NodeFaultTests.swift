@@ -115,7 +115,7 @@ struct NodeFaultTests {
         for cause in [FailureCause.work, .unknown] + NodeFault.allCases.map(FailureCause.node) {
             #expect(FailureCause(code: cause.code) == cause)
         }
-        // The code of a later version.
+        // An unrecognized code means an unknown cause.
         #expect(FailureCause(code: 6) == .node(.privileges) && FailureCause(code: 7) == .node(.other) && FailureCause(code: 99) == .unknown)
     }
 }

@@ -13,7 +13,7 @@ import Testing
 @testable import Daemon
 @testable import Cluster
 
-/// Load records between nodes, with different packet sizes and after a clock jump.
+/// Load records, packet size limits and clock jumps in a cluster of real nodes.
 @Suite(.serialized, .timeLimit(.minutes(2)))
 struct NodeLoadTests {
     /// Keeps half of the CPUs busy, in short bursts that do not starve the nodes.
@@ -61,7 +61,7 @@ struct NodeLoadTests {
     }
 
     @Test(arguments: [512, 1_400])
-    func `nodes with different packet sizes know each other's keys`(limit: Int) async throws {
+    func `nodes learn each other's cache keys within the configured packet size limit`(limit: Int) async throws {
         try await TestCluster.with(3, change: { $0.cluster.packetLimit = limit }) { cluster in
             let coordinator = cluster.nodes[0]
             let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))

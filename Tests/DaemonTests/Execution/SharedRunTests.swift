@@ -66,7 +66,7 @@ struct SharedRunTests {
         #expect(run.join(RecordingFollower().follower) == nil)
     }
 
-    @Test func `an orphaned run continues until its timeout`() async throws {
+    @Test func `a run whose requester is lost is kept, and cancelled after the orphan timeout`() async throws {
         let (ends, ended) = AsyncStream.makeStream(of: Void.self)
         let lines = LogLines()
         let orphans = OrphanedRuns(

@@ -38,7 +38,7 @@ import Testing
         func hasSSHAgent(_ id: String) async throws -> Bool { secrets?["agent"] == id }
     }
 
-    @Test func `the first client is asked first, and the next one if it has nothing or is gone`() async throws {
+    @Test func `a shared session tries its clients in order, skipping those that lack the item or are gone`() async throws {
         let clients = [Client(nil), Client(["a": "first"]), Client(["a": "second", "b": "only", "agent": "key"])]
         let session = SharedSession { clients }
         #expect(try await session.secret("a") == Array("first".utf8))

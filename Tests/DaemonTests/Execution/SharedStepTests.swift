@@ -64,7 +64,7 @@ struct SharedStepTests {
         }
     }
 
-    @Test func `a local run is joined even if its arbiter does not know about it`() async throws {
+    @Test func `a build joins a running local step even if the arbiter has lost its claim`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
             let definition = try TestGraph.chain(["echo begun; sleep 2; echo made > /o"])
@@ -146,7 +146,7 @@ struct SharedStepTests {
         }
     }
 
-    @Test func `a step that waits for a slot reports that`() async throws {
+    @Test func `a step that waits for a slot shows a status with the builds that hold the slots`() async throws {
         try await TestCluster.with(1, slots: 1) { cluster in
             let node = cluster.nodes[0]
             let screen = Screen()

@@ -14,7 +14,7 @@ struct StepCrashesTests {
 
     @Test func `only nodes that crash while running the step are counted`() {
         let crashes = StepCrashes()
-        // It only waited on node 1, had ended on node 2, and node 3 was stopped.
+        // The step was only queued on node 1 and had ended on node 2; node 3 left gracefully.
         crashes.ended(key, lost: node(1))
         crashes.began(key, on: node(2), named: "n2")
         crashes.ended(key)
