@@ -22,7 +22,7 @@ def pages($above):
                 (.[] | ".TP", ".BR \($name)\\-\(.commandName) (1)", (.abstract | roff))),
             ".SH OPTIONS",
             ($arguments[] | ".TP", term, (.abstract // "" | roff), (.defaultValue // empty | "Default: \(roff).")),
-            ".SH SEE ALSO", ".BR peerbuild (1),", ".BR peerbuild.toml (5),", ".I /usr/share/doc/peerbuild/cli.md"
+            ".SH SEE ALSO", ".BR peerbuild (1),", ".BR peerbuild.toml (5),", ".I /usr/share/doc/peerbuild/docs/reference/cli.md"
         ] | join("\n"))
     }, (children[] | pages($path));
 .command | pages([])

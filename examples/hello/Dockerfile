@@ -1,4 +1,4 @@
-# Three branches that need nothing of each other, and a join. On a cluster each branch may run on another node.
+# Three independent stages and a final stage that combines them. In a cluster, the stages can run on different nodes.
 FROM busybox AS primes
 COPY primes.awk /
 RUN awk -f /primes.awk >/primes.txt

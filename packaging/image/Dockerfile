@@ -11,7 +11,7 @@ EXPOSE 7946/tcp 7946/udp
 ENTRYPOINT ["/usr/bin/peerbuild-entrypoint"]
 
 FROM base AS rootless
-# A set-uid newuidmap would need CAP_SYS_ADMIN; with a file capability it does not. No other program may make the user root.
+# A setuid newuidmap would need CAP_SYS_ADMIN; with a file capability it does not. No other program may make the user root.
 # buildx mounts its volume at /home/user/.local/share/buildkit.
 RUN --network=none useradd --uid 1000 --no-log-init user \
     && echo user:100000:65536 | tee /etc/subuid >/etc/subgid \
@@ -26,5 +26,5 @@ USER 1000:1000
 VOLUME /var/lib/peerbuild /home/user/.local/share/buildkit
 
 FROM base
-# A node's root cannot lie on the container's own overlay.
+# A node's root directory cannot be on the container's overlayfs.
 VOLUME /var/lib/peerbuild /var/lib/buildkit

@@ -1,5 +1,5 @@
-# Builds on a PeerBuild cluster that the runner can reach. The secrets BUILDER_CA, BUILDER_CERT and BUILDER_KEY hold the files of
-# a client from make-certificates. The cluster has the cache, so the build needs no cache-from and no cache-to.
+# Builds on a PeerBuild cluster that the runner can reach. The secrets BUILDER_CA, BUILDER_CERT and BUILDER_KEY hold
+# the client files from make-certificates. The cluster keeps the cache, so the build needs no cache-from or cache-to.
 name: image
 
 on:

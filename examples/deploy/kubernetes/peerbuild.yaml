@@ -24,7 +24,7 @@ spec:
     - ports: [{port: 7980}]
 
 ---
-# Evictions drain one pod at a time, so that the others can take its results.
+# Evictions drain one pod at a time, so that it can replicate its cache to the others.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -42,7 +42,7 @@ spec:
       app.kubernetes.io/name: peerbuild
 
 ---
-# The address of clients. Any pod accepts builds.
+# The client API. Any pod accepts builds.
 apiVersion: v1
 kind: Service
 metadata:
@@ -61,7 +61,7 @@ spec:
       port: 1234
       targetPort: api
 ---
-# Metrics, the cluster's load and the live page, from any ready pod.
+# Metrics, the cluster's load and the dashboard, from any ready pod.
 apiVersion: v1
 kind: Service
 metadata:

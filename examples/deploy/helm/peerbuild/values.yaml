@@ -22,7 +22,7 @@ resources:
   limits: {cpu: "2", memory: 4Gi}
 # Steps that a pod runs at once. Empty follows the CPU limit.
 slots: ""
-# How long a terminating pod may take to finish its builds and move its results to other pods.
+# How long a terminating pod may take to finish its builds and replicate its cache to other pods.
 drainSeconds: 300
 # How long a step waits for a pod that can run it, such as 10m. Empty is 10m with autoscaling, else 0.
 placementTimeout: ""
@@ -76,7 +76,7 @@ autoscaling:
   # keda: counts only the steps of this platform, such as linux/arm64.
   platform: ""
 
-# Pods that accept builds and run no steps (`--slots 0`). If there are any, the Service leads only to them.
+# Pods that accept builds and run no steps (`--slots 0`). If there are any, the Service routes only to them.
 # They inherit the values above, and can override them like a pool.
 coordinators:
   replicas: 0

@@ -1,4 +1,4 @@
-{{- /* Upgrades read the generated secrets back. The key and the authority also outlive the release, as its claims do. */}}
+{{- /* Upgrades read the generated secrets back. The key and the CA outlive the release, like its volume claims. */}}
 {{- if not .Values.clusterKey.existingSecret }}
 {{- $name := include "peerbuild.keySecret" . }}
 apiVersion: v1

@@ -1,4 +1,4 @@
-# The address of clients. Any pod accepts builds.
+# The client API. Any pod accepts builds.
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,7 +26,7 @@ spec:
       nodePort: {{ . }}
       {{- end }}
 ---
-# Metrics, the cluster's load and the live page, from any ready pod.
+# Metrics, the cluster's load and the dashboard, from any ready pod.
 apiVersion: v1
 kind: Service
 metadata:

@@ -206,7 +206,7 @@ spec:
   {{- end }}
 {{- if $stateful }}
 ---
-# Evictions drain one pod at a time, so that the others can take its results.
+# Evictions drain one pod at a time, so that it can replicate its cache to the others.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
