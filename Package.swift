@@ -1,10 +1,10 @@
 // swift-tools-version: 6.3
 import PackageDescription
 
-// The module tree of docs/explanation/architecture.md. Arrows point down only; `scripts/lint` builds with
+// docs/dev/code-map.md describes the targets and the direction of imports. `scripts/lint` builds with
 // `--explicit-target-dependency-import-check error`, which makes an undeclared import a failure.
 
-/// Settings of every target of ours: Swift 6 mode, no warnings, explicit imports.
+/// Settings of all Swift targets: Swift 6 mode, no warnings, explicit imports.
 let own: [SwiftSetting] = [
     .treatAllWarnings(as: .error),
     .enableUpcomingFeature("ExistentialAny"),
@@ -14,10 +14,10 @@ let own: [SwiftSetting] = [
 
 /// Settings of the cores: optimised in debug builds too.
 ///
-/// Simulations and tests run them millions of times. A failed precondition still says its values.
+/// Simulations and tests run them millions of times. A failed precondition still prints its values.
 let core = own + [.unsafeFlags(["-O", "-assert-config", "Debug"], .when(configuration: .debug))]
 
-/// Swift's runtime as a part of the executable: as libraries it costs each start 12,000 look-ups of symbols.
+/// Links Swift's runtime statically; as shared libraries it costs 12,000 symbol lookups at each start.
 ///
 /// Objects that were compiled for the shared Foundation do not name the archives that the static one needs.
 let staticRuntime: LinkerSetting = .unsafeFlags(
@@ -33,7 +33,7 @@ let grpcProtobuf: Target.Dependency = .product(name: "GRPCProtobuf", package: "g
 let argumentParser: Target.Dependency = .product(name: "ArgumentParser", package: "swift-argument-parser")
 let deque: Target.Dependency = .product(name: "DequeModule", package: "swift-collections")
 
-/// A target in the folder of its name, which lies in `Sources`, in one of its groups, or in `Tools`.
+/// A target whose sources are in `folder/name`.
 func target(
     _ name: String, in folder: String = "Sources", _ dependencies: [Target.Dependency], settings: [SwiftSetting] = own
 ) -> Target {

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Times PeerBuild beside another BuildKit daemon, in turns: scripts/bench daemon --against COMMAND [ROW]...
+"""Compares PeerBuild with another BuildKit daemon: scripts/bench daemon --against COMMAND [ROW]...
 
 COMMAND starts the other daemon and gets `--root DIR --addr ADDRESS`, for example
-'buildkitd --oci-worker-binary crun --containerd-worker=false'. Each figure is a median; a ratio below 1 says that PeerBuild
-is faster. The command fails if the two make different trees. Needs root, buildctl, and docker-registry for `export`.
+'buildkitd --oci-worker-binary crun --containerd-worker=false'. Each figure is a median; a ratio below 1 means that PeerBuild
+is faster. The command fails if the two produce different files. Needs root, buildctl, and docker-registry for `export`.
 """
 import argparse
 import collections
@@ -26,7 +26,7 @@ from pathlib import Path
 
 SCRIPTS = Path(__file__).resolve().parent.parent / "scripts"
 START_SECONDS = 60
-# A daemon counts as idle so long after its start.
+# The time after its start at which a daemon counts as idle.
 IDLE_SECONDS = 5
 
 
@@ -87,7 +87,7 @@ class Bench:
 
     @contextlib.contextmanager
     def daemons(self, count=1):
-        """Fresh daemons as (address, process id): a list of ours, which are a cluster, and a list of theirs."""
+        """Starts a PeerBuild cluster and as many other daemons, as two lists of (address, process ID)."""
         with tempfile.TemporaryDirectory(dir=self.work) as folder, contextlib.ExitStack() as stack:
             sides, seed = ([], []), None
             for number in range(count):
@@ -121,14 +121,14 @@ class Bench:
         return "sha256:" + (self.base / "index.json").read_text().split("sha256:")[1][:64]
 
     def measure(self, name, goal, work, busy_goal=None):
-        """Calls work(0) for PeerBuild and work(1) for the other daemon; they take turns in going first."""
+        """Calls work(0) for PeerBuild and work(1) for the other daemon; the order alternates."""
         for side in (0, 1) if len(self.figures[name, goal][0]) % 2 else (1, 0):
             os.sync()
             began, busy = time.monotonic(), busy_seconds()
             work(side)
             self.figures[name, goal][side].append(time.monotonic() - began)
             if busy_goal:
-                self.figures[name + ", processor", busy_goal][side].append(busy_seconds() - busy)
+                self.figures[name + ", CPU", busy_goal][side].append(busy_seconds() - busy)
 
     def compare(self, sides, folder):
         trees = []
@@ -266,7 +266,7 @@ def main():
     rows = ["steps", "context", "export", "graph", "commits", "memory"]
     parser = argparse.ArgumentParser(prog="scripts/bench daemon", description=__doc__)
     parser.add_argument("--against", required=True, metavar="COMMAND")
-    parser.add_argument("--rounds", type=int, default=5, help="turns of each daemon (5)")
+    parser.add_argument("--rounds", type=int, default=5, help="runs of each daemon (default: 5)")
     parser.add_argument("--buildctl", default="buildctl")
     parser.add_argument("rows", nargs="*", metavar="ROW", help=", ".join(rows) + " (all)")
     options = parser.parse_args()

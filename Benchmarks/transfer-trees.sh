@@ -1,4 +1,4 @@
-# Sourced by scripts/bench transfer: the trees that are moved, below $work, and the other ways to move them.
+# Sourced by scripts/bench transfer: creates the test trees below $work, and implements the other transfer methods.
 
 size_of() { find "$1" -type f -printf '%i %s\n' | sort -u | awk '{ n += $2 } END { print n }'; }
 
@@ -21,7 +21,7 @@ tiny_files() {
     local directory
     for directory in $(seq -w 1 100); do
         mkdir -p "$work/tiny/$directory"
-        # 500 files of 0 to 2 KB; their words come from a file that compresses as sources do.
+        # 500 files of 0 to 2 KB, with text that compresses like source code.
         (cd "$work/tiny/$directory" && awk -v seed="$directory" 'BEGIN {
             srand(seed)
             for (i = 0; i < 500; i++) {
@@ -33,7 +33,7 @@ tiny_files() {
     done
 }
 
-# Changes 1 % of tree A's bytes in stretches of so many bytes, each in a file that is long enough.
+# Changes 1 % of tree A's bytes, in ranges of the given length.
 changed() { # STRETCH
     rm -rf "$work/changed"
     cp -a "$work/A" "$work/changed"
@@ -49,7 +49,7 @@ changed() { # STRETCH
         done
 }
 
-# timed WAY COMMAND...: the wall time of one run as MB/s
+# timed WAY COMMAND...: records the throughput of one run in MB/s.
 timed() {
     local start way=$1
     shift

@@ -1,5 +1,5 @@
-# Sourced by scripts/soak packages after scripts/lib/cluster.sh: privileged containers on one bridge, which stand for machines.
-# The script has to run in a network and a mount namespace of its own. Gives start_network, start_machine, on.
+# Sourced by scripts/soak packages after scripts/lib/cluster.sh: privileged containers on one bridge that act as machines.
+# The caller must have its own network and mount namespaces. Provides start_network, start_machine and on.
 
 machines=()
 declare -A machine_process
@@ -40,7 +40,7 @@ start_machine() {
               resources: {devices: [{allow: true, access: "rwm"}]} } }' -- "${@:3}" >"$top/config.json"
     machines+=("$name-$$")
     crun --root "$work/crun" create --bundle "$top" --pid-file "$top/pid" "$name-$$" </dev/null >"$top/log" 2>&1 ||
-        fail "$name does not start: $(cat "$top/log")"
+        fail "$name did not start: $(cat "$top/log")"
     process=$(cat "$top/pid")
     machine_process[$1]=$process
     ip link add "port$1" master machines up type veth peer name eth0 netns "$process"
@@ -52,7 +52,7 @@ start_machine() {
 # The capabilities that this script can pass on.
 capabilities() { setpriv --dump | sed -n 's/^Capability bounding set: //p' | tr ',a-z' '\nA-Z' | sed 's/^/CAP_/'; }
 
-# on NUMBER COMMAND: a line of shell as root of a machine.
+# on NUMBER COMMAND: runs a shell command as root on a machine.
 on() {
     nsenter --all --target "${machine_process[$1]}" env -i HOME=/root PATH=/usr/sbin:/usr/bin \
         DEBIAN_FRONTEND=noninteractive bash -ec "cd /root; $2" </dev/null
@@ -61,7 +61,7 @@ on() {
 stop_machines() {
     local machine
     for machine in "${machines[@]}"; do crun --root "$work/crun" delete --force "$machine" || true; done
-    # crun leaves a group that has groups below it.
+    # crun does not remove a cgroup that has child cgroups.
     for machine in "${machines[@]}"; do
         find /sys/fs/cgroup/{,*/}"$machine" -depth -type d -delete 2>/dev/null || true
     done

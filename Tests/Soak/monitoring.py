@@ -1,4 +1,4 @@
-"""The parts of scripts/soak monitoring that decode OTLP and ask Prometheus."""
+"""The parts of scripts/soak monitoring that decode OTLP and query Prometheus."""
 import json
 import sys
 import threading
@@ -54,7 +54,7 @@ def collect(protocol, port, path):
 
 
 def wait_until_well(fault):
-    """Asks until `fault` names none, for a minute at most."""
+    """Polls until `fault` reports no problem, for at most a minute."""
     deadline = time.monotonic() + 60
     while text := fault():
         if time.monotonic() > deadline:

@@ -1,6 +1,6 @@
 # Sourced by the demo, benchmarks and soak scenarios: starts nodes on loopback in a temporary directory, and cleans up.
 # Provides $peerbuild, $work, start_cluster, restart_node, stop_cluster, address, wait_for_members and run_bundle.
-# $NODE_OPTIONS are more options of each node.
+# $NODE_OPTIONS holds extra options for each node.
 
 # The machine's own node may have a configuration file.
 export PEERBUILD_CONFIG=${PEERBUILD_CONFIG:-}
@@ -42,13 +42,13 @@ build_any() {
     [ -x "$peerbuild" ] || fail "there is no executable $peerbuild"
 }
 
-# A directory for everything that the script makes; it goes away with the script, however that ends.
+# Creates a working directory, which is removed on every exit of the script.
 make_work() {
     work=$(mktemp -d "${TMPDIR:-/var/tmp}/peerbuild-XXXXXX")
     trap 'end_work $?' EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM
-    # An overlay can't have another overlay as its upper layer, which is what a container's own files are.
+    # The upper layer of an overlay cannot be on another overlay, such as a container's root file system.
     if [ "$(stat -f -c %T "$work")" = overlayfs ]; then mount -t tmpfs tmpfs "$work"; fi
 }
 
@@ -61,16 +61,16 @@ end_work() {
         done
     fi
     stop_cluster
-    # What a script made beside the nodes' directory.
+    # The script's own cleanup.
     if declare -F after_cluster >/dev/null; then after_cluster; fi
-    # Deepest first; a node that was killed may have left some.
+    # Unmount the deepest first. A killed node may have left mounts behind.
     awk -v root="$work" 'index($5, root) == 1 { print length($5), $5 }' /proc/self/mountinfo | sort -rn |
         cut -d' ' -f2 | while read -r path; do umount -l "$path" 2>/dev/null || true; done
     rm -rf "$work"
     exit "$1"
 }
 
-# A TCP and UDP port of loopback that nobody uses now.
+# Prints a loopback port that is free for TCP and UDP.
 free_port() {
     local port
     while :; do
@@ -99,10 +99,10 @@ start_cluster() {
     wait_for_members "$@"
 }
 
-# start_node INDEX: the process of that one of $nodes; returns when it listens for clients.
+# start_node INDEX: starts that entry of $nodes, and returns when it listens for clients.
 start_node() {
     local name=${nodes[$1]} seed=
-    # The first node needs a seed only when it comes back.
+    # The first node needs a seed only when it restarts.
     if [ "$1" != "$first_node" ]; then
         seed=127.0.0.1:${ports[first_node]}
     elif [ ${#nodes[@]} -gt $(($1 + 1)) ]; then
@@ -118,7 +118,7 @@ start_node() {
     done
 }
 
-# restart_node INDEX [empty]: SIGTERM, and a new start once the node has ended; `empty` takes its root directory away between.
+# restart_node INDEX [empty]: stops the node with SIGTERM and starts it again. `empty` deletes its root directory.
 restart_node() {
     kill -TERM "${pids[$1]}"
     wait "${pids[$1]}" || fail "node ${nodes[$1]} ended with $?"
@@ -129,7 +129,7 @@ restart_node() {
 
 alive() { "$peerbuild" status -H "$(address "$1")" --format json | jq '[.members[] | select(.state == "alive")] | length'; }
 
-# Until every node named sees as many alive members as there are names.
+# Waits until each named node sees as many live members as there are names.
 wait_for_members() {
     local name deadline=$((SECONDS + 30))
     for name in "$@"; do
@@ -165,19 +165,19 @@ unpack_image() {
     tar -xf "$1" -C "$layout"
     blob() { echo "$layout/blobs/${1/://}"; }
     manifest=$(blob "$(jq -r '.manifests[0].digest' "$layout/index.json")")
-    # An index of one platform may be in between.
+    # The manifest may be wrapped in an index with one platform.
     if jq -e .manifests "$manifest" >/dev/null; then
         manifest=$(blob "$(jq -r '.manifests[0].digest' "$manifest")")
     fi
     cp "$(blob "$(jq -r .config.digest "$manifest")")" "$2/image.json"
     for digest in $(jq -r '.layers[].digest' "$manifest"); do
-        # tar sees by itself how a layer is compressed. Whiteouts are for files of layers below: none in our images.
+        # tar detects the compression. These images have no whiteouts.
         tar -xf "$(blob "$digest")" -C "$2/rootfs"
         if find "$2/rootfs" -name '.wh.*' | grep -q .; then fail "layer $digest deletes files; use umoci to unpack it"; fi
     done
 }
 
-# make_bundle DIR [ARGUMENT...]: a minimal OCI config for DIR/rootfs that runs what the image says, or the arguments.
+# make_bundle DIR [ARGUMENT...]: writes a minimal OCI config for DIR/rootfs, with the image's command or the arguments.
 make_bundle() {
     local bundle=$1
     shift
@@ -197,7 +197,7 @@ make_bundle() {
 }
 
 # Runs a bundle with crun. crun 1.8 refuses a machine with cgroup v1 beside a v2 hierarchy that has
-# controllers; detached in a mount namespace of its own, the v2 hierarchy is out of its sight.
+# controllers, so the v2 hierarchy is unmounted in a private mount namespace.
 run_bundle() {
     unshare --mount --propagation private sh -c '
         if grep -qs . /sys/fs/cgroup/unified/cgroup.controllers; then umount -l /sys/fs/cgroup/unified; fi
