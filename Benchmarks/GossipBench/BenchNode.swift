@@ -12,7 +12,7 @@ struct BenchNode {
     let links: PeerLinks
     let shell: MembershipShell
 
-    /// What one member needs to know to join the others.
+    /// The information that a member needs to join the others.
     struct Setup {
         var keys: ClusterKeyRing
         var loop: LoopThread

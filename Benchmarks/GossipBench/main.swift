@@ -60,17 +60,17 @@ struct Bench {
             guard joined.duration(to: .now) < .seconds(150) else { throw BenchFailure.notQuiet }
         }
         let before = await sum(members)
-        let (user, system) = Self.processorTime
+        let (user, system) = Self.cpuTime
         let start = ContinuousClock.now
         try await Task.sleep(for: .seconds(seconds))
         let span = start.duration(to: .now).inSeconds
         let after = await sum(members)
-        let used = (Self.processorTime.user - user, Self.processorTime.system - system)
+        let used = (Self.cpuTime.user - user, Self.cpuTime.system - system)
         let share = Double(nodes) * span
         func rate(_ value: UInt64, _ former: UInt64) -> String { Self.text(Double(value - former) / share) }
         print("nodes \(nodes), T \(periodMilliseconds) ms, \(Self.text(span)) s")
         print(
-            "processor: \(Self.text((used.0 + used.1) * 1e6 / share)) µs/s per node",
+            "CPU: \(Self.text((used.0 + used.1) * 1e6 / share)) µs/s per node",
             "(user \(Self.text(used.0 * 1e6 / share)), system \(Self.text(used.1 * 1e6 / share)); goal 80)")
         print(
             "datagrams: \(rate(after.out, before.out)) out, \(rate(after.in, before.in)) in per node and second;",
@@ -115,7 +115,7 @@ struct Bench {
         return sum
     }
 
-    private static var processorTime: (user: Double, system: Double) {
+    private static var cpuTime: (user: Double, system: Double) {
         var usage = rusage()
         getrusage(Int32(RUSAGE_SELF.rawValue), &usage)
         func seconds(_ time: timeval) -> Double { Double(time.tv_sec) + Double(time.tv_usec) / 1e6 }

@@ -6,7 +6,7 @@ internal import Wire
 
 /// Moves messages between two peer planes of this process over loopback and prints what that costs.
 ///
-/// `LinkBenchmark [MIB [ROUNDS]] [inline|threads] [chacha]`: one line a round. MB are 10^6 bytes; processor time is that of both ends together,
+/// `LinkBenchmark [MIB [ROUNDS]] [inline|threads] [chacha]`: one line a round. MB are 10^6 bytes; CPU time is that of both ends together,
 /// reader and writer included. Small requests of 8 bytes go one after the other beside the bulk, on the same link.
 @main struct LinkBenchmark {
     static func main() async throws {
@@ -59,12 +59,12 @@ internal import Wire
         let flag = Flag(count: Int.max)
         async let requests = Requests.run(from: near, to: far, while: flag)
         let start = ContinuousClock.now
-        let busy = processorSeconds()
+        let busy = cpuSeconds()
         for _ in 0..<mebibytes { try await stream.send(message) }
         await stream.finish()
         let answer = try await stream.receive()
         let wall = start.duration(to: .now).seconds
-        let cost = processorSeconds() - busy
+        let cost = cpuSeconds() - busy
         await flag.end()
         guard answer == Array("\(mebibytes << 20)".utf8) else { throw Lost() }
         var figures = try await requests
@@ -75,7 +75,7 @@ internal import Wire
 
     struct Lost: Error {}
 
-    static func processorSeconds() -> Double {
+    static func cpuSeconds() -> Double {
         var usage = rusage()
         getrusage(Int32(RUSAGE_SELF.rawValue), &usage)
         func seconds(_ time: timeval) -> Double { Double(time.tv_sec) + Double(time.tv_usec) / 1e6 }
@@ -123,7 +123,7 @@ enum Requests {
 struct Figures {
     /// Round trips in milliseconds, ascending.
     var requests: [Double]
-    /// MB/s and processor seconds per GB.
+    /// MB/s and CPU seconds per GB.
     var bulk: (rate: Double, cost: Double)?
 
     func text(_ name: String) -> String {

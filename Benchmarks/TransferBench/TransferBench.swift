@@ -36,7 +36,7 @@ enum TransferBench {
         case ("pull", 6...), ("small", 6):
             try await pull(
                 store, key: arguments[3], layer: arguments[4], Array(arguments[5...]),
-                asksToo: arguments[1] == "small")
+                sendsRequests: arguments[1] == "small")
         default: fail("unknown command \(arguments[1])")
         }
     }
@@ -85,7 +85,7 @@ enum TransferBench {
     }
 
     private static func pull(
-        _ store: SnapshotStore, key: String, layer: String, _ addresses: [String], asksToo: Bool
+        _ store: SnapshotStore, key: String, layer: String, _ addresses: [String], sendsRequests: Bool
     ) async throws {
         guard let id = Digest(hex: layer) else { fail("no layer id: \(layer)") }
         let links = try links(key: key, host: "0.0.0.0")
@@ -102,7 +102,7 @@ enum TransferBench {
             }
         }
         let tally = Tally()
-        let requests = Task { asksToo ? try await smallRequests(links, to: peers[0]) : [] }
+        let requests = Task { sendsRequests ? try await smallRequests(links, to: peers[0]) : [] }
         let start = ContinuousClock.now
         try await LayerPuller(into: store).pull(id, from: holders, observer: tally.observer)
         let time = seconds(start)

@@ -43,7 +43,7 @@ package struct GossipConfiguration: Sendable {
     package var datagramBytesMax: Int { packetLimit - sealOverheadBytes }
 
     /// The first validation error; nil if the configuration is valid.
-    var fault: GossipConfigurationError? {
+    var validationError: GossipConfigurationError? {
         if packetLimit < Self.packetLimitMin || packetLimit > 65_507 {
             return .outOfRange(key: "packetLimit", value: "\(packetLimit)", allowed: "\(Self.packetLimitMin)...65507")
         }

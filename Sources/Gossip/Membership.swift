@@ -43,7 +43,7 @@ package struct Membership: Sendable {
         configuration: GossipConfiguration, id: PeerID, bootID: UInt64, metadata: MemberMetadata,
         remembered: [MemberSnapshot] = [], sharedTable: SharedMemberTable? = nil, random: SplitMix64, now: MonotonicInstant
     ) throws(GossipConfigurationError) {
-        if let fault = configuration.fault { throw fault }
+        if let validationError = configuration.validationError { throw validationError }
         try metadata.validate()
         local = LocalNode(
             configuration: configuration, id: id, bootID: bootID, metadata: metadata,

@@ -20,8 +20,8 @@ enum Terminal {
 
     /// Width of tables on standard output: `$COLUMNS`, else the terminal's, else 80.
     static var resultColumns: Int {
-        let asked = ProcessInfo.processInfo.environment["COLUMNS"].flatMap { Int($0) }.flatMap { $0 > 0 ? $0 : nil }
-        return max(narrowest, asked ?? size(of: STDOUT_FILENO).map { Int($0.ws_col) } ?? defaultColumns)
+        let requested = ProcessInfo.processInfo.environment["COLUMNS"].flatMap { Int($0) }.flatMap { $0 > 0 ? $0 : nil }
+        return max(narrowest, requested ?? size(of: STDOUT_FILENO).map { Int($0.ws_col) } ?? defaultColumns)
     }
 
     private static func size(of descriptor: Int32) -> winsize? {

@@ -74,7 +74,7 @@ package enum ArchiveSamples {
         for (index, number) in [0, 3, 140_000, 2].enumerated() { put(UInt64(number), at: 386 + 12 * index) }
         put(140_002, at: 483)
         block.replaceSubrange(257..<265, with: Array("ustar  ".utf8) + [0])
-        mendChecksums(&block)
+        repairChecksums(&block)
         return block + padded([1, 2, 3, 4, 5])
     }
 
@@ -109,7 +109,7 @@ package enum ArchiveSamples {
     }
 
     /// Corrects the checksum of every header in `bytes`, so that the reader parses the mutated fields.
-    package static func mendChecksums(_ bytes: inout [UInt8]) {
+    package static func repairChecksums(_ bytes: inout [UInt8]) {
         let block = TarReader.blockBytes
         for start in stride(from: 0, to: bytes.count / block * block, by: block)
         where bytes[(start + 257)..<(start + 262)].elementsEqual(Array("ustar".utf8)) {

@@ -74,7 +74,7 @@ internal import Transfer
         for field in [108, 116, 124, 136] {
             var archive = file([1])
             archive.replaceSubrange(field..<field + 8, with: [UInt8](repeating: 0xBF, count: 8))
-            ArchiveSamples.mendChecksums(&archive)
+            ArchiveSamples.repairChecksums(&archive)
             #expect(throws: ArchiveError.self, "field at \(field)") { try members(archive) }
         }
     }
@@ -123,7 +123,7 @@ internal import Transfer
                         Int.random(in: 0..<5, using: &random)]
                     for index in start..<min(bytes.count, start + width) { bytes[index] = value }
                 }
-                ArchiveSamples.mendChecksums(&bytes)
+                ArchiveSamples.repairChecksums(&bytes)
                 var reader = TarReader(ArchiveStream(ArchiveBytes(bytes), maximum: 16 << 20))
                 while let member = try? reader.next() {
                     guard member.kind == .file else { continue }

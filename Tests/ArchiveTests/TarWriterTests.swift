@@ -1,3 +1,4 @@
+internal import ArchiveFixtures
 internal import OCI
 internal import Testing
 internal import Transfer

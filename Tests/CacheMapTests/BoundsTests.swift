@@ -121,7 +121,7 @@ struct BoundsTests {
         }
         for (keys, bytes, isSent) in [(35, 1_126, true), (35, 1_125, false), (36, 9_000, false), (1, 38, true)] {
             var exchange = HaveExchange(first: 0)
-            let (_, effects) = exchange.ask((0..<keys).map(mapKey), peer, datagramBytesMax: bytes, at: start)
+            let (_, effects) = exchange.sendQuery((0..<keys).map(mapKey), peer, datagramBytesMax: bytes, at: start)
             let wasSent = effects.contains { if case .send = $0 { true } else { false } }
             #expect(wasSent == isSent && (exchange.nextAt != nil) == isSent, "\(keys) keys in \(bytes) bytes")
         }
@@ -146,11 +146,11 @@ struct BoundsTests {
     @Test func `at most 1,024 queries are outstanding for 100 ms each, and responses must match in length`() {
         var exchange = HaveExchange(first: 7)
         for number in 0..<1_024 {
-            let (_, effects) = exchange.ask(
+            let (_, effects) = exchange.sendQuery(
                 [mapKey(1), mapKey(2)], peer, datagramBytesMax: 1_000, at: start + .microseconds(Int64(number)))
             #expect(effects != [])
         }
-        let (beyond, effects) = exchange.ask([mapKey(1)], peer, datagramBytesMax: 1_000, at: start)
+        let (beyond, effects) = exchange.sendQuery([mapKey(1)], peer, datagramBytesMax: 1_000, at: start)
         #expect(effects == [.unanswered(beyond, by: peer)])
         #expect(exchange.nextAt == start + .milliseconds(100), "the oldest")
         func answer(_ number: UInt32, _ sizes: [UInt64?]) -> HaveResponse {

@@ -9,7 +9,7 @@ extension [MapExchange.Effect] {
     }
 }
 
-/// How nodes detect that their replicas differ, and how often they check.
+/// Tests the detection of differing replicas, and the interval between checks.
 struct DifferenceTests {
     private let one = PeerID(rawValue: 1)
 
@@ -25,12 +25,12 @@ struct DifferenceTests {
         var exchange = try mapExchange(keys: 0..<10)
         join(&exchange, 1...1)
         let request = DigestMessage.summaryRequest.encoded()
-        func differs(_ milliseconds: Int64) -> (asks: Int, streams: Int) {
+        func differs(_ milliseconds: Int64) -> (requests: Int, streams: Int) {
             let effects = exchange.handle(.rootDiffers(one), at: start + .milliseconds(milliseconds))
             return (effects.directs.count, effects.fetches.count { $0 == request })
         }
-        let asked = [0, 249, 250, 499, 500].map { differs($0).asks }
-        #expect(asked == [1, 0, 1, 0, 1])
+        let counts = [0, 249, 250, 499, 500].map { differs($0).requests }
+        #expect(counts == [1, 0, 1, 0, 1])
         let lasting = [1_000, 2_000, 2_001, 4_000, 6_000, 8_000, 10_000, 10_001, 10_002].map { differs($0).streams }
         #expect(lasting == [0, 0, 1, 0, 0, 0, 0, 1, 0], "at once after two periods, and then each eight")
         // After more than two periods without a difference, the next one counts as new.
@@ -54,14 +54,14 @@ struct DifferenceTests {
             .direct(DigestMessage.buckets(exchange.bucketRoots()).encoded(), from: one), at: start)
         #expect(same.directs.isEmpty)
         let nothing = DigestMessage.buckets([UInt32](repeating: 0, count: 32)).encoded()
-        var heard: Set<PeerID> = []
+        var received: Set<PeerID> = []
         for round in 1...3 {
             let answers = exchange.handle(.direct(nothing, from: one), at: start).directs
             #expect(answers.count == 1 && answers[0].count <= 1_000)
             guard case .summaries(let summaries) = try DigestMessage(decoding: answers[0]) else { continue }
             #expect(summaries.count == 41)
-            heard.formUnion(summaries.map(\.owner))
-            #expect(heard.count == min(101, round * 41))
+            received.formUnion(summaries.map(\.owner))
+            #expect(received.count == min(101, round * 41))
         }
         // For one differing bucket, only its members are sent.
         var one = exchange.bucketRoots()

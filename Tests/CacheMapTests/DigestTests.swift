@@ -29,11 +29,11 @@ struct DigestTests {
 
     @Test(arguments: [512, 1_200, 1_400]) func `pages cover the hash space and each fits its packet`(limit: Int) throws
     {
-        let room = limit - 100
-        var owner = try digest(keys: 0..<6_000) { $0.pageBytes = room }
+        let remainingBytes = limit - 100
+        var owner = try digest(keys: 0..<6_000) { $0.pageBytes = remainingBytes }
         let pages = owner.pages()
-        #expect(pages.count > 6_000 * 11 / 8 / room)
-        #expect(pages.allSatisfy { $0.encoded().count <= room })
+        #expect(pages.count > 6_000 * 11 / 8 / remainingBytes)
+        #expect(pages.allSatisfy { $0.encoded().count <= remainingBytes })
         #expect(PageTable(pages) != nil)
     }
 

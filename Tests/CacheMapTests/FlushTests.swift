@@ -123,7 +123,7 @@ struct FlushTests {
         let unknown = exchange.handle(.removed([mapKey(9_999)]), at: start)
         #expect(unknown.published.isEmpty)
         let due = exchange.handle(.timer, at: start + .seconds(1))
-        #expect(due.published.isEmpty, "nothing is left to tell")
+        #expect(due.published.isEmpty, "nothing is left to publish")
     }
 
     @Test func `a response includes pending changes`() throws {

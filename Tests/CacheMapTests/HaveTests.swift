@@ -28,7 +28,7 @@ struct HaveTests {
 
     @Test func `a response counts once, and only from the queried peer with the right number of keys`() {
         var exchange = HaveExchange(first: 40)
-        let (id, effects) = exchange.ask([mapKey(1), mapKey(2)], peer, datagramBytesMax: 1_100, at: start)
+        let (id, effects) = exchange.sendQuery([mapKey(1), mapKey(2)], peer, datagramBytesMax: 1_100, at: start)
         #expect(effects == [.send(HaveQuery(number: 41, keys: [mapKey(1), mapKey(2)]), to: peer)])
         let right = answer(41, [nil, 3])
         let stranger = exchange.answered(right, by: other)
@@ -42,16 +42,16 @@ struct HaveTests {
 
     @Test func `a lost query falls back to a stream after its timeout, and an oversized one at once`() {
         var exchange = HaveExchange(first: 0)
-        let (id, _) = exchange.ask([mapKey(1)], peer, datagramBytesMax: 1_100, at: start)
+        let (id, _) = exchange.sendQuery([mapKey(1)], peer, datagramBytesMax: 1_100, at: start)
         let early = exchange.expire(at: start + .milliseconds(99))
         #expect(early.isEmpty)
         let due = exchange.nextAt ?? start
         let late = exchange.expire(at: due)
         #expect(late == [.unanswered(id, by: peer)])
         let many = (0..<36).map(mapKey)
-        let (big, effects) = exchange.ask(many, peer, datagramBytesMax: 2_000, at: start)
+        let (big, effects) = exchange.sendQuery(many, peer, datagramBytesMax: 2_000, at: start)
         #expect(effects == [.unanswered(big, by: peer)])
-        let (tight, refused) = exchange.ask(Array(many.prefix(20)), peer, datagramBytesMax: 420, at: start)
+        let (tight, refused) = exchange.sendQuery(Array(many.prefix(20)), peer, datagramBytesMax: 420, at: start)
         #expect(refused == [.unanswered(tight, by: peer)])
     }
 

@@ -76,8 +76,8 @@ struct PeerBoundsTests {
         let full = view.apply(one, from: id(49))
         #expect(fits == .applied && full == .unusable(.refused))
         let less = view.apply(one, from: id(3))
-        let room = view.apply(one, from: id(49))
-        #expect(less == .applied && room == .applied)
+        let afterEviction = view.apply(one, from: id(49))
+        #expect(less == .applied && afterEviction == .applied)
     }
 
     @Test func `at most 4,096 members have a digest, and those stay up to date`() throws {
@@ -175,11 +175,11 @@ struct PeerBoundsTests {
         let strange = [observe(5, 2, 9), observe(0, 0, 0), observe(5, 0, 3), observe(5, 1, 0)]
         #expect(strange.allSatisfy { $0 == .unusable(.unknown) } && view.promise(of: peer) == nil)
         _ = view.apply(answer(cover(0), position: position), from: peer)
-        let words = [
+        let messages = [
             observe(5, 2, 9), observe(5, 3, 9), observe(6, 0, 0), observe(5, 1, 9), observe(4, 9, 9), observe(5, 2, 8),
         ]
         #expect(
-            words == [.applied, .behind, .unusable(.unknown), .ignored, .ignored, .unusable(.damaged)])
+            messages == [.applied, .behind, .unusable(.unknown), .ignored, .ignored, .unusable(.damaged)])
         #expect(view.position(of: peer) == position)
     }
 

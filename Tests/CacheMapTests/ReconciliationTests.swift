@@ -31,38 +31,38 @@ extension PeerID {
     }
 
     @Test func `a returning member is compared from before its absence until the comparison succeeds`() {
-        var reunion = Reconciliation(started: 1_000)
+        var reconciliation = Reconciliation(started: 1_000)
         let peer = PeerID.member(7)
-        #expect(reunion.handle(.suspected(peer, at: 5_000)) == [])
-        #expect(reunion.handle(.died(peer, at: 5_004)) == [])
-        #expect(reunion.handle(.up(peer, started: 10, at: 9_000)) == [.compare(peer, since: 4_940, number: 1)])
-        #expect(reunion.handle(.failed(peer, number: 1)) == [.scheduleRetry(peer)])
-        #expect(reunion.handle(.retryDue(peer)) == [.compare(peer, since: 4_940, number: 1)])
+        #expect(reconciliation.handle(.suspected(peer, at: 5_000)) == [])
+        #expect(reconciliation.handle(.died(peer, at: 5_004)) == [])
+        #expect(reconciliation.handle(.up(peer, started: 10, at: 9_000)) == [.compare(peer, since: 4_940, number: 1)])
+        #expect(reconciliation.handle(.failed(peer, number: 1)) == [.scheduleRetry(peer)])
+        #expect(reconciliation.handle(.retryDue(peer)) == [.compare(peer, since: 4_940, number: 1)])
         // It dies again before the comparison is done.
-        #expect(reunion.handle(.died(peer, at: 9_500)) == [])
-        #expect(reunion.handle(.retryDue(peer)) == [])
-        #expect(reunion.handle(.up(peer, started: 10, at: 9_900)) == [.compare(peer, since: 4_940, number: 2)])
+        #expect(reconciliation.handle(.died(peer, at: 9_500)) == [])
+        #expect(reconciliation.handle(.retryDue(peer)) == [])
+        #expect(reconciliation.handle(.up(peer, started: 10, at: 9_900)) == [.compare(peer, since: 4_940, number: 2)])
         // A comparison requested meanwhile covers the same period, and the earlier one does not end it.
-        #expect(reunion.handle(.requested(peer, since: 9_000)) == [.compare(peer, since: 4_940, number: 3)])
-        #expect(reunion.handle(.compared(peer, number: 2)) == [] && reunion.handle(.failed(peer, number: 2)) == [])
-        #expect(reunion.handle(.failed(peer, number: 3)) == [.scheduleRetry(peer)])
-        #expect(reunion.handle(.compared(peer, number: 3)) == [] && reunion.handle(.retryDue(peer)) == [])
-        #expect(reunion.handle(.suspected(peer, at: 10_000)) == [] && reunion.handle(.refuted(peer)) == [])
+        #expect(reconciliation.handle(.requested(peer, since: 9_000)) == [.compare(peer, since: 4_940, number: 3)])
+        #expect(reconciliation.handle(.compared(peer, number: 2)) == [] && reconciliation.handle(.failed(peer, number: 2)) == [])
+        #expect(reconciliation.handle(.failed(peer, number: 3)) == [.scheduleRetry(peer)])
+        #expect(reconciliation.handle(.compared(peer, number: 3)) == [] && reconciliation.handle(.retryDue(peer)) == [])
+        #expect(reconciliation.handle(.suspected(peer, at: 10_000)) == [] && reconciliation.handle(.refuted(peer)) == [])
         // A member that was never seen can only have been partitioned since both were running.
         #expect(
-            reunion.handle(.up(PeerID.member(8), started: 20_000, at: 20_010)) == [
+            reconciliation.handle(.up(PeerID.member(8), started: 20_000, at: 20_010)) == [
                 .compare(PeerID.member(8), since: 19_940, number: 4)
             ])
         for _ in 1..<Reconciliation.attemptsMax {
-            #expect(reunion.handle(.failed(PeerID.member(8), number: 4)) == [.scheduleRetry(PeerID.member(8))])
+            #expect(reconciliation.handle(.failed(PeerID.member(8), number: 4)) == [.scheduleRetry(PeerID.member(8))])
         }
-        #expect(reunion.handle(.failed(PeerID.member(8), number: 4)) == [])
+        #expect(reconciliation.handle(.failed(PeerID.member(8), number: 4)) == [])
     }
 
     /// Nodes that build, are partitioned and reconnect; each runs the core and performs its effects.
     private struct Cluster {
         struct Node {
-            var reunion = Reconciliation(started: 0)
+            var reconciliation = Reconciliation(started: 0)
             var records: [Int: (outputs: [LayerChain?], stored: Int64)] = [:]
             var dead: Set<Int> = []
             var effects: [Reconciliation.Effect] = []
@@ -105,18 +105,18 @@ extension PeerID {
                 if isApart { nodes[node].dead.insert(other) } else { nodes[node].dead.remove(other) }
                 let event: Reconciliation.Event =
                     isApart ? .died(PeerID.member(other), at: now) : .up(PeerID.member(other), started: 0, at: now)
-                nodes[node].effects += nodes[node].reunion.handle(event)
+                nodes[node].effects += nodes[node].reconciliation.handle(event)
             }
         }
 
         mutating func carryOut(_ node: Int) {
             guard !nodes[node].effects.isEmpty else { return }
             switch nodes[node].effects.removeFirst() {
-            case .scheduleRetry(let peer): nodes[node].effects += nodes[node].reunion.handle(.retryDue(peer))
+            case .scheduleRetry(let peer): nodes[node].effects += nodes[node].reconciliation.handle(.retryDue(peer))
             case .compare(let peer, let since, let number):
                 let other = Int(peer.rawValue)
                 guard groups[other] == groups[node], Int.random(in: 0..<4, using: &random) > 0 else {
-                    nodes[node].effects += nodes[node].reunion.handle(.failed(peer, number: number))
+                    nodes[node].effects += nodes[node].reconciliation.handle(.failed(peer, number: number))
                     return
                 }
                 var hasBetter = false
@@ -127,9 +127,9 @@ extension PeerID {
                     if ranks.1 < ranks.0 { nodes[node].records[key] = (theirs.outputs, now) }
                 }
                 if hasBetter {
-                    nodes[other].effects += nodes[other].reunion.handle(.requested(PeerID.member(node), since: since))
+                    nodes[other].effects += nodes[other].reconciliation.handle(.requested(PeerID.member(node), since: since))
                 }
-                nodes[node].effects += nodes[node].reunion.handle(.compared(peer, number: number))
+                nodes[node].effects += nodes[node].reconciliation.handle(.compared(peer, number: number))
             }
         }
     }

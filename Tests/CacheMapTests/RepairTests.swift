@@ -163,8 +163,8 @@ struct RepairTests {
             if hasGap {
                 _ = exchange.handle(.delivered(deltas[3], from: one), at: now)
             } else {
-                let word = DigestMessage.summaries([MapSummary(owner: one, position: later.position)]).encoded()
-                _ = exchange.handle(.direct(word, from: PeerID(rawValue: 2)), at: now)
+                let message = DigestMessage.summaries([MapSummary(owner: one, position: later.position)]).encoded()
+                _ = exchange.handle(.direct(message, from: PeerID(rawValue: 2)), at: now)
             }
             let fetch = try #require(exchange.handle(.timer, at: now + .seconds(1)).fetches.first)
             for bytes in try answer(&owner, fetch.bytes) {
@@ -241,13 +241,13 @@ struct RepairTests {
         let ended = exchange.handle(.fetchEnded(fetch.id), at: start + .seconds(2))
         #expect(ended.isEmpty && exchange.counters.fetchesFailed == 0)
         let moved = DigestMessage.moved(MapPosition(epoch: 3, sequence: 1, root: 1)).encoded()
-        let word = exchange.handle(.delivered(moved, from: one), at: start + .seconds(3))
+        let message = exchange.handle(.delivered(moved, from: one), at: start + .seconds(3))
         let summary = DigestMessage.summaries([
             MapSummary(owner: one, position: MapPosition(epoch: 3, sequence: 0, root: 0)),
             MapSummary(owner: ownID, position: MapPosition(epoch: 30, sequence: 1, root: 5)),
         ]).encoded()
         let words = exchange.handle(.direct(summary, from: PeerID(rawValue: 7)), at: start + .seconds(3))
-        #expect(word.isEmpty && words.isEmpty)
+        #expect(message.isEmpty && words.isEmpty)
         #expect(exchange.digests.position(of: one) == nil && exchange.digests.promise(of: ownID) == nil)
     }
 
@@ -324,8 +324,8 @@ struct RepairTests {
         }
         let now = start + .seconds(5)
         for position in [positions[4], positions[2]] {
-            let word = DigestMessage.summaries([MapSummary(owner: one, position: position)]).encoded()
-            _ = exchange.handle(.direct(word, from: PeerID(rawValue: 2)), at: now)
+            let message = DigestMessage.summaries([MapSummary(owner: one, position: position)]).encoded()
+            _ = exchange.handle(.direct(message, from: PeerID(rawValue: 2)), at: now)
         }
         for bytes in deltas[..<2] { _ = exchange.handle(.delivered(bytes, from: one), at: now) }
         let due = exchange.handle(.timer, at: now + .seconds(1))

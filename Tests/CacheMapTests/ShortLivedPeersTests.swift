@@ -45,8 +45,8 @@ struct ShortLivedPeersTests {
         let now = start + .seconds(60)
         _ = member(5_000, isLive: true, at: now)
         let effects = exchange.handle(.timer, at: now + .seconds(1))
-        let asked = effects.compactMap { if case .fetch(_, let peer, _) = $0 { peer } else { nil } }
-        #expect(asked == [id(5_000)])
+        let requested = effects.compactMap { if case .fetch(_, let peer, _) = $0 { peer } else { nil } }
+        #expect(requested == [id(5_000)])
         _ = exchange.handle(.delivered(Self.delta, from: id(5_000)), at: now + .seconds(1))
         #expect(exchange.digests.position(of: id(5_000))?.sequence == 1 && exchange.digests.usableCount == 1)
         // A late record does not restore a dropped peer; a tracked one returns with its digest.

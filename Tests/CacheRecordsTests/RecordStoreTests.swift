@@ -36,7 +36,7 @@ private final class StoredCount: Sendable {
             let store = try RecordStore(path: path)
             for layers in [[1], [2, 3], [1]] {
                 try store.store(record(1, layers: layers), aliases: [key(2)])
-                for asked in [key(1), key(2)] { #expect(try store.record(for: asked) == record(1, layers: layers)) }
+                for requested in [key(1), key(2)] { #expect(try store.record(for: requested) == record(1, layers: layers)) }
             }
             #expect(try [1, 2, 3].map { try store.cost(of: key($0)) } == [1.5, 1.5, nil])
         }

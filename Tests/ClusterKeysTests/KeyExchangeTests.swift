@@ -26,7 +26,7 @@ struct KeyExchangeTests {
         }
     }
 
-    private func asked(_ effects: [Rotation.Effect]) -> [UInt64] {
+    private func requested(_ effects: [Rotation.Effect]) -> [UInt64] {
         effects.compactMap { if case .exchange(_, let peer, _, _) = $0 { peer.rawValue } else { nil } }
     }
 
@@ -59,14 +59,14 @@ struct KeyExchangeTests {
         let same = peers(20...22, keySet: node.keySet)
         let others = peers(1...10) + same + peers(30...31, isUp: false)
         let first = node.handle(.timer(others), at: Self.moment(1_000))
-        #expect(asked(first) == Array(1...8) && wake(first) == .seconds(3))
+        #expect(requested(first) == Array(1...8) && wake(first) == .seconds(3))
         fail(&node, first, at: 1_001)
         #expect(node.exchangesFailed == 8 && node.exchangesDone == 0)
-        #expect(asked(node.handle(.timer(others), at: Self.moment(2_999))).isEmpty)
+        #expect(requested(node.handle(.timer(others), at: Self.moment(2_999))).isEmpty)
         let second = node.handle(.timer(others), at: Self.moment(3_000))
-        #expect(asked(second) == Array(1...8))
+        #expect(requested(second) == Array(1...8))
         // A peer with an exchange in progress is skipped.
-        #expect(asked(node.handle(.timer(others), at: Self.moment(5_000))).isEmpty)
+        #expect(requested(node.handle(.timer(others), at: Self.moment(5_000))).isEmpty)
     }
 
     @Test func `a sweep dials four dead members in turn while the ring has two keys`() {
@@ -75,12 +75,12 @@ struct KeyExchangeTests {
         var turns: [[UInt64]] = []
         for second in Int64(1)...4 {
             let effects = node.handle(.timer(down), at: Self.moment(second * 2_000))
-            turns.append(asked(effects))
+            turns.append(requested(effects))
             fail(&node, effects, at: second * 2_000)
         }
         #expect(turns == [[1, 2, 3, 4], [5, 6, 1, 2], [3, 4, 5, 6], [1, 2, 3, 4]])
         node = self.node()
-        #expect(asked(node.handle(.timer(down), at: Self.moment(2_000))).isEmpty)
+        #expect(requested(node.handle(.timer(down), at: Self.moment(2_000))).isEmpty)
     }
 
     // MARK: Exchanges
@@ -103,22 +103,22 @@ struct KeyExchangeTests {
         var node = node(.of(2))
         let effects = node.handle(.timer(peers(7...7)), at: Self.moment(1_000))
         let number = numbers(effects)[0]
-        #expect(asked(node.handle(.exchangeFailed(number: number, wasReached: false), at: Self.moment(1_001))).isEmpty)
-        #expect(asked(node.handle(.exchangeFailed(number: number, wasReached: true), at: Self.moment(1_002))).isEmpty)
+        #expect(requested(node.handle(.exchangeFailed(number: number, wasReached: false), at: Self.moment(1_001))).isEmpty)
+        #expect(requested(node.handle(.exchangeFailed(number: number, wasReached: true), at: Self.moment(1_002))).isEmpty)
         #expect(node.exchangesFailed == 1)
     }
 
     @Test func `a key mismatch starts at most one exchange in two seconds`() {
         var node = node()
-        func ask(_ milliseconds: Int64) -> [UInt64] {
+        func query(_ milliseconds: Int64) -> [UInt64] {
             let effects = node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(milliseconds))
             fail(&node, effects, at: milliseconds)
-            return asked(effects)
+            return requested(effects)
         }
-        #expect(ask(1_000) == [7] && ask(2_999).isEmpty && ask(3_000) == [7])
+        #expect(query(1_000) == [7] && query(2_999).isEmpty && query(3_000) == [7])
         // One exchange with a peer at a time.
         _ = node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(9_000))
-        #expect(asked(node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(19_000))).isEmpty)
+        #expect(requested(node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(19_000))).isEmpty)
     }
 
     @Test func `the record of recently contacted peers is bounded`() {
@@ -170,7 +170,7 @@ struct KeyExchangeTests {
         let effects =
             keyless.handle(.timer(peers(1...3)), at: Self.moment(1_000))
             + keyless.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(9_000))
-        #expect(asked(effects).isEmpty && wake(effects) == nil)
+        #expect(requested(effects).isEmpty && wake(effects) == nil)
     }
 
     // MARK: Commands
@@ -182,13 +182,13 @@ struct KeyExchangeTests {
         #expect(adopts(ordered) == 1 && wake(ordered) == .milliseconds(1_500))
         let waiting = peers(1...2) + peers(3...3, isUp: false)
         var effects = node.handle(.timer(waiting), at: Self.moment(1_500))
-        #expect(asked(effects).sorted() == [1, 2, 3] && wake(effects) == .milliseconds(1_600))
+        #expect(requested(effects).sorted() == [1, 2, 3] && wake(effects) == .milliseconds(1_600))
         let toTwo = try #require(
             effects.compactMap { effect -> UInt64? in
                 if case .exchange(let number, PeerID(rawValue: 2), _, _) = effect { number } else { nil }
             }.first)
         fail(&node, effects.filter { if case .exchange(toTwo, _, _, _) = $0 { false } else { true } }, at: 1_550)
-        #expect(asked(node.handle(.timer(waiting), at: Self.moment(1_600))) == [1])
+        #expect(requested(node.handle(.timer(waiting), at: Self.moment(1_600))) == [1])
         // Member 2 confirms by exchange, member 1 by its load record.
         effects = node.handle(.exchangeAnswered(number: toTwo, node.ring), at: Self.moment(1_610))
         #expect(finished(effects).isEmpty)

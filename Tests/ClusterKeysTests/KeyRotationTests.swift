@@ -132,19 +132,19 @@ struct KeyRotationTests {
         }
         #expect(exchanges(node.handle(.timer(down), at: moment(10))).isEmpty)
         _ = node.handle(.ordered(token: 1, .rotate(fresh: .init(2))), at: moment(20))
-        var asked: [UInt64] = []
+        var requested: [UInt64] = []
         var failures = 0
         for second in UInt64(21)..<34 {
             var pending = exchanges(node.handle(.timer(down), at: moment(second)))
-            asked += pending.map(\.1.rawValue)
+            requested += pending.map(\.1.rawValue)
             while let (number, _) = pending.popLast() {
                 failures += 1
                 pending += exchanges(node.handle(.exchangeFailed(number: number, wasReached: true), at: moment(second)))
             }
         }
-        #expect(node.ring.serving == [2] && Set(asked) == Set(1...9))
+        #expect(node.ring.serving == [2] && Set(requested) == Set(1...9))
         // Two keys more than the first try: 2 and 1, and the first again.
-        #expect(failures == asked.count * 3)
+        #expect(failures == requested.count * 3)
         #expect(exchanges(node.handle(.timer(down), at: moment(200))).isEmpty, "the old key is gone")
     }
 

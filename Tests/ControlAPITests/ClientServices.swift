@@ -8,7 +8,7 @@ import SwiftProtobuf
 import Synchronization
 
 /// Serves a client's secrets and credentials.
-struct Keeper: RegistrableRPCService {
+struct CredentialStub: RegistrableRPCService {
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
         Secrets().registerMethods(with: &router)
         Auth().registerMethods(with: &router)
@@ -157,7 +157,7 @@ struct Agent: Moby_Sshforward_V1_SSH.StreamingServiceProtocol {
 }
 
 /// A client that receives an exporter's file.
-final class FileTaker: Moby_Filesync_V1_FileSend.StreamingServiceProtocol {
+final class FileReceiverStub: Moby_Filesync_V1_FileSend.StreamingServiceProtocol {
     private let state = Mutex((bytes: [UInt8](), headers: [String]()))
     var bytes: [UInt8] { state.withLock { $0.bytes } }
     var headers: [String] { state.withLock { $0.headers } }
@@ -181,7 +181,7 @@ final class FileTaker: Moby_Filesync_V1_FileSend.StreamingServiceProtocol {
 /// A client that chooses an exporter for each result and records the outcome.
 final class Chooser: Moby_Exporter_V1_Exporter.SimpleServiceProtocol {
     private let state = Mutex([String: String]())
-    var told: [String: String] { state.withLock { $0 } }
+    var reported: [String: String] { state.withLock { $0 } }
 
     func findExporters(
         request: Moby_Exporter_V1_FindExportersRequest, context: ServerContext
@@ -340,7 +340,7 @@ final class DirectorySource: RegistrableRPCService, Moby_Filesync_V1_FileSync.St
 }
 
 /// A client that receives a directory, using the `FileSend` method with `FileSync` messages.
-struct DirectoryTaker: RegistrableRPCService {
+struct DirectoryReceiverStub: RegistrableRPCService {
     let root: String
 
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {

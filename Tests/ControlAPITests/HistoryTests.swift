@@ -177,12 +177,12 @@ struct HistoryTests {
         #expect(listener.next([build]) == [build], "its client may have heard of its beginning")
         build.isDeleted = false
         _ = listener.first([build], newestFirst: false)
-        var asked = 0
+        var requested = 0
         repeat {
             listener.missed(["b"])
-            asked += 1
+            requested += 1
         } while !listener.next([build]).isEmpty
-        #expect(asked == HistoryListener.missesMax, "a record that nobody has is not asked for again and again")
+        #expect(requested == HistoryListener.missesMax, "a record that nobody has is not asked for again and again")
     }
 
     private static func record(

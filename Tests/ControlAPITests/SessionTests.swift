@@ -13,7 +13,7 @@ import Testing
 @Suite(.timeLimit(.minutes(1)))
 struct SessionTests {
     @Test func `secrets and credentials come from the client, and missing ones are nil`() async throws {
-        try await run(methods: ["/moby.filesync.v1.auth/credentials"], services: [Keeper()], sharedKey: "dir:1") {
+        try await run(methods: ["/moby.filesync.v1.auth/credentials"], services: [CredentialStub()], sharedKey: "dir:1") {
             session in
             #expect(session.id == "s1")
             #expect(session.sharedKey == "dir:1")
@@ -48,7 +48,7 @@ struct SessionTests {
                 metadata: ["type": Array("oci".utf8)], references: ["ref-1"])
             #expect(chosen == [ExporterRequest(type: ExporterType("oci"), attributes: ["of": "ref-1"])])
             try await session.finishExport(["digest": "x"])
-            #expect(chooser.told == ["digest": "x"])
+            #expect(chooser.reported == ["digest": "x"])
             let error = await #expect(throws: (any Error).self) { try await session.finishExport([:]) }
             #expect(error.map { "\($0)" } == "nothing was exported")
         }
@@ -61,7 +61,7 @@ struct SessionTests {
 
     @Test func `the client's policy allows, denies or converts a source, or requests its metadata first`() async throws {
         try await run(methods: [], services: [Judge()]) { session in
-            @Sendable func ask(_ name: String, known: ResolvedSource? = nil) async -> String {
+            @Sendable func decide(_ name: String, known: ResolvedSource? = nil) async -> String {
                 let source = Pb_SourceOp.with {
                     $0.identifier = name.hasPrefix("http") ? name : "docker-image://" + name
                 }
@@ -70,35 +70,35 @@ struct SessionTests {
                     case .allow: return "allow"
                     case .deny(let action, let messages): return "\(action) \(messages.joined(separator: ", "))"
                     case .convert(let other): return "convert to \(other.identifier)"
-                    case .ask(let query) where query.hashRequest != nil:
+                    case .needsMetadata(let query) where query.hashRequest != nil:
                         return "hash \(query.hashRequest?.algorithm.rawValue ?? "") \(query.hashRequest?.suffix ?? [])"
-                    case .ask(let query):
+                    case .needsMetadata(let query):
                         let types = query.attestedTypes.map { " \($0)" } ?? ""
                         return "ask \(query.source.identifier) \(query.platform == .host)" + types
                     }
                 } catch { return "\(error)" }
             }
-            #expect(await ask("allowed") == "allow")
-            #expect(await ask("denied") == "DENY too old, use another")
-            #expect(await ask("moved") == "convert to docker-image://allowed")
-            #expect(await ask("unknown") == "ask docker-image://unknown true")
+            #expect(await decide("allowed") == "allow")
+            #expect(await decide("denied") == "DENY too old, use another")
+            #expect(await decide("moved") == "convert to docker-image://allowed")
+            #expect(await decide("unknown") == "ask docker-image://unknown true")
             let digest = Digest.of(Array("x".utf8))
             let source = Pb_SourceOp.with { $0.identifier = "docker-image://unknown" }
             let known = ResolvedSource(source: source, digest: digest, config: [])
-            #expect(await ask("unknown", known: known) == "DENY \(digest)")
-            #expect(await ask("signed") == "ask docker-image://signed true []")
+            #expect(await decide("unknown", known: known) == "DENY \(digest)")
+            #expect(await decide("signed") == "ask docker-image://signed true []")
             var attested = ResolvedSource(
                 source: .with { $0.identifier = "docker-image://signed" }, digest: digest, config: [])
             attested.attestations = RecordingBuild.attestations
-            #expect(await ask("signed", known: attested) == "DENY \(Digest.of([3]))")
-            #expect(await ask("http://h/signed") == "hash sha512 [0, 0]")
+            #expect(await decide("signed", known: attested) == "DENY \(Digest.of([3]))")
+            #expect(await decide("http://h/signed") == "hash sha512 [0, 0]")
             var hashed = ResolvedSource(source: .with { $0.identifier = "http://h/signed" }, digest: digest, config: [])
             hashed.hash = SuffixedHash(text: "sha512:ab", suffix: [1])
-            #expect(await ask("http://h/signed", known: hashed) == "DENY sha512:ab [1]")
-            #expect(await ask("http://h/long") == "http checksum request suffix exceeds max size 4096")
-            #expect(await ask("http://h/strange") == "unsupported checksum algorithm 99")
-            #expect(await ask("nothing") == "no decision in policy response")
-            #expect(await ask("other") == "no rule for docker-image://other")
+            #expect(await decide("http://h/signed", known: hashed) == "DENY sha512:ab [1]")
+            #expect(await decide("http://h/long") == "http checksum request suffix exceeds max size 4096")
+            #expect(await decide("http://h/strange") == "unsupported checksum algorithm 99")
+            #expect(await decide("nothing") == "no decision in policy response")
+            #expect(await decide("other") == "no rule for docker-image://other")
         }
     }
 
@@ -120,7 +120,7 @@ struct SessionTests {
 
     @Test func `a file is sent in order with its headers, and AlreadyExists counts as success`() async throws
     {
-        let sink = FileTaker()
+        let sink = FileReceiverStub()
         try await run(methods: ["/moby.filesync.v1.FileSend/DiffCopy"], services: [sink]) { session in
             let bytes = (0..<3_000_000).map { UInt8(truncatingIfNeeded: $0 &* 31) }
             try await session.sendFile(exporter: 2, metadata: ["containerimage.digest": "sha256:1"]) { out in
@@ -207,8 +207,8 @@ struct SessionTests {
             try FileManager.default.createDirectory(atPath: base + name, withIntermediateDirectories: true)
         }
         try Data("hello".utf8).write(to: URL(filePath: base + "/src/sub/a"))
-        let taker = DirectoryTaker(root: base + "/out")
-        try await run(methods: ["/moby.filesync.v1.FileSend/DiffCopy"], services: [taker]) { session in
+        let receiver = DirectoryReceiverStub(root: base + "/out")
+        try await run(methods: ["/moby.filesync.v1.FileSend/DiffCopy"], services: [receiver]) { session in
             try await session.sendDirectory(exporter: 0, SentDirectory(path: base + "/src")) { _ in }
             #expect(FileManager.default.contents(atPath: base + "/out/sub/a") == Data("hello".utf8))
         }
@@ -257,7 +257,7 @@ struct SessionTests {
                     $0.definition.def = [Data([1])]
                 })
             try await harness.withSession(
-                id: "s1", methods: ["/moby.buildkit.secrets.v1.Secrets/GetSecret"], services: [Keeper()]
+                id: "s1", methods: ["/moby.buildkit.secrets.v1.Secrets/GetSecret"], services: [CredentialStub()]
             ) {
                 #expect(await eventually { backend.builds.first?.calls.contains("asking") == true })
             }
@@ -283,7 +283,7 @@ struct SessionTests {
                     $0.definition.def = [Data([1])]
                 })
             try await harness.withSession(
-                id: "s1", methods: ["/moby.buildkit.secrets.v1.Secrets/GetSecret"], services: [Keeper(), Hanging()],
+                id: "s1", methods: ["/moby.buildkit.secrets.v1.Secrets/GetSecret"], services: [CredentialStub(), Hanging()],
                 headers: ["x-buildkit-session-health-custom-timeout": "1000"]
             ) {
                 #expect(await eventually { backend.builds.first?.calls.contains("done") == true })
@@ -305,7 +305,7 @@ struct SessionTests {
         try await Harness.run(backend) { harness in
             try await harness.withSession(
                 id: "other", sharedKey: "dir:2", methods: ["/moby.buildkit.secrets.v1.Secrets/GetSecret"],
-                services: [Keeper()]
+                services: [CredentialStub()]
             ) {
                 _ = try await harness.control.solve(
                     .with {

@@ -24,9 +24,9 @@ internal import Testing
                     table.set(Array("\(key)\t\(random.next())".utf8), for: key)
                 }
             }
-            if let news = table.changes(since: cursor) {
-                if news.isReset { (copy, wholes) = (ItemTable(number: 2), wholes + 1) }
-                copy.merge(ArraySlice(news.lines.joined(separator: [10])), bytesAvailable: ItemTable.bytesMax)
+            if let update = table.changes(since: cursor) {
+                if update.isReset { (copy, wholes) = (ItemTable(number: 2), wholes + 1) }
+                copy.merge(ArraySlice(update.lines.joined(separator: [10])), bytesAvailable: ItemTable.bytesMax)
             }
             cursor = table.cursor
             #expect(lines(copy) == lines(table) && copy.bytes == table.bytes)

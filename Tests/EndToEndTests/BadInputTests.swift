@@ -16,9 +16,9 @@ extension EndToEnd {
                 let refusing = try await LoopbackHTTPServer.start { _ in
                     .init(401, headers: [("WWW-Authenticate", "Basic realm=\"test\"")])
                 }
-                let nobody = "127.0.0.1:\(try DockerRegistry.freePort())"
+                let unusedAddress = "127.0.0.1:\(try DockerRegistry.freePort())"
                 let configuration = try workspace.write(
-                    [registry.host, refusing.host, nobody].map { "[registry.\"\($0)\"]\nhttp = true\n" }.joined(),
+                    [registry.host, refusing.host, unusedAddress].map { "[registry.\"\($0)\"]\nhttp = true\n" }.joined(),
                     to: "config.toml")
                 let cluster = try await TestCluster.start(["a"], in: workspace, more: ["--config", configuration])
                 let node = try cluster["a"]
@@ -32,8 +32,8 @@ extension EndToEnd {
                         ["nothing", ">>> COPY nothing /"]
                     ),
                     (
-                        "a registry that nobody runs", "FROM \(nobody)/x:1\n",
-                        [nobody + "/x:1", nobody, ">>> FROM \(nobody)/x:1"]
+                        "a registry that nobody runs", "FROM \(unusedAddress)/x:1\n",
+                        [unusedAddress + "/x:1", unusedAddress, ">>> FROM \(unusedAddress)/x:1"]
                     ),
                     (
                         "an image that does not exist", "FROM \(registry.host)/x:1\n",

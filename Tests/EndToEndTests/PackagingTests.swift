@@ -68,12 +68,12 @@ extension EndToEnd {
                     .split(separator: " ")
                 #expect(workers.contains("linux/") && version.count == 4 && version[2].hasPrefix("v0."))
 
-                let door = workspace.path + "/door.sock"
-                let exec = try workspace.start(["python3", "-c", Self.exec, door] + buildctl + ["dial-stdio"])
+                let socketPath = workspace.path + "/door.sock"
+                let exec = try workspace.start(["python3", "-c", Self.exec, socketPath] + buildctl + ["dial-stdio"])
                 try await eventually("the socket is open", state: { exec.errors }) { exec.output == "open\n" }
                 let large = String(repeating: "0123456789abcde\n", count: 100_000)
                 try await workspace.check([
-                    try TestNode.binary(), "build", "-H", "unix://" + door, "-o", workspace.path + "/out",
+                    try TestNode.binary(), "build", "-H", "unix://" + socketPath, "-o", workspace.path + "/out",
                     try workspace.context("FROM scratch\nCOPY large /\n", ["large": large]),
                 ])
                 let isEqual = try workspace.text(of: workspace.path + "/out/large") == large

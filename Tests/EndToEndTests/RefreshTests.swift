@@ -118,7 +118,7 @@ extension EndToEnd {
         func `an image never mixes the files of two runs of a step`(cause: String) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
-                let (keeper, maker) = (try cluster["a"], try cluster["b"])
+                let (holder, maker) = (try cluster["a"], try cluster["b"])
                 let once = """
                     FROM base AS stamp
                     RUN cat /proc/sys/kernel/random/uuid >/value
@@ -127,18 +127,18 @@ extension EndToEnd {
 
                     """
                 let cache = workspace.path + "/cache"
-                try await maker.drain([keeper])
-                try await keeper.drain([keeper])
+                try await maker.drain([holder])
+                try await holder.drain([holder])
                 let old = try await Self.build(
-                    try workspace.context(once), at: cause == "lost node" ? keeper : maker, of: cluster,
+                    try workspace.context(once), at: cause == "lost node" ? holder : maker, of: cluster,
                     cause == "lost node" ? [] : ["--cache-to", "type=local,dest=" + cache])
                 try await maker.crash()
-                try await keeper.waitForMember("b", "dead")
-                #expect(try await keeper.command(["uncordon", "a"]).status == 0)
+                try await holder.waitForMember("b", "dead")
+                #expect(try await holder.command(["uncordon", "a"]).status == 0)
                 let flags = cause == "lost node" ? [] : ["--cache-from", "type=local,src=" + cache]
-                #expect(try await Self.build(try workspace.context(once), at: keeper, of: cluster, flags) == old)
+                #expect(try await Self.build(try workspace.context(once), at: holder, of: cluster, flags) == old)
                 let twice = try workspace.context(once + "COPY --from=stamp /value /second")
-                let files = try await Self.build(twice, at: keeper, of: cluster, flags)
+                let files = try await Self.build(twice, at: holder, of: cluster, flags)
                 #expect(files["second"] != old["first"])
                 #expect(files["first"] == files["second"])
             }

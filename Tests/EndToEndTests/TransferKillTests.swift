@@ -137,8 +137,8 @@ extension EndToEnd {
                     guard status.gossip.cacheMap.digestsBehind == 0 else { return false }
                     for name in names {
                         let own = try await cluster[name].status().members.first { $0.name == name }?.cacheKeys ?? 0
-                        let heard = status.members.first { $0.name == name }?.cacheKeys ?? 0
-                        if own < 2 || heard < own { return false }
+                        let knownKeys = status.members.first { $0.name == name }?.cacheKeys ?? 0
+                        if own < 2 || knownKeys < own { return false }
                     }
                     return true
                 }

@@ -84,7 +84,7 @@ internal import Testing
         forward.send(Fsutil_Types_Packet())
         for id in 0..<count { forward.send(.of(.packetData, id: id)) }
         forward.end()
-        var (asked, ended, openMax) = (0, 0, 0)
+        var (requested, ended, openMax) = (0, 0, 0)
         let (packets, recordEnd) = (forward.packets, PacketWire())
         _ = try await DirectoryReceiver(root: target.path, isPrivate: true).run(
             packets: packets.map { packet in
@@ -94,10 +94,10 @@ internal import Testing
         ) { packet in
             backward.send(packet)
             guard packet.type == .packetReq else { return }
-            (asked, ended) = (asked + 1, recordEnd.sent.count)
-            openMax = max(openMax, asked - ended)
+            (requested, ended) = (requested + 1, recordEnd.sent.count)
+            openMax = max(openMax, requested - ended)
         }
-        #expect(openMax == 4_096 && asked == count && backward.count(of: .packetFin) == 1)
+        #expect(openMax == 4_096 && requested == count && backward.count(of: .packetFin) == 1)
     }
 
     /// Returns the paths in a receiver's metadata file.

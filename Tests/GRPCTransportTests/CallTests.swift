@@ -33,11 +33,11 @@ struct CallTests {
     func `a bulk call receives several windows of messages in order, and then their end or status`() async throws {
         try await EchoServer.run { server, _ in
             try await server.withBulkCall(.many) { call in
-                let asked = (0..<10_000).map { UInt8($0 % 251) }
-                await call.send([Array(asked[..<1]), Array(asked[1...])])
+                let requested = (0..<10_000).map { UInt8($0 % 251) }
+                await call.send([Array(requested[..<1]), Array(requested[1...])])
                 var answers: [UInt8?] = []
-                while answers.count < asked.count, let batch = try await call.receive() { answers += batch.map(\.last) }
-                #expect(answers == asked)
+                while answers.count < requested.count, let batch = try await call.receive() { answers += batch.map(\.last) }
+                #expect(answers == requested)
                 await call.finish()
                 #expect(try await call.receive() == nil)
             }

@@ -45,15 +45,15 @@ struct LifeTests {
     func `shutdown lets active calls finish and rejects new ones`() async throws {
         try await EchoServer.run { server, control in
             try await server.withClient { client in
-                let (asked, ask) = AsyncStream<[UInt8]>.makeStream()
+                let (requested, requestSink) = AsyncStream<[UInt8]>.makeStream()
                 let count = Mutex(0)
                 try await client.bidirectionalStreaming(
                     request: StreamingClientRequest { writer in
-                        for await message in asked { try await writer.write(message) }
+                        for await message in requested { try await writer.write(message) }
                     },
                     descriptor: .echo, serializer: Raw(), deserializer: Raw(), options: .defaults
                 ) { response in
-                    ask.yield([1])
+                    requestSink.yield([1])
                     for try await _ in response.messages {
                         switch count.withLock({ count -> Int in
                             count += 1
@@ -61,9 +61,9 @@ struct LifeTests {
                         }) {
                         case 1:
                             control.beginGracefulShutdown()
-                            ask.yield([2])
-                        case 2...100: ask.yield([3])
-                        default: ask.finish()
+                            requestSink.yield([2])
+                        case 2...100: requestSink.yield([3])
+                        default: requestSink.finish()
                         }
                     }
                 }

@@ -39,10 +39,10 @@ struct ValueTests {
         for message in messages { unsent.append(message: message) }
         #expect(unsent.count == 20_001 + 15)
         var bytes: [UInt8] = []
-        var room = [UInt8](repeating: 0, count: 4_099)
+        var destination = [UInt8](repeating: 0, count: 4_099)
         while unsent.count > 0 {
-            let count = room.withUnsafeMutableBytes { unsent.move(into: $0) }
-            bytes += room.prefix(count)
+            let count = destination.withUnsafeMutableBytes { unsent.move(into: $0) }
+            bytes += destination.prefix(count)
         }
         #expect(bytes == messages.flatMap { MessageReader.prefix(count: $0.count) + $0 })
     }

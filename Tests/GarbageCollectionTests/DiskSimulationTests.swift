@@ -17,7 +17,7 @@ private struct SimulatedDisk {
     private(set) var removed: [String] = []
     private(set) var steps = 0
     /// The violated invariants; a test macro for each check would dominate the run time.
-    private(set) var faults: [String] = []
+    private(set) var violations: [String] = []
     private var random: Seeded
     private var things: [CacheUsage] = []
     private var others: Int64 = 0
@@ -37,9 +37,9 @@ private struct SimulatedDisk {
             if let tip { used.formUnion(use(from: tip)) }
             now += Int64.random(in: 11...2_000, using: &random) * Self.second
             others = Int64.random(in: 0...Self.othersMax, using: &random)
-            try makeRoom()
+            try evictIfNeeded()
             let size = Int64.random(in: 1...Self.stepBytesMax, using: &random)
-            if free < size { faults.append("step \(steps) found \(free) bytes free and writes \(size)") }
+            if free < size { violations.append("step \(steps) found \(free) bytes free and writes \(size)") }
             steps += 1
             var thing = CacheUsage(id: "\(steps)", kind: kind, size: size, created: now)
             thing.lastUsed = now
@@ -68,11 +68,11 @@ private struct SimulatedDisk {
         return names
     }
 
-    private mutating func makeRoom() throws {
+    private mutating func evictIfNeeded() throws {
         let own = gauge.total(whenFree: free) ?? total
         let hardLimit = limits.hardLimit(on: Self.capacity, share: own + free)
         gauge.recordActivity()
-        guard gauge.needsCollection(for: 0, free: free, below: hardLimit, now: now) || gauge.isDue(at: now) else {
+        guard gauge.needsGC(for: 0, free: free, below: hardLimit, now: now) || gauge.isDue(at: now) else {
             return
         }
         let report = DiskUsageReport(records: things, freeBytes: free, diskBytes: Self.capacity)
@@ -81,13 +81,13 @@ private struct SimulatedDisk {
         for thing in plan.removals {
             things.removeAll { $0.id == thing.id }
             let hasChild = things.contains { $0.parents == [thing.id] }
-            if thing.isInUse || hasChild { faults.append("\(thing.id) went though it was needed") }
+            if thing.isInUse || hasChild { violations.append("\(thing.id) went though it was needed") }
         }
         removed += plan.removals.map(\.id)
-        if plan.total != total || plan.free != free { faults.append("the plan counts otherwise") }
+        if plan.total != total || plan.free != free { violations.append("the plan counts otherwise") }
         gauge.record(total: plan.total(whenFree: free), free: free)
         gauge.collected(since: now, at: now, hasSpace: hasSpace)
-        if let bytesMax = hardLimit.bytesMax, total > bytesMax, hasSpace { faults.append("\(total) bytes are too many") }
+        if let bytesMax = hardLimit.bytesMax, total > bytesMax, hasSpace { violations.append("\(total) bytes are too many") }
     }
 }
 
@@ -108,7 +108,7 @@ struct DiskSimulationTests {
         var disk = SimulatedDisk(seed: seed)
         change(&disk.limits)
         for _ in 0..<30 { try disk.build() }
-        #expect(disk.faults == [])
+        #expect(disk.violations == [])
         return disk
     }
 

@@ -25,17 +25,17 @@ struct DiskUsageTrackerTests {
 
     @Test func `free space lost since the last scan counts as the node's own usage`() {
         let gauge = Self.gauge(total: 600, free: 1_000)
-        #expect(!gauge.needsCollection(for: 0, free: 700, below: Self.hardLimit, now: 0))
-        #expect(gauge.needsCollection(for: 1, free: 700, below: Self.hardLimit, now: 0))
-        #expect(gauge.needsCollection(for: 0, free: 699, below: Self.hardLimit, now: 0))
+        #expect(!gauge.needsGC(for: 0, free: 700, below: Self.hardLimit, now: 0))
+        #expect(gauge.needsGC(for: 1, free: 700, below: Self.hardLimit, now: 0))
+        #expect(gauge.needsGC(for: 0, free: 699, below: Self.hardLimit, now: 0))
         // Space that other programs have freed does not raise this node's cache limit.
-        #expect(gauge.needsCollection(for: 301, free: 5_000, below: Self.hardLimit, now: 0))
+        #expect(gauge.needsGC(for: 301, free: 5_000, below: Self.hardLimit, now: 0))
     }
 
     @Test func `before the first scan, work waits for garbage collection only if the disk is full`() {
         let gauge = DiskUsageTracker()
-        #expect(!gauge.needsCollection(for: 100, free: 200, below: Self.hardLimit, now: 0))
-        #expect(gauge.needsCollection(for: 101, free: 200, below: Self.hardLimit, now: 0))
+        #expect(!gauge.needsGC(for: 100, free: 200, below: Self.hardLimit, now: 0))
+        #expect(gauge.needsGC(for: 101, free: 200, below: Self.hardLimit, now: 0))
         #expect(gauge.total(whenFree: 0) == nil)
     }
 
@@ -44,8 +44,8 @@ struct DiskUsageTrackerTests {
         var now: Int64 = 5
         func pause(at now: Int64) -> Int64? {
             [DiskUsageTracker.backoffMin, 2 * DiskUsageTracker.backoffMin, 4 * DiskUsageTracker.backoffMin].first { pause in
-                gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now + pause)
-                    && !gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now + pause - 1)
+                gauge.needsGC(for: 0, free: 50, below: Self.hardLimit, now: now + pause)
+                    && !gauge.needsGC(for: 0, free: 50, below: Self.hardLimit, now: now + pause - 1)
             }
         }
         for factor in [Int64(1), 2, 4] {
@@ -56,9 +56,9 @@ struct DiskUsageTrackerTests {
         gauge.recordActivity()
         #expect(pause(at: now - 4 * DiskUsageTracker.backoffMin) == DiskUsageTracker.backoffMin)
         for _ in 0..<20 { gauge.collected(since: now, at: now, hasSpace: false) }
-        #expect(gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now + DiskUsageTracker.backoffMax))
+        #expect(gauge.needsGC(for: 0, free: 50, below: Self.hardLimit, now: now + DiskUsageTracker.backoffMax))
         gauge.collected(since: now, at: now, hasSpace: true)
-        #expect(gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now))
+        #expect(gauge.needsGC(for: 0, free: 50, below: Self.hardLimit, now: now))
     }
 
     @Test func `a store that takes long to scan is scanned less often`() {

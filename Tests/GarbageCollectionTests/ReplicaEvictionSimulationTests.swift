@@ -18,7 +18,7 @@ private struct SimulatedReplicas {
     /// The next stage of a garbage collection run.
     private enum Stage {
         case idle
-        case searching(EvictionPlanner, asked: [CacheUsage], leasedUntil: MonotonicInstant)
+        case searching(EvictionPlanner, requested: [CacheUsage], leasedUntil: MonotonicInstant)
         case removing([CacheUsage], condemned: [Digest], leasedUntil: MonotonicInstant)
     }
 
@@ -35,7 +35,7 @@ private struct SimulatedReplicas {
     private var random: SplitMix64
     private var now = MonotonicInstant.zero
     /// The violated invariants.
-    private(set) var faults: [String] = []
+    private(set) var violations: [String] = []
     private(set) var removed = 0
     /// The number of evictions that relied on another replica.
     private(set) var spared = 0
@@ -63,11 +63,11 @@ private struct SimulatedReplicas {
     private mutating func advance(_ disk: inout Disk, of node: PeerID) throws {
         switch disk.stage {
         case .idle:
-            disk.stage = .searching(search(for: disk, of: node), asked: [], leasedUntil: now + LeaseTable.ttl)
-        case .searching(var search, let asked, let leasedUntil):
-            if !asked.isEmpty { search.confirmed(asked, leased: promises(of: asked)) }
+            disk.stage = .searching(search(for: disk, of: node), requested: [], leasedUntil: now + LeaseTable.ttl)
+        case .searching(var search, let requested, let leasedUntil):
+            if !requested.isEmpty { search.confirmed(requested, leased: promises(of: requested)) }
             switch try search.next() {
-            case .confirm(let things): disk.stage = .searching(search, asked: things, leasedUntil: leasedUntil)
+            case .confirm(let things): disk.stage = .searching(search, requested: things, leasedUntil: leasedUntil)
             case .done(let plan, _):
                 let condemned = disk.leases.beginEviction(plan.removals.compactMap { Digest(hex: $0.id) }, at: now)
                 disk.stage = .removing(plan.removals, condemned: condemned, leasedUntil: leasedUntil)
@@ -80,7 +80,7 @@ private struct SimulatedReplicas {
                 guard thing.isElsewhere else { continue }
                 spared += 1
                 let isLost = !disks.contains { $0.key != node && $0.value.layers.contains(layer) }
-                if isLost { faults.append("\(node) removed the last copy of \(layer) for the sake of another one") }
+                if isLost { violations.append("\(node) removed the last copy of \(layer) for the sake of another one") }
             }
             disk.leases.finish(condemned)
             disk.stage = .idle
@@ -121,7 +121,7 @@ struct ReplicaEvictionSimulationTests {
     func `no node evicts the last replica because of a stale digest`(seed: UInt64) throws {
         var cluster = SimulatedReplicas(seed: seed)
         try cluster.run(steps: 1_000)
-        #expect(cluster.faults == [])
+        #expect(cluster.violations == [])
         #expect(cluster.spared > 0 && cluster.removed > cluster.spared)
     }
 

@@ -15,11 +15,11 @@ struct ReplicationPlanTests {
         }
         var plan = ReplicationPlan(results, copies: copies, among: nodes)
         while case let round = plan.nextRound(), !round.isEmpty {
-            for (target, asked) in round {
+            for (target, requested) in round {
                 if unwilling.contains(target) {
                     if random.next() % 2 == 0 { plan.markFailed(on: target) }
                 } else {
-                    for index in asked { plan.markStored(index, by: target) }
+                    for index in requested { plan.markStored(index, by: target) }
                 }
             }
         }

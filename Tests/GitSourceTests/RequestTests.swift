@@ -76,8 +76,8 @@ import Testing
         (["git.checkoutbundle": "true", "git.keepgitdir": "true"], "incompatible with git.keepgitdir"),
         (["git.sig.requiresignedtag": "true"], "git.sig.pubkey"),
     ])
-    func `invalid attributes are rejected with their name`(attributes: [String: String], words: String) {
+    func `invalid attributes are rejected with their name`(attributes: [String: String], expectedMessage: String) {
         let error = #expect(throws: GitError.self) { try GitRequest(identifier: "git://h/a", attributes: attributes) }
-        #expect(error?.description.contains(words) == true)
+        #expect(error?.description.contains(expectedMessage) == true)
     }
 }

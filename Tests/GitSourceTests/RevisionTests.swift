@@ -90,12 +90,12 @@ import Testing
         ]
         for size in [1, 7, 1000] {
             var parser = GitOutputParser()
-            var heard: [GitOutputParser.Part] = []
+            var received: [GitOutputParser.Part] = []
             let bytes = Array(text.utf8)
             for start in stride(from: 0, to: bytes.count, by: size) {
-                heard += parser.parse(bytes[start..<min(bytes.count, start + size)])
+                received += parser.parse(bytes[start..<min(bytes.count, start + size)])
             }
-            #expect(heard == parts)
+            #expect(received == parts)
         }
         #expect(GitOutputParser.errorOutput(Array("Counting:  1% (1/9)\rfatal: gone".utf8)) == "fatal: gone")
     }

@@ -95,17 +95,17 @@ import Testing
             #expect(try await node.files(repository, session: session)["note"] == "first")
             try repository.commit(["note": "second"])
             #expect(try await node.files(repository, session: session)["note"] == "first")
-            let asked = repository.server.requests.count
+            let requested = repository.server.requests.count
             #expect(try await node.files(repository, session: session)["note"] == "first")
-            #expect(repository.server.requests.count == asked)
+            #expect(repository.server.requests.count == requested)
             #expect(try await node.files(repository)["note"] == "second")
             #expect(await node.source.store.usage().count == 1)
         }
     }
 
     @Test func `a private repository requires the client's token`() async throws {
-        let login = "basic " + Data("x-access-token:secret".utf8).base64EncodedString()
-        try await Self.with(admits: { $0.header("Authorization") == login }) { node, repository in
+        let authorization = "basic " + Data("x-access-token:secret".utf8).base64EncodedString()
+        try await Self.with(admits: { $0.header("Authorization") == authorization }) { node, repository in
             try repository.commit(["note": "private"])
             let names = ["git.authtokensecret": "GIT_AUTH_TOKEN", "git.authheadersecret": "GIT_AUTH_HEADER"]
             let secrets = ["GIT_AUTH_TOKEN.\(repository.server.host)": "secret\n", "GIT_AUTH_TOKEN": "other"]
@@ -205,12 +205,12 @@ import Testing
             defer { view.release() }
             let digest = String(repeating: "b", count: 64)
             try FileManager.default.copyItem(atPath: view.path + "/bundle", toPath: node.directory + "/" + digest)
-            let asked = repository.server.requests.count
+            let requested = repository.server.requests.count
             let attributes = ["git.bundle": "oci-layout+blob://a@sha256:" + digest, "git.checksum": commit]
             for ref in ["#main", "#" + commit, ""] {
                 #expect(try await node.files(repository, ref, attributes) == ["note": "text"])
             }
-            #expect(repository.server.requests.count == asked)
+            #expect(repository.server.requests.count == requested)
         }
     }
 }

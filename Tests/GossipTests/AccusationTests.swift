@@ -8,13 +8,13 @@ struct AccusationTests {
     private static let two = PeerID(rawValue: 2)
 
     private static func accuse(
-        _ subject: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, evidence: Suspicion.Evidence = .silence
+        _ subject: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, evidence: Suspicion.Evidence = .noAnswer
     ) -> Accusation {
         Accusation(
             subject: PeerID(rawValue: subject), bootID: boot, incarnation: incarnation, evidence: evidence)
     }
 
-    private static func suspect(by accuser: UInt64, _ evidence: Suspicion.Evidence = .silence) -> GossipRecord {
+    private static func suspect(by accuser: UInt64, _ evidence: Suspicion.Evidence = .noAnswer) -> GossipRecord {
         .claim(
             MemberClaim(
                 kind: .suspect, subject: two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: accuser),
@@ -23,7 +23,7 @@ struct AccusationTests {
 
     /// This node's own accusation of member 2, private unless others confirm it.
     private static func accused(
-        _ bench: inout Bench, isOwn: Bool = true, evidence: Suspicion.Evidence = .silence, by accuser: PeerID = Bench.id
+        _ bench: inout Bench, isOwn: Bool = true, evidence: Suspicion.Evidence = .noAnswer, by accuser: PeerID = Bench.id
     ) {
         bench.setSuspicion(
             Suspicion(
@@ -113,7 +113,7 @@ struct AccusationTests {
                 #expect(at - began == (outcome == .refused ? .milliseconds(250) : .milliseconds(450)))
             }
         }
-        let evidence: Suspicion.Evidence = outcome == .refused ? .refused : outcome == .accepted ? .accepted : .silence
+        let evidence: Suspicion.Evidence = outcome == .refused ? .refused : outcome == .accepted ? .accepted : .noAnswer
         let expected = [Self.accuse(2, evidence: evidence)]
         #expect(confirmed == [Bench.address(3): expected, Bench.address(4): expected])
         #expect(suspicion(bench) == nil)
@@ -124,10 +124,10 @@ struct AccusationTests {
         for peer in UInt64(3)...12 { _ = bench.receive([.accuse(Self.accuse(2))], from: peer) }
         let look = try #require(looks(bench).first)
         let effects = bench.receive([.echo(number: look.number, incarnation: 0, seenAt: nil)], from: 2)
-        let told = try (UInt64(3)...12).filter {
+        let announced = try (UInt64(3)...12).filter {
             try records(effects, to: $0).contains(.clear(subject: Self.two, bootID: 10, incarnation: 0))
         }
-        #expect(told == Array(3...10) && looks(bench).isEmpty)
+        #expect(announced == Array(3...10) && looks(bench).isEmpty)
     }
 
     // MARK: Confirmations
@@ -155,13 +155,13 @@ struct AccusationTests {
         Self.accused(&bench, evidence: .refused)
         _ = bench.receive([.confirm(Self.accuse(2, evidence: .refused))], from: 4)
         #expect(bench.state(of: 2) == .dead && bench.node.counters.deaths == 1)
-        var told: Set<Suspicion.Evidence> = []
+        var announced: Set<Suspicion.Evidence> = []
         for case .send(let bytes, _) in bench.run(for: .milliseconds(20)).map(\.effect) {
             for case .claim(let claim) in try GossipCodec.decode(bytes) where claim.kind == .dead {
-                told.insert(claim.evidence)
+                announced.insert(claim.evidence)
             }
         }
-        #expect(told == [.refused])
+        #expect(announced == [.refused])
         // A receiver accepts it at once.
         var other = try Bench(peers: Array(2...8))
         var claim = MemberClaim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
@@ -172,21 +172,21 @@ struct AccusationTests {
 
     @Test func `an accuser asks five confirmers other than the accused, and five more after 0.7 periods`() throws {
         var bench = try Bench(peers: Array(2...20))
-        var asked: [(at: MonotonicInstant, peer: PeerAddress)] = []
+        var requested: [(at: MonotonicInstant, peer: PeerAddress)] = []
         var subject: PeerID?
         for (at, effect) in bench.run(for: .milliseconds(2_300)) {
             guard case .send(let bytes, let address) = effect else { continue }
             for case .accuse(let accusation) in try GossipCodec.decode(bytes) {
                 subject = subject ?? accusation.subject
-                if accusation.subject == subject { asked.append((at, address)) }
+                if accusation.subject == subject { requested.append((at, address)) }
             }
         }
-        let first = try #require(asked.first?.at)
-        #expect(asked.filter { $0.at == first }.count == 5)
-        let second = asked.filter { $0.at == first + .milliseconds(700) }
+        let first = try #require(requested.first?.at)
+        #expect(requested.filter { $0.at == first }.count == 5)
+        let second = requested.filter { $0.at == first + .milliseconds(700) }
         #expect(second.count == 5)
-        #expect(Set(asked.prefix(10).map(\.peer)).count == 10, "others than before")
-        #expect(!asked.contains { $0.peer == subject.flatMap { bench.node.member($0)?.address } })
+        #expect(Set(requested.prefix(10).map(\.peer)).count == 10, "others than before")
+        #expect(!requested.contains { $0.peer == subject.flatMap { bench.node.member($0)?.address } })
     }
 
     // MARK: Signs of life
@@ -228,7 +228,7 @@ struct AccusationTests {
 
     // MARK: Bystanders
 
-    @Test(arguments: [(.silence, 3_500), (.accepted, 31_500)] as [(Suspicion.Evidence, Int64)])
+    @Test(arguments: [(.noAnswer, 3_500), (.accepted, 31_500)] as [(Suspicion.Evidence, Int64)])
     func `a bystander probes the suspect when the verdict is 1.5 periods late`(
         evidence: Suspicion.Evidence, milliseconds: Int64
     ) throws {
@@ -248,12 +248,12 @@ struct AccusationTests {
                 looked = bench.now
             }
         }
-        #expect(looked == (evidence == .silence ? began + .milliseconds(milliseconds) : nil))
+        #expect(looked == (evidence == .noAnswer ? began + .milliseconds(milliseconds) : nil))
     }
 
     @Test func `a bystander takes over an accusation only once its verdict is due`() throws {
         for (seconds, evidence, isOwn) in [
-            (1.9, Suspicion.Evidence.silence, false), (2.0, .silence, true), (9, .accepted, false),
+            (1.9, Suspicion.Evidence.noAnswer, false), (2.0, .noAnswer, true), (9, .accepted, false),
         ] {
             var bench = try Bench(peers: Array(2...8))
             _ = bench.receive([Self.suspect(by: 3, evidence)], from: 3)
@@ -274,7 +274,7 @@ struct AccusationTests {
         var entry = try #require(bench.node.local.table[Self.two])
         entry.member.incarnation = 1
         bench.node.local.table.set(entry, at: bench.now)
-        bench.accuse(entry, evidence: .silence, at: bench.now)
+        bench.accuse(entry, evidence: .noAnswer, at: bench.now)
         #expect(suspicion(bench)?.incarnation == 1 && suspicion(bench)?.accusers == [Bench.id])
         #expect(bench.node.counters.accusations == 1)
     }
@@ -291,7 +291,7 @@ struct AccusationTests {
             _ = bench.receive([Bench.claim(.suspect, 2, boot: boot, incarnation: 1, by: 3)], from: 3)
             #expect(suspicion(bench)?.damping == (restarts ? 1 : 2))
             bench.setSuspicion(nil, of: Self.two)
-            bench.accuse(try #require(bench.node.local.table[Self.two]), evidence: .silence, at: bench.now)
+            bench.accuse(try #require(bench.node.local.table[Self.two]), evidence: .noAnswer, at: bench.now)
             #expect(suspicion(bench)?.damping == (restarts ? 1 : 2))
         }
     }

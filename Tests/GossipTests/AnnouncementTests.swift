@@ -30,7 +30,7 @@ struct AnnouncementTests {
         throws
     {
         var bench = try Bench(peers: [2, 3])
-        func change(_ load: LoadRecord) -> (told: Int, pushed: Bool) {
+        func change(_ load: LoadRecord) -> (announced: Int, pushed: Bool) {
             settle(&bench)
             _ = bench.handle(.loadChanged(load))
             return (bench.node.local.outbox.dissemination.counts[1], bench.node.local.outbox.dissemination.wantsPush)
@@ -82,8 +82,8 @@ struct AnnouncementTests {
         metadata.name = "other"
         _ = bench.handle(.metadataChanged(metadata))
         #expect(bench.node.own.incarnation == 1 << 16 && bench.node.own.name == "other")
-        let told = try bench.run(for: .milliseconds(16)).flatMap { try records([$0.effect], to: 2) }
-        #expect(told.contains(.alive(AliveRecord(bench.node.own))))
+        let announced = try bench.run(for: .milliseconds(16)).flatMap { try records([$0.effect], to: 2) }
+        #expect(announced.contains(.alive(AliveRecord(bench.node.own))))
         _ = bench.handle(.leave)
         metadata.name = "late"
         _ = bench.handle(.metadataChanged(metadata))
@@ -210,8 +210,8 @@ struct AnnouncementTests {
         // A refutation for this boot must include the metadata.
         settle(&bench)
         bench.node.local.raiseIncarnation(above: 0, at: bench.now)
-        let told = try bench.run(for: .milliseconds(16)).flatMap { try records([$0.effect], to: 2) }
-        #expect(told.contains(.alive(AliveRecord(bench.node.own))))
+        let announced = try bench.run(for: .milliseconds(16)).flatMap { try records([$0.effect], to: 2) }
+        #expect(announced.contains(.alive(AliveRecord(bench.node.own))))
     }
 
     @Test func `only a record that this process cannot have written reveals a clone`() throws {

@@ -166,12 +166,12 @@ struct AnswerTests {
             }
             settle(&bench)
             let answer = try records(bench.receive([Self.ping(bench)], from: 2), to: 2)
-            let told = answer.compactMap { if case .claim(let claim) = $0 { claim.kind } else { nil } }
-            #expect(told == (kind.map { [$0] } ?? []), "\(state)")
+            let announced = answer.compactMap { if case .claim(let claim) = $0 { claim.kind } else { nil } }
+            #expect(announced == (kind.map { [$0] } ?? []), "\(state)")
             bench.node.local.outbox.effects.removeAll()
             bench.node.local.sendPing(to: try #require(bench.node.local.table[Self.two]), number: 5)
-            let asked = try records(bench.node.local.outbox.effects, to: 2)
-            #expect(asked.compactMap { if case .claim(let claim) = $0 { claim.kind } else { nil } } == told)
+            let requested = try records(bench.node.local.outbox.effects, to: 2)
+            #expect(requested.compactMap { if case .claim(let claim) = $0 { claim.kind } else { nil } } == announced)
         }
     }
 
@@ -222,10 +222,10 @@ struct AnswerTests {
     }
 
     @Test func `a node that learns of a higher boot ID of itself starts a state exchange`() throws {
-        for (boot, isAsked) in [(UInt64(9), false), (10, false), (11, true)] {
+        for (boot, isQueried) in [(UInt64(9), false), (10, false), (11, true)] {
             var bench = try Bench(peers: [2])
             let effects = bench.receive([.clear(subject: Bench.id, bootID: boot, incarnation: 0)], from: 2)
-            #expect(effects.contains { if case .exchange = $0 { true } else { false } } == isAsked)
+            #expect(effects.contains { if case .exchange = $0 { true } else { false } } == isQueried)
         }
         var bench = try Bench(peers: [2])
         let effects = bench.receive([.clear(subject: Bench.id, bootID: 11, incarnation: 0)], from: 2, boot: 11)

@@ -10,54 +10,54 @@ struct DisseminationTests {
     private static func id(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
 
     /// The records of one datagram, by their first byte.
-    private func marks(_ news: inout Dissemination, pushesOnly: Bool = true, at now: MonotonicInstant) -> [UInt8] {
-        news.take(datagrams: 1, budget: Self.budget, members: 9, pushesOnly: pushesOnly, at: now)
+    private func marks(_ dissemination: inout Dissemination, pushesOnly: Bool = true, at now: MonotonicInstant) -> [UInt8] {
+        dissemination.take(datagrams: 1, budget: Self.budget, members: 9, pushesOnly: pushesOnly, at: now)
             .flatMap { $0 }.map { $0[0] }
     }
 
-    private func put(_ news: inout Dissemination, _ mark: UInt8, bytes: Int, isExempt: Bool = false) {
-        _ = news.enqueue(
+    private func put(_ dissemination: inout Dissemination, _ mark: UInt8, bytes: Int, isExempt: Bool = false) {
+        _ = dissemination.enqueue(
             [UInt8](repeating: mark, count: bytes), as: .status(Self.id(UInt64(mark))), isExempt: isExempt)
     }
 
     @Test(arguments: [true, false])
     func `a refutation does not wait behind throttled broadcasts`(pushesOnly: Bool) {
-        var news = Dissemination(bytesPerSecond: 100, at: .zero)
-        put(&news, 1, bytes: 150)
-        #expect(marks(&news, pushesOnly: pushesOnly, at: .zero) == [1])
+        var dissemination = Dissemination(bytesPerSecond: 100, at: .zero)
+        put(&dissemination, 1, bytes: 150)
+        #expect(marks(&dissemination, pushesOnly: pushesOnly, at: .zero) == [1])
         // 50 bytes are left.
-        put(&news, 2, bytes: 100)
-        put(&news, 3, bytes: 20, isExempt: true)
-        put(&news, 4, bytes: 100)
-        put(&news, 5, bytes: 20, isExempt: true)
-        #expect(marks(&news, pushesOnly: pushesOnly, at: .zero) == [3, 5])
-        #expect(news.heldBack > 0)
+        put(&dissemination, 2, bytes: 100)
+        put(&dissemination, 3, bytes: 20, isExempt: true)
+        put(&dissemination, 4, bytes: 100)
+        put(&dissemination, 5, bytes: 20, isExempt: true)
+        #expect(marks(&dissemination, pushesOnly: pushesOnly, at: .zero) == [3, 5])
+        #expect(dissemination.heldBack > 0)
         // The throttled record is next once there are tokens again.
         let later = MonotonicInstant.zero + .seconds(2)
-        #expect(marks(&news, pushesOnly: pushesOnly, at: later) == [2, 4, 3, 5])
+        #expect(marks(&dissemination, pushesOnly: pushesOnly, at: later) == [2, 4, 3, 5])
     }
 
     @Test func `only a refutation overtakes a throttled broadcast`() {
-        var news = Dissemination(bytesPerSecond: 100, at: .zero)
-        put(&news, 1, bytes: 150)
-        #expect(marks(&news, at: .zero) == [1])
-        put(&news, 2, bytes: 100)
-        put(&news, 3, bytes: 20, isExempt: true)
-        put(&news, 4, bytes: 20)
-        #expect(marks(&news, at: .zero) == [3])
-        #expect(marks(&news, at: .zero + .milliseconds(500)) == [2, 3])
+        var dissemination = Dissemination(bytesPerSecond: 100, at: .zero)
+        put(&dissemination, 1, bytes: 150)
+        #expect(marks(&dissemination, at: .zero) == [1])
+        put(&dissemination, 2, bytes: 100)
+        put(&dissemination, 3, bytes: 20, isExempt: true)
+        put(&dissemination, 4, bytes: 20)
+        #expect(marks(&dissemination, at: .zero) == [3])
+        #expect(marks(&dissemination, at: .zero + .milliseconds(500)) == [2, 3])
     }
 
     @Test func `a sent or replaced refutation no longer affects throttling`() {
-        var news = Dissemination(bytesPerSecond: 100, at: .zero)
+        var dissemination = Dissemination(bytesPerSecond: 100, at: .zero)
         let limit = Dissemination.retransmitLimit(members: 9)
         for _ in 0..<3 {
-            put(&news, 1, bytes: 20, isExempt: true)
-            put(&news, 1, bytes: 20, isExempt: true)
-            for _ in 0..<limit { #expect(marks(&news, pushesOnly: false, at: .zero) == [1]) }
-            #expect(marks(&news, pushesOnly: false, at: .zero) == [])
+            put(&dissemination, 1, bytes: 20, isExempt: true)
+            put(&dissemination, 1, bytes: 20, isExempt: true)
+            for _ in 0..<limit { #expect(marks(&dissemination, pushesOnly: false, at: .zero) == [1]) }
+            #expect(marks(&dissemination, pushesOnly: false, at: .zero) == [])
         }
-        #expect(news.counts == [0, 0, 0] && !news.wantsPush && news.heldBack == 0)
+        #expect(dissemination.counts == [0, 0, 0] && !dissemination.wantsPush && dissemination.heldBack == 0)
     }
 
     @Test func `pushing a new record does not skip records with more transmissions`() {
@@ -66,7 +66,7 @@ struct DisseminationTests {
         func round() -> [[UInt8]] {
             queue.beginRound()
             var sent: [[UInt8]] = []
-            while let bytes = queue.next(room: 99, credit: 99, pushesOnly: true, limit: 9, tokens: &tokens) {
+            while let bytes = queue.next(remainingBytes: 99, credit: 99, pushesOnly: true, limit: 9, tokens: &tokens) {
                 sent.append(bytes)
             }
             return sent
@@ -82,102 +82,102 @@ struct DisseminationTests {
 
     @Test(arguments: [(true, 8), (false, 4)])
     func `urgent records are pushed to two members in four rounds, others in two`(isUrgent: Bool, copies: Int) {
-        var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
-        _ = news.enqueue([1], as: .user(Self.id(1), 1), isHurried: isUrgent)
+        var dissemination = Dissemination(bytesPerSecond: 64_000, at: .zero)
+        _ = dissemination.enqueue([1], as: .user(Self.id(1), 1), isHurried: isUrgent)
         var pushed = 0
-        while news.wantsPush, pushed < 99 { pushed += marks(&news, at: .zero).count }
+        while dissemination.wantsPush, pushed < 99 { pushed += marks(&dissemination, at: .zero).count }
         #expect(pushed == copies)
-        #expect(news.counts[2] == (isUrgent ? 1 : 0))
+        #expect(dissemination.counts[2] == (isUrgent ? 1 : 0))
     }
 
     /// The number of live members, and the expected transmissions per item.
     @Test(arguments: [(1, 11), (2, 12), (9, 13), (64, 14), (4_096, 17)])
     func `a record is sent exactly up to the retransmit limit`(members: Int, copies: Int) {
         #expect(Dissemination.retransmitLimit(members: members) == copies)
-        var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
-        put(&news, 1, bytes: 20)
+        var dissemination = Dissemination(bytesPerSecond: 64_000, at: .zero)
+        put(&dissemination, 1, bytes: 20)
         var sent = 0
         for _ in 0..<99 {
-            sent += news.take(datagrams: 1, budget: 100, members: members, pushesOnly: false, at: nil).count
+            sent += dissemination.take(datagrams: 1, budget: 100, members: members, pushesOnly: false, at: nil).count
         }
-        #expect(sent == copies && news.counts == [0, 0, 0] && !news.wantsPush)
-        _ = news.enqueue([2], as: .user(Self.id(1), 1), isHurried: false)
+        #expect(sent == copies && dissemination.counts == [0, 0, 0] && !dissemination.wantsPush)
+        _ = dissemination.enqueue([2], as: .user(Self.id(1), 1), isHurried: false)
         sent = 0
         for _ in 0..<99 {
-            sent += news.take(datagrams: 1, budget: 100, members: members, pushesOnly: false, at: nil).count
+            sent += dissemination.take(datagrams: 1, budget: 100, members: members, pushesOnly: false, at: nil).count
         }
         #expect(sent == 4)
     }
 
     @Test func `a piggybacked copy does not count as a push, and unpushed records are only piggybacked`() {
-        var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
-        put(&news, 1, bytes: 20)
-        _ = news.enqueue([2], as: .load(Self.id(2)), pushing: false)
-        #expect(marks(&news, pushesOnly: false, at: .zero).sorted() == [1, 2])
+        var dissemination = Dissemination(bytesPerSecond: 64_000, at: .zero)
+        put(&dissemination, 1, bytes: 20)
+        _ = dissemination.enqueue([2], as: .load(Self.id(2)), pushing: false)
+        #expect(marks(&dissemination, pushesOnly: false, at: .zero).sorted() == [1, 2])
         var pushed: [UInt8] = []
-        while news.wantsPush, pushed.count < 99 { pushed += marks(&news, at: .zero) }
+        while dissemination.wantsPush, pushed.count < 99 { pushed += marks(&dissemination, at: .zero) }
         #expect(pushed == [UInt8](repeating: 1, count: 8))
-        #expect(marks(&news, at: .zero) == [])
+        #expect(marks(&dissemination, at: .zero) == [])
     }
 
     @Test func `a record is sent once per round`() {
-        var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
-        for mark in UInt8(1)...3 { put(&news, mark, bytes: 40) }
-        let datagrams = news.take(datagrams: 8, budget: 100, members: 9, pushesOnly: true, at: .zero)
+        var dissemination = Dissemination(bytesPerSecond: 64_000, at: .zero)
+        for mark in UInt8(1)...3 { put(&dissemination, mark, bytes: 40) }
+        let datagrams = dissemination.take(datagrams: 8, budget: 100, members: 9, pushesOnly: true, at: .zero)
         #expect(datagrams.map { $0.map { $0[0] } } == [[1, 2], [3]])
     }
 
     @Test func `a member's new status replaces its previous status and suspicion`() {
-        var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
-        _ = news.enqueue([1], as: .suspect(Self.id(2)))
-        _ = news.enqueue([2], as: .suspect(Self.id(3)))
-        _ = news.enqueue([3], as: .status(Self.id(2)))
-        _ = news.enqueue([4], as: .status(Self.id(2)))
-        #expect(marks(&news, at: .zero) == [2, 4])
+        var dissemination = Dissemination(bytesPerSecond: 64_000, at: .zero)
+        _ = dissemination.enqueue([1], as: .suspect(Self.id(2)))
+        _ = dissemination.enqueue([2], as: .suspect(Self.id(3)))
+        _ = dissemination.enqueue([3], as: .status(Self.id(2)))
+        _ = dissemination.enqueue([4], as: .status(Self.id(2)))
+        #expect(marks(&dissemination, at: .zero) == [2, 4])
     }
 
     // MARK: Packing
 
     @Test(arguments: [(500, 500, 2), (500, 501, 1), (1_000, 1, 1), (999, 1, 2), (1_001, 1, 1)])
     func `a datagram is filled to its last byte and no further`(first: Int, second: Int, count: Int) {
-        var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
-        put(&news, 1, bytes: first)
-        put(&news, 2, bytes: second)
-        let records = news.take(datagrams: 1, budget: Self.budget, members: 9, pushesOnly: true, at: nil)[0]
+        var dissemination = Dissemination(bytesPerSecond: 64_000, at: .zero)
+        put(&dissemination, 1, bytes: first)
+        put(&dissemination, 2, bytes: second)
+        let records = dissemination.take(datagrams: 1, budget: Self.budget, members: 9, pushesOnly: true, at: nil)[0]
         #expect(records.count == count && records.reduce(0) { $0 + $1.count } <= Self.budget)
-        for (number, bytes) in [(3, 300), (4, 301), (5, 400)] { put(&news, UInt8(number), bytes: bytes) }
-        let next = news.take(datagrams: 9, budget: Self.budget, members: 9, pushesOnly: true, at: nil)
+        for (number, bytes) in [(3, 300), (4, 301), (5, 400)] { put(&dissemination, UInt8(number), bytes: bytes) }
+        let next = dissemination.take(datagrams: 9, budget: Self.budget, members: 9, pushesOnly: true, at: nil)
         #expect(next.allSatisfy { $0.reduce(0) { $0 + $1.count } <= Self.budget })
     }
 
     // MARK: Classes
 
     /// Queues enough 50-byte records of each class that no datagram empties a class.
-    private func saturate(_ news: inout Dissemination, _ classes: [Int], from first: UInt64 = 100) {
+    private func saturate(_ dissemination: inout Dissemination, _ classes: [Int], from first: UInt64 = 100) {
         for number in first..<first + 400 {
             for index in classes {
                 let record = [UInt8](repeating: UInt8(index), count: 50)
                 switch index {
-                case 0: _ = news.enqueue(record, as: .status(Self.id(number)))
-                case 1: _ = news.enqueue(record, as: .load(Self.id(number)))
-                default: _ = news.enqueue(record, as: .user(Self.id(number), 1))
+                case 0: _ = dissemination.enqueue(record, as: .status(Self.id(number)))
+                case 1: _ = dissemination.enqueue(record, as: .load(Self.id(number)))
+                default: _ = dissemination.enqueue(record, as: .user(Self.id(number), 1))
                 }
             }
         }
     }
 
     /// Bytes of each class in the next datagram.
-    private func shares(_ news: inout Dissemination, at now: MonotonicInstant? = nil) -> [Int] {
-        let records = news.take(datagrams: 1, budget: Self.budget, members: 9, pushesOnly: true, at: now)
+    private func shares(_ dissemination: inout Dissemination, at now: MonotonicInstant? = nil) -> [Int] {
+        let records = dissemination.take(datagrams: 1, budget: Self.budget, members: 9, pushesOnly: true, at: now)
             .flatMap { $0 }
         return (0..<3).map { index in records.filter { $0[0] == UInt8(index) }.reduce(0) { $0 + $1.count } }
     }
 
     @Test func `the classes share a datagram 4 to 2 to 2, and a single class gets all of it`() {
-        var news = Dissemination(bytesPerSecond: 640_000, at: .zero)
-        saturate(&news, [0, 1, 2])
-        for _ in 0..<6 { #expect(shares(&news) == [500, 250, 250]) }
-        #expect(news.sentBytes == [3_000, 1_500, 1_500])
+        var dissemination = Dissemination(bytesPerSecond: 640_000, at: .zero)
+        saturate(&dissemination, [0, 1, 2])
+        for _ in 0..<6 { #expect(shares(&dissemination) == [500, 250, 250]) }
+        #expect(dissemination.sentBytes == [3_000, 1_500, 1_500])
         for index in 0..<3 {
             var alone = Dissemination(bytesPerSecond: 640_000, at: .zero)
             saturate(&alone, [index])
@@ -186,32 +186,32 @@ struct DisseminationTests {
     }
 
     @Test func `an empty class accumulates no credit`() {
-        var news = Dissemination(bytesPerSecond: 640_000, at: .zero)
-        saturate(&news, [0])
-        for _ in 0..<9 { #expect(shares(&news) == [1_000, 0, 0]) }
-        saturate(&news, [2], from: 1_000)
-        for _ in 0..<3 { #expect(shares(&news)[2] <= 500) }
+        var dissemination = Dissemination(bytesPerSecond: 640_000, at: .zero)
+        saturate(&dissemination, [0])
+        for _ in 0..<9 { #expect(shares(&dissemination) == [1_000, 0, 0]) }
+        saturate(&dissemination, [2], from: 1_000)
+        for _ in 0..<3 { #expect(shares(&dissemination)[2] <= 500) }
     }
 
     @Test func `a class accumulates credit for a record that exceeds its share`() {
-        var news = Dissemination(bytesPerSecond: 640_000, at: .zero)
-        saturate(&news, [0, 1])
-        _ = news.enqueue([UInt8](repeating: 2, count: 600), as: .user(Self.id(1), 1))
-        let sent = (0..<6).map { _ in shares(&news) }
+        var dissemination = Dissemination(bytesPerSecond: 640_000, at: .zero)
+        saturate(&dissemination, [0, 1])
+        _ = dissemination.enqueue([UInt8](repeating: 2, count: 600), as: .user(Self.id(1), 1))
+        let sent = (0..<6).map { _ in shares(&dissemination) }
         #expect(sent.contains { $0[2] == 600 })
         #expect(sent.prefix(2).allSatisfy { $0[2] == 0 })
     }
 
     @Test func `a throttled class accumulates credit for at most two datagrams`() {
-        var news = Dissemination(bytesPerSecond: 20_000, at: .zero)
-        saturate(&news, [1])
-        while shares(&news) != [0, 0, 0] {}
+        var dissemination = Dissemination(bytesPerSecond: 20_000, at: .zero)
+        saturate(&dissemination, [1])
+        while shares(&dissemination) != [0, 0, 0] {}
         // With no tokens left, load records are throttled and refutations are not.
         for mark in UInt64(1)...400 {
-            _ = news.enqueue([UInt8](repeating: 0, count: 50), as: .status(Self.id(mark)), isExempt: true)
+            _ = dissemination.enqueue([UInt8](repeating: 0, count: 50), as: .status(Self.id(mark)), isExempt: true)
         }
-        for _ in 0..<20 { #expect(shares(&news)[1] == 0) }
-        let sent = (0..<8).map { _ in shares(&news, at: .zero + .seconds(2)) }
+        for _ in 0..<20 { #expect(shares(&dissemination)[1] == 0) }
+        let sent = (0..<8).map { _ in shares(&dissemination, at: .zero + .seconds(2)) }
         #expect(sent.reduce(0) { $0 + $1[1] } <= 2 * Self.budget + 8 * Self.budget / 4)
         #expect(sent.allSatisfy { $0.reduce(0, +) == Self.budget })
     }
@@ -219,28 +219,28 @@ struct DisseminationTests {
     // MARK: Bounds
 
     @Test func `an empty token bucket passes only suspicions and refutations`() {
-        var news = Dissemination(bytesPerSecond: 100, at: .zero)
-        put(&news, 1, bytes: 200)
-        #expect(marks(&news, at: .zero) == [1])
-        put(&news, 2, bytes: 10)
-        _ = news.enqueue([3], as: .load(Self.id(3)))
-        _ = news.enqueue([4], as: .user(Self.id(4), 1))
-        #expect(marks(&news, at: .zero) == [])
-        _ = news.enqueue([5], as: .suspect(Self.id(5)))
-        put(&news, 6, bytes: 10, isExempt: true)
-        #expect(marks(&news, at: .zero) == [5, 6])
-        #expect(marks(&news, at: .zero + .seconds(1)).sorted() == [1, 2, 3, 4, 5, 6].filter { $0 != 1 })
+        var dissemination = Dissemination(bytesPerSecond: 100, at: .zero)
+        put(&dissemination, 1, bytes: 200)
+        #expect(marks(&dissemination, at: .zero) == [1])
+        put(&dissemination, 2, bytes: 10)
+        _ = dissemination.enqueue([3], as: .load(Self.id(3)))
+        _ = dissemination.enqueue([4], as: .user(Self.id(4), 1))
+        #expect(marks(&dissemination, at: .zero) == [])
+        _ = dissemination.enqueue([5], as: .suspect(Self.id(5)))
+        put(&dissemination, 6, bytes: 10, isExempt: true)
+        #expect(marks(&dissemination, at: .zero) == [5, 6])
+        #expect(marks(&dissemination, at: .zero + .seconds(1)).sorted() == [1, 2, 3, 4, 5, 6].filter { $0 != 1 })
     }
 
     @Test func `the oldest user records are dropped above 512`() {
-        var news = Dissemination(bytesPerSecond: 640_000, at: .zero)
+        var dissemination = Dissemination(bytesPerSecond: 640_000, at: .zero)
         var dropped = 0
         for number in UInt32(1)...515 {
             let record = [UInt8(number >> 8), UInt8(truncatingIfNeeded: number)]
-            dropped += news.enqueue(record, as: .user(Self.id(1), number))
+            dropped += dissemination.enqueue(record, as: .user(Self.id(1), number))
         }
-        #expect(dropped == 3 && news.counts == [0, 0, 512])
-        let sent = news.take(datagrams: 9, budget: Self.budget, members: 9, pushesOnly: true, at: nil).flatMap { $0 }
+        #expect(dropped == 3 && dissemination.counts == [0, 0, 512])
+        let sent = dissemination.take(datagrams: 9, budget: Self.budget, members: 9, pushesOnly: true, at: nil).flatMap { $0 }
         #expect(sent.count == 512 && sent.first == [0, 4] && sent.last == [2, 3])
     }
 
@@ -252,7 +252,7 @@ struct DisseminationTests {
             #expect(queue.placed <= 66)
         }
         var tokens = GossipBudget(perSecond: 100, at: .zero)
-        let sent = queue.next(room: 9, credit: 9, pushesOnly: true, limit: 9, tokens: &tokens)
+        let sent = queue.next(remainingBytes: 9, credit: 9, pushesOnly: true, limit: 9, tokens: &tokens)
         #expect(sent == [UInt8(truncatingIfNeeded: 9_999)] && queue.pushes == 0 && queue.count == 1)
     }
 }

@@ -60,14 +60,14 @@ struct FinalProbeTests {
         var bench = try accused(.accepted, by: 3)
         let effects = try looksInVain(&bench, .silent)
         let known = try #require(suspicion(bench))
-        #expect(known.evidence == .silence && known.accusers == [Bench.id] && known.startedAt == bench.now)
+        #expect(known.evidence == .noAnswer && known.accusers == [Bench.id] && known.startedAt == bench.now)
         #expect(try accusations(effects) == 5)
     }
 
     @Test(arguments: [1, 2]) func `a refused final probe is an immediate verdict if another accuser saw the same`(
         accusers: Int
     ) throws {
-        var bench = try accused(.silence, by: accusers)
+        var bench = try accused(.noAnswer, by: accusers)
         let began = bench.now
         _ = try looksInVain(&bench, .refused)
         #expect(bench.now == began + .milliseconds(250))
@@ -85,12 +85,12 @@ struct FinalProbeTests {
     }
 
     @Test func `a leaving node confirms nothing and gives no verdict`() throws {
-        var bench = try accused(.silence, by: 3)
+        var bench = try accused(.noAnswer, by: 3)
         _ = bench.handle(.leave)
         bench.processSuspicions(at: bench.now + .seconds(1.5))
         bench.processSuspicions(at: bench.now + .seconds(60))
         #expect(bench.state(of: 2) != .dead && bench.node.detector.prober.probes.allSatisfy { $0.purpose != .final })
-        let accusation = Accusation(try #require(bench.node.member(PeerID(rawValue: 5))), evidence: .silence)
+        let accusation = Accusation(try #require(bench.node.member(PeerID(rawValue: 5))), evidence: .noAnswer)
         _ = bench.receive([.accuse(accusation)], from: 3)
         #expect(bench.node.detector.prober.probes.allSatisfy { $0.purpose != .confirmation })
     }
@@ -110,7 +110,7 @@ struct FinalProbeTests {
         #expect(!died(1) && died(2))
     }
 
-    @Test(arguments: [(.accepted, .silence), (.silence, .accepted)] as [(Suspicion.Evidence, Suspicion.Evidence)])
+    @Test(arguments: [(.accepted, .noAnswer), (.noAnswer, .accepted)] as [(Suspicion.Evidence, Suspicion.Evidence)])
     func `a verdict with other evidence than the suspicion is verified by a probe`(
         suspected: Suspicion.Evidence, decided: Suspicion.Evidence
     ) throws {
@@ -144,7 +144,7 @@ struct FinalProbeTests {
 
     @Test func `an own accusation becomes public when a peer broadcasts it`() throws {
         var bench = try Bench(peers: Array(2...8))
-        bench.accuse(try #require(bench.node.local.table[Self.two]), evidence: .silence, at: bench.now)
+        bench.accuse(try #require(bench.node.local.table[Self.two]), evidence: .noAnswer, at: bench.now)
         #expect(bench.state(of: 2) == .alive)
         _ = bench.receive([Bench.claim(.suspect, 2, by: 1)], from: 3)
         #expect(bench.state(of: 2) == .suspect && suspicion(bench)?.isPublic == true)
@@ -177,7 +177,7 @@ struct FinalProbeTests {
 
     @Test func `a forgotten member frees its slot and leaves no accusation`() throws {
         var bench = try Bench(peers: [2, 3])
-        bench.accuse(try #require(bench.node.local.table[Self.two]), evidence: .silence, at: bench.now)
+        bench.accuse(try #require(bench.node.local.table[Self.two]), evidence: .noAnswer, at: bench.now)
         bench.node.local.table.forget(Self.two, at: bench.now)
         #expect(bench.node.local.table.suspicions.isEmpty && bench.node.local.table.accused.isEmpty)
         _ = bench.receive([.alive(Bench.alive(4))], from: 3)

@@ -13,22 +13,22 @@ struct GossipPartsTests {
     @Test func `an address mismatch is reported after two witnesses, at most every ten minutes`() {
         var seen = AddressObservations()
         let (one, other) = (Bench.address(8), Bench.address(9))
-        var told: [Bool] = []
+        var announced: [Bool] = []
         func note(_ address: PeerAddress, by member: UInt64, at milliseconds: Int64) {
-            told.append(seen.record(address, by: Self.id(member), at: Self.after(milliseconds)))
+            announced.append(seen.record(address, by: Self.id(member), at: Self.after(milliseconds)))
         }
         // The same witness twice, then a second witness of another address.
         note(one, by: 2, at: 0)
         note(one, by: 2, at: 1)
         note(other, by: 3, at: 2)
-        #expect(told == [false, false, false])
+        #expect(announced == [false, false, false])
         note(other, by: 4, at: 10)
-        #expect(told.last == true)
+        #expect(announced.last == true)
         note(other, by: 5, at: 11)
         note(other, by: 6, at: 600_009)
-        #expect(told.suffix(2) == [false, false])
+        #expect(announced.suffix(2) == [false, false])
         note(other, by: 5, at: 600_010)
-        #expect(told.last == true)
+        #expect(announced.last == true)
     }
 
     // MARK: When to repair
@@ -51,14 +51,14 @@ struct GossipPartsTests {
                 at: Self.after(milliseconds), tableChangedAt: .zero, isFar: isFar, period: .seconds(1))
         }
         let wait: Int64 = isFar ? 250 : 1_000
-        var asked = [wants(5_000), wants(5_000 + wait - 1), wants(5_000 + wait)]
-        #expect(asked == [true, false, true])
+        var requested = [wants(5_000), wants(5_000 + wait - 1), wants(5_000 + wait)]
+        #expect(requested == [true, false, true])
         // One stream at a time.
         let id = antiEntropy.begin(.repair(Self.id(2)), at: Self.after(6_000), period: .seconds(1))
-        asked = [wants(9_000)]
+        requested = [wants(9_000)]
         let ended = [antiEntropy.end(id), antiEntropy.end(id)]
-        asked.append(wants(9_000))
-        #expect(asked == [false, true] && ended == [.repair(Self.id(2)), nil])
+        requested.append(wants(9_000))
+        #expect(requested == [false, true] && ended == [.repair(Self.id(2)), nil])
     }
 
     @Test func `an unanswered exchange times out once, after ten periods`() {
@@ -88,17 +88,17 @@ struct GossipPartsTests {
         func differs(_ root: UInt32, _ milliseconds: Int64) -> Bool {
             roots.differs(root, at: Self.after(milliseconds), period: .seconds(1))
         }
-        var told = [differs(7, 2_000), differs(7, 2_001), differs(7, 3_000), differs(7, 3_001)]
-        #expect(told == [false, true, false, true])
+        var announced = [differs(7, 2_000), differs(7, 2_001), differs(7, 3_000), differs(7, 3_001)]
+        #expect(announced == [false, true, false, true])
         // This node's root keeps changing, but no peer has shown an equal one for two periods.
         roots = MapRootComparison(at: .zero)
         for second in Int64(1)...2 { roots.change(to: UInt32(second), at: Self.after(second * 1_000)) }
-        told = [differs(9, 2_000), differs(9, 2_001)]
-        #expect(told == [false, true])
+        announced = [differs(9, 2_000), differs(9, 2_001)]
+        #expect(announced == [false, true])
         // After a peer has shown an equal root, this node's root must be stable for two periods.
         roots.change(to: 5, at: Self.after(10_000))
-        told = [differs(5, 10_500), differs(6, 11_999), differs(6, 12_000), differs(6, 12_001)]
-        #expect(told == [false, false, false, true])
+        announced = [differs(5, 10_500), differs(6, 11_999), differs(6, 12_000), differs(6, 12_001)]
+        #expect(announced == [false, false, false, true])
     }
 
     // MARK: Local health
@@ -158,7 +158,7 @@ struct GossipPartsTests {
 
     // MARK: Suspicion
 
-    private func suspicion(_ evidence: Suspicion.Evidence = .silence) -> Suspicion {
+    private func suspicion(_ evidence: Suspicion.Evidence = .noAnswer) -> Suspicion {
         Suspicion(
             incarnation: 0, bootID: 1, accuser: Self.id(2), evidence: evidence, isOwn: true, membersUp: 64, damping: 1,
             at: .zero)
@@ -167,9 +167,9 @@ struct GossipPartsTests {
     @Test func `a suspicion keeps the strongest evidence and at most six accusers`() {
         var suspicion = suspicion()
         suspicion.confirm(by: Self.id(3), evidence: .refused)
-        suspicion.confirm(by: Self.id(4), evidence: .silence)
+        suspicion.confirm(by: Self.id(4), evidence: .noAnswer)
         #expect(suspicion.evidence == .refused)
-        for accuser in UInt64(2)...20 { suspicion.confirm(by: Self.id(accuser), evidence: .silence) }
+        for accuser in UInt64(2)...20 { suspicion.confirm(by: Self.id(accuser), evidence: .noAnswer) }
         #expect(suspicion.accusers == (2...7).map { Self.id($0) })
         suspicion.confirm(by: Self.id(99), evidence: .refused)
         #expect(suspicion.accusers.count == 6)

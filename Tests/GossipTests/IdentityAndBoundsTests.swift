@@ -116,22 +116,22 @@ struct IdentityAndBoundsTests {
         let relay = GossipRecord.indirectProbe(number: 1, subject: PeerID(rawValue: 3))
         let subject = AliveRecord(try #require(peers.node.member(PeerID(rawValue: 3)))).bootID
         let accuse = GossipRecord.accuse(
-            Accusation(subject: PeerID(rawValue: 1), bootID: subject, incarnation: 0, evidence: .silence))
+            Accusation(subject: PeerID(rawValue: 1), bootID: subject, incarnation: 0, evidence: .noAnswer))
         // 99 is not a member, so none of its addresses is known.
         for sender: UInt64 in [2, 99] {
             for question in [Self.ping(peers.node), relay, accuse] {
                 for count in [1, 8, 20] {
-                    let asked = GossipCodec.encode(Array(repeating: question, count: count))
+                    let requested = GossipCodec.encode(Array(repeating: question, count: count))
                     var answers: [[UInt8]] = []
                     var effects = peers.handle(
-                        .datagram(asked, from: elsewhere, sender: PeerID(rawValue: sender), bootID: 10))
+                        .datagram(requested, from: elsewhere, sender: PeerID(rawValue: sender), bootID: 10))
                     // Run until the relays have timed out, too.
                     for _ in 0..<40 {
                         for case .send(let bytes, elsewhere) in effects { answers.append(bytes) }
                         effects = peers.wake()
                     }
                     #expect(
-                        Self.wireBytes(answers) <= Self.wireBytes([asked]), "\(sender): \(count) of \(question)")
+                        Self.wireBytes(answers) <= Self.wireBytes([requested]), "\(sender): \(count) of \(question)")
                     if case .ping = question { #expect(answers.count == 1) }
                 }
             }
@@ -147,10 +147,10 @@ struct IdentityAndBoundsTests {
                 for case .ping(let payload) in records { number = payload.number }
             }
         }
-        let asked = try #require(number)
+        let requested = try #require(number)
         #expect(!peers.node.detector.prober.probes.isEmpty)
         let seen = PeerAddress(host: "192.0.2.9", port: 5)
-        _ = peers.receive([.echo(number: asked, incarnation: 0, seenAt: seen)], from: 2)
+        _ = peers.receive([.echo(number: requested, incarnation: 0, seenAt: seen)], from: 2)
         #expect(peers.node.detector.prober.probes.isEmpty)
         // A second witness confirms it; from then on, pings are padded for full acks.
         let third = peers.receive([.alive(Peers.alive(3))], from: 3)
@@ -212,9 +212,9 @@ struct IdentityAndBoundsTests {
         let accused = try #require(subject)
         let confirmer = try #require([2, 3, 4].first { $0 != accused })
         let accusation = Accusation(
-            try #require(peers.node.member(PeerID(rawValue: accused))), evidence: .silence)
-        let told = try Self.sends(peers.receive([.confirm(accusation)], from: confirmer))
-        let toAccused = told.filter { $0.to == Peers.address(accused) }.flatMap(\.records)
+            try #require(peers.node.member(PeerID(rawValue: accused))), evidence: .noAnswer)
+        let announced = try Self.sends(peers.receive([.confirm(accusation)], from: confirmer))
+        let toAccused = announced.filter { $0.to == Peers.address(accused) }.flatMap(\.records)
         #expect(toAccused.contains { if case .claim(let claim) = $0 { claim.kind == .suspect } else { false } })
     }
 

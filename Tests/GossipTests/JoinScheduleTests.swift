@@ -28,19 +28,19 @@ struct JoinScheduleTests {
     @Test mutating func `a failing seed is retried after 1, 2, 4 … 60 seconds with 10 per cent jitter`() {
         var joining = schedule()
         var now = MonotonicInstant.zero
-        var news: [Bool] = []
+        var changes: [Bool] = []
         for expected in [1.0, 2, 4, 8, 16, 32, 60, 60, 60] {
             #expect(joining.dueSeeds(at: now).count == 1)
-            joining.asked(Bench.address(2))
+            joining.joinStarted(Bench.address(2))
             #expect(joining.dueSeeds(at: now + .seconds(999)).isEmpty, "while it is asked")
-            news.append(joining.failed(Bench.address(2), at: now, random: &random))
+            changes.append(joining.failed(Bench.address(2), at: now, random: &random))
             guard let due = joining.seeds.first?.nextAt else { return #expect(Bool(false)) }
             let wait = (due - now).inSeconds
             #expect(wait >= expected * 0.9 && wait <= expected * 1.1 && wait != expected)
             #expect(joining.dueSeeds(at: now + .seconds(wait * 0.99)).isEmpty)
             now = due
         }
-        #expect(news == [true] + [Bool](repeating: false, count: 8), "told once")
+        #expect(changes == [true] + [Bool](repeating: false, count: 8), "told once")
         let differsSignificantly = joining.answered(Bench.address(2), by: Self.peer, at: now)
         #expect(differsSignificantly)
         // The backoff restarts after the 5-second check.
@@ -52,19 +52,19 @@ struct JoinScheduleTests {
 
     @Test mutating func `a seed's answer is reported if it comes from a new node or follows failures`() {
         var joining = schedule()
-        var news = [
+        var changes = [
             joining.answered(Bench.address(2), by: Self.peer, at: .zero),
             joining.answered(Bench.address(2), by: Self.peer, at: .zero),
             joining.answered(Bench.address(2), by: Bench.id, at: .zero),
         ]
-        #expect(news == [true, false, true])
+        #expect(changes == [true, false, true])
         _ = joining.failed(Bench.address(2), at: .zero, random: &random)
-        news = [
+        changes = [
             joining.answered(Bench.address(2), by: Bench.id, at: .zero),
             joining.answered(Bench.address(3), by: Bench.id, at: .zero),
             joining.failed(Bench.address(3), at: .zero, random: &random),
         ]
-        #expect(news == [true, false, false], "and an address that is no seed any more says nothing")
+        #expect(changes == [true, false, false], "and an address that is no seed any more says nothing")
     }
 
     @Test mutating func `a seed that is a member is rechecked every 5 seconds`() {
@@ -137,19 +137,19 @@ struct JoinScheduleTests {
         joining.replaceSeeds([], at: .zero)
         #expect(joining.nextAt == .zero)
         var now = MonotonicInstant.zero
-        var asked: [UInt16] = []
+        var joinStarted: [UInt16] = []
         var waits: [Double] = []
         for _ in 0..<6 {
             let batch = joining.dueRemembered(at: now, isAlone: true, random: &random)
             #expect(batch.count == 3)
-            asked += batch.map(\.port)
+            joinStarted += batch.map(\.port)
             let again = joining.dueRemembered(at: now, isAlone: true, random: &random)
             #expect(again.isEmpty)
             guard let next = joining.rememberedNextAt else { return #expect(Bool(false)) }
             waits.append((next - now).inSeconds)
             now = next
         }
-        #expect(asked == [2, 3, 4, 5, 6, 2, 3, 4, 5, 6, 2, 3, 4, 5, 6, 2, 3, 4])
+        #expect(joinStarted == [2, 3, 4, 5, 6, 2, 3, 4, 5, 6, 2, 3, 4, 5, 6, 2, 3, 4])
         for (wait, expected) in zip(waits, [1.0, 1, 2, 2, 4, 8]) { #expect(abs(wait - expected) <= expected * 0.11) }
         // A live peer ends the attempts; they restart when the node is alone again.
         let inCompany = joining.dueRemembered(at: now, isAlone: false, random: &random)
@@ -162,10 +162,10 @@ struct JoinScheduleTests {
     @Test mutating func `at most 256 members are remembered, never including this node`() {
         var joining = JoinSchedule(remembered: Self.snapshots(1...300), own: PeerID(rawValue: 3))
         joining.replaceSeeds([], at: .zero)
-        var asked: [UInt16] = []
-        while asked.count < 258, let now = joining.rememberedNextAt {
-            asked += joining.dueRemembered(at: now, isAlone: true, random: &random).map(\.port)
+        var joinStarted: [UInt16] = []
+        while joinStarted.count < 258, let now = joining.rememberedNextAt {
+            joinStarted += joining.dueRemembered(at: now, isAlone: true, random: &random).map(\.port)
         }
-        #expect(asked.prefix(256).elementsEqual([1, 2] + (4...257)) && asked[256...] == [1, 2])
+        #expect(joinStarted.prefix(256).elementsEqual([1, 2] + (4...257)) && joinStarted[256...] == [1, 2])
     }
 }

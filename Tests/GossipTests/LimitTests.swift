@@ -107,31 +107,31 @@ struct LimitTests {
 
     // MARK: Configuration
 
-    private func fault(_ change: (inout GossipConfiguration) -> Void) -> String? {
+    private func validationError(_ change: (inout GossipConfiguration) -> Void) -> String? {
         var configuration = GossipConfiguration()
         change(&configuration)
-        guard case .outOfRange(let key, _, _)? = configuration.fault else { return nil }
+        guard case .outOfRange(let key, _, _)? = configuration.validationError else { return nil }
         return key
     }
 
     @Test func `a configuration is accepted up to its limits`() {
         for (value, isTaken) in [(511, false), (512, true), (65_507, true), (65_508, false)] {
-            #expect((fault { $0.packetLimit = value } == nil) == isTaken, "packetLimit \(value)")
+            #expect((validationError { $0.packetLimit = value } == nil) == isTaken, "packetLimit \(value)")
         }
         for (value, isTaken) in [(-1, false), (0, true), (64, true), (65, false)] {
-            #expect((fault { $0.sealOverheadBytes = value } == nil) == isTaken, "sealOverheadBytes \(value)")
+            #expect((validationError { $0.sealOverheadBytes = value } == nil) == isTaken, "sealOverheadBytes \(value)")
         }
         for (value, isTaken) in [(19, false), (20, true), (60_000, true), (60_001, false)] {
-            #expect((fault { $0.period = .milliseconds(value) } == nil) == isTaken, "period \(value)")
+            #expect((validationError { $0.period = .milliseconds(value) } == nil) == isTaken, "period \(value)")
         }
         for (least, most, isTaken) in [
             (0.9, 4, false), (1, 1, true), (4, 3.9, false), (2, 1_000, true), (2, 1_001, false),
         ] {
-            let fault = fault {
+            let validationError = validationError {
                 $0.suspicionPeriodsMin = least
                 $0.suspicionPeriodsMax = most
             }
-            #expect((fault == nil) == isTaken, "\(least) to \(most)")
+            #expect((validationError == nil) == isTaken, "\(least) to \(most)")
         }
     }
 

@@ -22,10 +22,10 @@ struct LoadBroadcastTests {
             var bench = try Bench(peers: [2, 3])
             _ = bench.handle(.loadChanged(Self.load()))
             bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
-            let told = bench.node.own.load.sequence
+            let announced = bench.node.own.load.sequence
             _ = bench.handle(.loadChanged(Self.load(change)))
             #expect(bench.node.local.outbox.dissemination.counts[1] == (differsSignificantly ? 1 : 0), "own change \(index)")
-            #expect(bench.node.local.payload(1).load.sequence == told &+ 1)
+            #expect(bench.node.local.payload(1).load.sequence == announced &+ 1)
 
             // A peer's load is forwarded by the same rule.
             let two = PeerID(rawValue: 2)

@@ -91,13 +91,13 @@ struct MembershipTests {
 
     @Test func `a seed is contacted at once, retried after a failure, and reported once`() throws {
         var bench = try Bench(seeds: [Bench.address(9)])
-        var asked: [MonotonicInstant] = []
+        var requested: [MonotonicInstant] = []
         var notices: [GossipNotice] = []
         var effects = bench.handle(.join(seeds: [Bench.address(9)])).map { (bench.now, $0) }
         for _ in 0..<6 {
             for case (let at, .exchange(let id, let address, nil, _)) in effects {
                 #expect(address == Bench.address(9))
-                asked.append(at)
+                requested.append(at)
                 for case .notice(let notice) in bench.handle(.exchangeFailed(id)) { notices.append(notice) }
             }
             effects = []
@@ -109,7 +109,7 @@ struct MembershipTests {
                 }
             }
         }
-        let waits = zip(asked.dropFirst(), asked).map { ($0 - $1).inSeconds }
+        let waits = zip(requested.dropFirst(), requested).map { ($0 - $1).inSeconds }
         for (wait, expected) in zip(waits, [1.0, 2, 4, 8, 16]) { #expect(abs(wait - expected) <= expected * 0.11) }
         #expect(notices == [.seedUnreachable(Bench.address(9))])
     }
@@ -325,8 +325,8 @@ struct SuspicionTests {
     /// Members up, accusers, evidence, periods until the verdict.
     @Test(
         arguments: [
-            (2, 1, .silence, 2.0), (3, 1, .silence, 6), (3, 2, .silence, 2), (64, 1, .silence, 16),
-            (64, 3, .silence, 2),
+            (2, 1, .noAnswer, 2.0), (3, 1, .noAnswer, 6), (3, 2, .noAnswer, 2), (64, 1, .noAnswer, 16),
+            (64, 3, .noAnswer, 2),
             (64, 1, .refused, 16), (64, 2, .refused, 0), (2, 1, .refused, 0), (64, 4, .accepted, 30),
         ] as [(Int, Int, Suspicion.Evidence, Double)])
     func `the suspicion timeout depends on the accusers and the evidence`(
@@ -338,10 +338,10 @@ struct SuspicionTests {
     }
 
     @Test func `an accuser counts once, and one accuser does not make a suspicion public`() {
-        var suspicion = Self.suspicion(membersUp: 9, accusers: 1, evidence: .silence)
-        suspicion.confirm(by: PeerID(rawValue: 0), evidence: .silence)
+        var suspicion = Self.suspicion(membersUp: 9, accusers: 1, evidence: .noAnswer)
+        suspicion.confirm(by: PeerID(rawValue: 0), evidence: .noAnswer)
         #expect(suspicion.accusers.count == 1 && !suspicion.isReadyToPublish)
-        suspicion.confirm(by: PeerID(rawValue: 1), evidence: .silence)
+        suspicion.confirm(by: PeerID(rawValue: 1), evidence: .noAnswer)
         #expect(suspicion.accusers.count == 2 && suspicion.isReadyToPublish)
     }
 

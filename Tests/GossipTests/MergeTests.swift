@@ -97,11 +97,11 @@ struct MergeTests {
             #expect(bench.node.local.table[Self.three]?.downSince == bench.now)
         }
         // The member itself is told that it is dead in one of the tables.
-        let told = try sends(effects).filter { $0.to == Bench.address(3) }.flatMap(\.records)
-        let isAsked =
+        let announced = try sends(effects).filter { $0.to == Bench.address(3) }.flatMap(\.records)
+        let isQueried =
             (here == .alive && there == .dead && boot == 10) || (here == .dead && there == .alive && after == .dead)
-        #expect(told.contains { if case .claim(let claim) = $0 { claim.kind == .dead } else { false } } == isAsked)
-        #expect(told.contains { if case .ping = $0 { true } else { false } } == isAsked)
+        #expect(announced.contains { if case .claim(let claim) = $0 { claim.kind == .dead } else { false } } == isQueried)
+        #expect(announced.contains { if case .ping = $0 { true } else { false } } == isQueried)
     }
 
     @Test func `a death of an older boot or incarnation causes no challenge`() throws {
@@ -116,14 +116,14 @@ struct MergeTests {
     }
 
     @Test func `a locally dead member that a peer has alive is pinged, unless the peer's boot is older`() throws {
-        for (boot, incarnation, isAsked) in [(9, 0, false), (9, 7, false), (10, 0, true), (11, 0, false)]
+        for (boot, incarnation, isQueried) in [(9, 0, false), (9, 7, false), (10, 0, true), (11, 0, false)]
             as [(UInt64, UInt32, Bool)]
         {
             var bench = try Bench(peers: [2, 3])
             try down(&bench, 2)
             let entry = Self.entry(2, .alive, boot: boot, incarnation: incarnation)
             let sent = try sends(bench.handle(.exchangeRequested(token: 1, Self.state([entry], from: Self.three))))
-            #expect(sent.map(\.to) == (isAsked ? [Bench.address(2)] : []), "boot \(boot)")
+            #expect(sent.map(\.to) == (isQueried ? [Bench.address(2)] : []), "boot \(boot)")
             #expect(sent.allSatisfy { $0.records.first == Bench.claim(.dead, 2, by: 1) })
             #expect(bench.state(of: 2) == (boot == 11 ? .alive : .dead))
         }
@@ -141,8 +141,8 @@ struct MergeTests {
                 at: bench.now)
         }
         let effects = bench.handle(.exchangeRequested(token: 1, Self.state(peers.map { Self.entry($0, .dead) })))
-        let told = try sends(effects).filter { $0.records.contains { if case .claim = $0 { true } else { false } } }
-        #expect(Set(told.map(\.to)).count == 1_024)
+        let announced = try sends(effects).filter { $0.records.contains { if case .claim = $0 { true } else { false } } }
+        #expect(Set(announced.map(\.to)).count == 1_024)
         #expect(bench.node.detector.prober.probes.count == 1_024)
     }
 
@@ -187,10 +187,10 @@ struct MergeTests {
         var bench = try Bench(peers: [2, 3])
         try down(&bench, 3)
         bench.now = bench.now + .seconds(3_600)
-        let told = try #require(try answer(bench.handle(.exchangeRequested(token: 1, Self.state([])))))
-        let tombstone = try #require(told.entries.first { $0.alive.id == Self.three })
+        let announced = try #require(try answer(bench.handle(.exchangeRequested(token: 1, Self.state([])))))
+        let tombstone = try #require(announced.entries.first { $0.alive.id == Self.three })
         #expect(tombstone.downAge == 3_600)
-        #expect(told.entries.first { $0.alive.id == Self.two }?.downAge == 0)
+        #expect(announced.entries.first { $0.alive.id == Self.two }?.downAge == 0)
 
         var other = try Bench(peers: [2])
         _ = other.handle(.exchangeRequested(token: 1, Self.state([tombstone])))
@@ -261,17 +261,17 @@ struct MergeTests {
 
     @Test func `a malformed answer counts as a seed failure, and a seed that is this node is not reported`() throws {
         var bench = try Bench(seeds: [Bench.address(9)])
-        var asked = try #require(exchanges(bench.handle(.join(seeds: [Bench.address(9), Bench.address]))).first)
-        #expect(asked.to == Bench.address(9) && bench.node.joining.seeds.count == 1)
-        #expect(bench.handle(.exchangeAnswered(asked.id, [9])).contains(.notice(.seedUnreachable(Bench.address(9)))))
+        var requested = try #require(exchanges(bench.handle(.join(seeds: [Bench.address(9), Bench.address]))).first)
+        #expect(requested.to == Bench.address(9) && bench.node.joining.seeds.count == 1)
+        #expect(bench.handle(.exchangeAnswered(requested.id, [9])).contains(.notice(.seedUnreachable(Bench.address(9)))))
         #expect(bench.node.counters.dropped.malformed == 1)
         bench.now = bench.now + .milliseconds(1_100)
         _ = bench.handle(.timer)
         let looked = bench.handle(.seedsResolved([Bench.address(9), Bench.address]))
         #expect(bench.node.joining.seeds.count == 1)
-        asked = try #require(exchanges(looked).first)
+        requested = try #require(exchanges(looked).first)
         let own = Self.state([], from: Bench.id)
-        let effects = bench.handle(.exchangeAnswered(asked.id, own))
+        let effects = bench.handle(.exchangeAnswered(requested.id, own))
         #expect(!effects.contains { if case .notice = $0 { true } else { false } })
     }
 
@@ -284,7 +284,7 @@ struct MergeTests {
     }
 
     @Test func `a seed that is a live member is not contacted`() throws {
-        for (isKnown, isDown, isAsked) in [
+        for (isKnown, isDown, isQueried) in [
             (false, false, false), (true, false, false), (false, true, true), (true, true, true),
         ] {
             var bench = try Bench(peers: [2, 3])
@@ -295,7 +295,7 @@ struct MergeTests {
             }
             bench.node.local.outbox.effects.removeAll()
             bench.node.contactSeeds(at: bench.now, isResolved: true)
-            #expect(exchanges(bench.node.local.outbox.effects).isEmpty != isAsked, "\(isKnown) \(isDown)")
+            #expect(exchanges(bench.node.local.outbox.effects).isEmpty != isQueried, "\(isKnown) \(isDown)")
         }
     }
 
@@ -311,14 +311,14 @@ struct MergeTests {
 
     @Test func `remembered members are contacted while this node is alone`() throws {
         let snapshot = MemberSnapshot(id: Self.two, name: "n2", address: Bench.address(2))
-        for (peers, isAsked) in [([UInt64](), true), ([3], false)] {
+        for (peers, isQueried) in [([UInt64](), true), ([3], false)] {
             var bench = try Bench(seeds: [Bench.address(9)], remembered: [snapshot])
             for peer in peers {
                 bench.node.local.enter(.running)
                 _ = bench.receive([.alive(Bench.alive(peer))], from: peer)
             }
             let effects = bench.handle(.join(seeds: []))
-            #expect(exchanges(effects).map(\.to) == (isAsked ? [Bench.address(2)] : []))
+            #expect(exchanges(effects).map(\.to) == (isQueried ? [Bench.address(2)] : []))
         }
     }
 
@@ -350,13 +350,13 @@ struct MergeTests {
             _ = bench.receive([Bench.claim(.suspect, 2, by: 3)], from: 3)
             bench.setSuspicion(
                 Suspicion(
-                    incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .silence, isOwn: true, membersUp: 3,
+                    incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .noAnswer, isOwn: true, membersUp: 3,
                     damping: 1, at: bench.now), of: Self.three)
             bench.startProbe(of: Self.three, for: .challenge, at: bench.now)
             _ = bench.receive([.indirectProbe(number: 7, subject: Self.two)], from: 3)
             bench.setSuspicion(
                 Suspicion(
-                    incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .silence, isOwn: true, membersUp: 3,
+                    incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .noAnswer, isOwn: true, membersUp: 3,
                     damping: 1, at: bench.now), of: Self.three)
             let due = try #require(bench.wakeAt)
             let probes = bench.node.counters.probes

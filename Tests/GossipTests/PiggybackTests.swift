@@ -41,8 +41,8 @@ struct PiggybackTests {
             bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
             let bare = try #require(try sizes(speak(&bench, isAnswer: isAnswer)).first)
             // Two records that leave `spare` bytes unused, or need one byte too many.
-            let room = plaintext - bare - spare
-            for length in [room / 2, room - room / 2] {
+            let remainingBytes = plaintext - bare - spare
+            for length in [remainingBytes / 2, remainingBytes - remainingBytes / 2] {
                 let empty = GossipCodec.encode(
                     .user(
                         UserRecord(
@@ -75,12 +75,12 @@ struct PiggybackTests {
             ([.user(UserRecord(origin: two, bootID: 10, sequence: 1, bytes: [7]))], false),
         ] as [([GossipRecord], Bool)])
     func `an empty token bucket forwards refutations and claims, but no joins, loads or user records`(
-        news: [GossipRecord], isPassedOn: Bool
+        broadcasts: [GossipRecord], isPassedOn: Bool
     ) throws {
         for (rate, expected) in [(0, isPassedOn), (64_000, true)] {
             var bench = try Bench(peers: [2, 3, 4])
             bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: rate, at: bench.now)
-            _ = bench.receive(news, from: 3)
+            _ = bench.receive(broadcasts, from: 3)
             bench.node.local.outbox.effects.removeAll()
             bench.node.local.push(at: bench.now)
             #expect((sizes(bench.node.local.outbox.effects).count > 0) == expected, "\(rate) bytes a second")

@@ -46,14 +46,14 @@ struct ProbeTests {
         var relays: [[PeerAddress]] = []
         for wait in [Int64(100), 150] {
             let effects = advance(&bench, wait)
-            var asked: [PeerAddress] = []
+            var requested: [PeerAddress] = []
             for case .send(let bytes, let address) in effects {
                 for record in try GossipCodec.decode(bytes) {
                     if case .ping = record { pinged.append(address) }
-                    if case .indirectProbe(_, Self.two) = record { asked.append(address) }
+                    if case .indirectProbe(_, Self.two) = record { requested.append(address) }
                 }
             }
-            relays.append(asked)
+            relays.append(requested)
         }
         #expect(pinged == [Bench.address(22), Bench.address(23)])
         #expect(relays.map(\.count) == [1, 3] && Set(relays.flatMap { $0 }).count == 4)
@@ -280,7 +280,7 @@ struct ProbeTests {
         for peer in 0..<suspects {
             bench.setSuspicion(
                 Suspicion(
-                    incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .silence, isOwn: true, membersUp: up,
+                    incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .noAnswer, isOwn: true, membersUp: up,
                     damping: 1, at: bench.now), of: PeerID(rawValue: UInt64(peer) + 2))
         }
         bench.now = try #require(bench.node.nextRoundAt)
@@ -314,12 +314,12 @@ struct ProbeTests {
         let effects = bench.receive([.indirectProbe(number: 7, subject: Self.two)], from: 3)
         var number: UInt32?
         for case .ping(let payload) in try records(effects, to: 2) { number = payload.number }
-        let asked = try #require(number)
-        _ = bench.receive([.echo(number: asked, incarnation: 4, seenAt: nil)], from: 3)
+        let requested = try #require(number)
+        _ = bench.receive([.echo(number: requested, incarnation: 4, seenAt: nil)], from: 3)
         #expect(bench.node.detector.prober.relayed.active.count == 1, "another's answer")
-        let told = try records(bench.receive([.echo(number: asked, incarnation: 4, seenAt: nil)], from: 2), to: 3)
+        let announced = try records(bench.receive([.echo(number: requested, incarnation: 4, seenAt: nil)], from: 2), to: 3)
         #expect(
-            told == [.vouch(number: 7, bootID: 10, incarnation: 4)]
+            announced == [.vouch(number: 7, bootID: 10, incarnation: 4)]
                 && bench.node.detector.prober.relayed.active.isEmpty)
         _ = bench.receive([.indirectProbe(number: 8, subject: Self.two)], from: 3)
         var nacks: [MonotonicInstant] = []

@@ -200,21 +200,21 @@ struct RepairTests {
         _ = bench.receive([.refute(PeerID(rawValue: 3), bootID: 10, incarnation: 2)], from: 3)
         try down(&bench, 4)
         let rest = [status(1), status(2)]
-        let told = try records(bench.receive([bucket(rest + [status(3, incarnation: 1), status(4)])], from: 2))
+        let announced = try records(bench.receive([bucket(rest + [status(3, incarnation: 1), status(4)])], from: 2))
         var newer = Bench.alive(3)
         newer.incarnation = 2
-        #expect(told.contains(.alive(newer)))
+        #expect(announced.contains(.alive(newer)))
         let dead = try #require(bench.node.member(PeerID(rawValue: 4)))
-        #expect(told.contains(.claim(MemberClaim(.dead, dead, by: Bench.id))))
-        #expect(told.contains { if case .ping = $0 { true } else { false } })
-        #expect(told.count == 3)
+        #expect(announced.contains(.claim(MemberClaim(.dead, dead, by: Bench.id))))
+        #expect(announced.contains { if case .ping = $0 { true } else { false } })
+        #expect(announced.count == 3)
         // The same holds if it died with a later incarnation than the peer knows.
         bench = try Bench(peers: [2, 3, 4])
         _ = bench.receive([.refute(PeerID(rawValue: 4), bootID: 10, incarnation: 2)], from: 3)
         try down(&bench, 4)
-        let asked = bench.receive([bucket(rest + [status(3), status(4, incarnation: 1)])], from: 2)
-        #expect(try records(asked).count == 2)
-        for case .send(_, let address) in asked { #expect(address == Bench.address(4)) }
+        let requested = bench.receive([bucket(rest + [status(3), status(4, incarnation: 1)])], from: 2)
+        #expect(try records(requested).count == 2)
+        for case .send(_, let address) in requested { #expect(address == Bench.address(4)) }
     }
 
     @Test func `a tombstone of another boot is resolved by one stream at a time`() throws {

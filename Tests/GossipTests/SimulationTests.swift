@@ -169,10 +169,10 @@ struct SimulationTests {
     @Test func `a node that leaves is marked left and never dead`() throws {
         var cluster = try cluster(of: 8, seed: 70)
         cluster.tell(2, .leave)
-        let told = cluster.run(within: .seconds(1)) { cluster in
+        let announced = cluster.run(within: .seconds(1)) { cluster in
             (0..<8).allSatisfy { $0 == 2 || cluster.state(of: 2, seenBy: $0) == .left }
         }
-        #expect(told)
+        #expect(announced)
         cluster.run(for: .seconds(20))
         #expect(!cluster.nodes[2].isRunning)
         #expect(!cluster.observations.contains { $0.change.kind == .died })

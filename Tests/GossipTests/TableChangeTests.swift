@@ -12,7 +12,7 @@ struct TableChangeTests {
     }
 
     /// Returns all records that are pushed or piggybacked in the next 200 ms.
-    private func news(_ bench: inout Bench) throws -> [GossipRecord] {
+    private func broadcasts(_ bench: inout Bench) throws -> [GossipRecord] {
         try bench.run(for: .milliseconds(200)).flatMap { _, effect -> [GossipRecord] in
             guard case .send(let bytes, _) = effect else { return [] }
             return try GossipCodec.decode(bytes)
@@ -45,7 +45,7 @@ struct TableChangeTests {
         #expect(reports(effects) == [.restarted])
         let member = try #require(bench.node.member(Self.two))
         #expect(member.load.running == 0 && member.load.slots == 6 && member.loadAt == nil && member.bootID == 11)
-        #expect(try news(&bench).contains(.alive(alive)))
+        #expect(try broadcasts(&bench).contains(.alive(alive)))
         // Its first load record is accepted with any sequence number.
         load.sequence = 0
         load.running = 3
@@ -67,13 +67,13 @@ struct TableChangeTests {
         settle(&bench)
         _ = bench.receive([.refute(Self.two, bootID: 10, incarnation: 1)], from: 3)
         #expect(bench.node.local.table[Self.two]?.address == Bench.address(22))
-        #expect(try news(&bench).contains(.refute(Self.two, bootID: 10, incarnation: 1)))
+        #expect(try broadcasts(&bench).contains(.refute(Self.two, bootID: 10, incarnation: 1)))
         settle(&bench)
         alive.incarnation = 1 << 16
         alive.metadata.version = "2"
         #expect(reports(bench.receive([.alive(alive)], from: 3)) == [.updated])
         #expect(bench.node.local.table[Self.two]?.address == Bench.address(2))
-        #expect(try news(&bench).contains(.alive(alive)))
+        #expect(try broadcasts(&bench).contains(.alive(alive)))
     }
 
     @Test func `a refutation ends suspicion, probes and stalled condition, and is counted`() throws {
@@ -110,7 +110,7 @@ struct TableChangeTests {
 
     @Test func `a suspicion is rebroadcast once for each new accuser and each change of evidence`() throws {
         var bench = try Bench(peers: Array(2...8))
-        func told(by accuser: UInt64, _ evidence: Suspicion.Evidence) throws -> Bool {
+        func announced(by accuser: UInt64, _ evidence: Suspicion.Evidence) throws -> Bool {
             settle(&bench)
             var claim = MemberClaim(
                 kind: .suspect, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: accuser))
@@ -118,13 +118,13 @@ struct TableChangeTests {
             _ = bench.receive([.claim(claim)], from: 3)
             return bench.node.local.outbox.dissemination.counts[0] == 1
         }
-        #expect(try told(by: 3, .silence) && !told(by: 3, .silence))
-        #expect(try told(by: 4, .silence) && !told(by: 4, .silence))
+        #expect(try announced(by: 3, .noAnswer) && !announced(by: 3, .noAnswer))
+        #expect(try announced(by: 4, .noAnswer) && !announced(by: 4, .noAnswer))
         let accusers = bench.node.local.table.suspicions[Self.two]?.accusers
         #expect(accusers == [PeerID(rawValue: 3), PeerID(rawValue: 4)])
         // The accuser's current evidence counts, even if it is weaker.
-        #expect(try told(by: 3, .refused) && bench.node.local.table.suspicions[Self.two]?.evidence == .refused)
-        #expect(try told(by: 3, .accepted) && bench.node.local.table.suspicions[Self.two]?.evidence == .accepted)
+        #expect(try announced(by: 3, .refused) && bench.node.local.table.suspicions[Self.two]?.evidence == .refused)
+        #expect(try announced(by: 3, .accepted) && bench.node.local.table.suspicions[Self.two]?.evidence == .accepted)
         #expect(bench.node.counters.suspicions == 1)
     }
 
@@ -153,7 +153,7 @@ struct TableChangeTests {
         #expect(reports(bench.receive([.claim(claim)], from: 3)) == [.died])
         #expect(bench.node.member(Self.two)?.condition == .well && bench.node.detector.prober.probes.isEmpty)
         #expect(reports(bench.receive([.claim(claim)], from: 3)).isEmpty && bench.node.counters.deaths == 1)
-        #expect(try news(&bench).contains(.claim(claim)))
+        #expect(try broadcasts(&bench).contains(.claim(claim)))
         // A leave is not counted as a death, and is reported once.
         settle(&bench)
         let left = Bench.claim(.left, 3, by: 3)
@@ -194,7 +194,7 @@ struct TableChangeTests {
         // An accusation of an earlier boot makes this node announce its current one.
         settle(&bench)
         #expect(try accused(9, boot: 9).isEmpty && bench.node.own.incarnation == 7)
-        #expect(try news(&bench).contains(.alive(AliveRecord(bench.node.own))))
+        #expect(try broadcasts(&bench).contains(.alive(AliveRecord(bench.node.own))))
     }
 
     @Test func `a node raises its incarnation above a higher one that peers know, up to the maximum`() throws {
@@ -220,11 +220,11 @@ struct TableChangeTests {
         var bench = try Bench(peers: [2])
         settle(&bench)
         _ = bench.receive([Bench.claim(.suspect, 1, incarnation: 0xFFFE, by: 3)], from: 2)
-        var said = try news(&bench)
+        var said = try broadcasts(&bench)
         #expect(said.contains(.refute(Bench.id, bootID: 10, incarnation: 0xFFFF)))
         settle(&bench)
         _ = bench.receive([Bench.claim(.suspect, 1, incarnation: 0xFFFF, by: 3)], from: 2)
-        said = try news(&bench)
+        said = try broadcasts(&bench)
         #expect(said.contains(.alive(AliveRecord(bench.node.own))) && bench.node.own.incarnation == 0x1_0000)
         var metadata = bench.node.own.metadata
         metadata.version = "2"
@@ -232,7 +232,7 @@ struct TableChangeTests {
         #expect(bench.node.own.incarnation == 0x2_0000)
         settle(&bench)
         _ = bench.receive([Bench.claim(.suspect, 1, incarnation: 0x2_0000, by: 3)], from: 2)
-        said = try news(&bench)
+        said = try broadcasts(&bench)
         #expect(said.contains(.alive(AliveRecord(bench.node.own))))
     }
 
@@ -242,7 +242,7 @@ struct TableChangeTests {
         let before = AliveRecord(
             id: Bench.id, bootID: 9, incarnation: 3, metadata: MemberMetadata(name: "own", address: Bench.address))
         _ = bench.receive([.alive(before)], from: 2)
-        #expect(try news(&bench).contains(.alive(AliveRecord(bench.node.own))))
+        #expect(try broadcasts(&bench).contains(.alive(AliveRecord(bench.node.own))))
     }
 
     // MARK: Load, cache summary and user records
@@ -282,7 +282,7 @@ struct TableChangeTests {
         _ = pushes(load(1))
         #expect(bench.node.local.outbox.dissemination.counts[1] == 1)
         #expect(pushes(load(2, running: 1)) && !pushes(load(3, running: 2)) && pushes(load(4, running: 4)))
-        #expect(try news(&bench).contains(.load(Self.two, bootID: 10, load(4, running: 4), age: .milliseconds(500))))
+        #expect(try broadcasts(&bench).contains(.load(Self.two, bootID: 10, load(4, running: 4), age: .milliseconds(500))))
         #expect(
             !pushes(load(3)) && bench.node.local.outbox.dissemination.counts[1] == 0, "an older one goes no further")
     }

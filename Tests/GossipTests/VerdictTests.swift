@@ -32,14 +32,14 @@ struct VerdictTests {
     }
 
     @Test(arguments: [true, false])
-    func `a plausible verdict is accepted at once unless the accused was seen since`(isHeard: Bool) throws {
+    func `a plausible verdict is accepted at once unless the accused was seen since`(isSeen: Bool) throws {
         var bench = try Bench(peers: [2, 3, 4, 5])
         _ = bench.run(for: .seconds(1))
         _ = bench.receive([Bench.claim(.suspect, 2, by: 3)], from: 3)
         _ = bench.run(for: .milliseconds(1_050))
-        if isHeard { _ = bench.receive([.nack(number: 1)], from: 2) }
+        if isSeen { _ = bench.receive([.nack(number: 1)], from: 2) }
         _ = bench.receive([Bench.claim(.dead, 2, by: 3)], from: 3)
-        #expect(bench.state(of: 2) == (isHeard ? .suspect : .dead))
+        #expect(bench.state(of: 2) == (isSeen ? .suspect : .dead))
     }
 
     @Test(arguments: [true, false])
@@ -76,13 +76,13 @@ struct VerdictTests {
     @Test func `a verdict waits for a final probe that started late`() throws {
         var bench = try Bench(peers: [2, 3, 4, 5, 6, 7, 8])
         var suspicion = Suspicion(
-            incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .silence, isOwn: true, membersUp: 8, damping: 1,
+            incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .noAnswer, isOwn: true, membersUp: 8, damping: 1,
             at: bench.now)
         suspicion.becomePublic(at: bench.now)
         bench.setSuspicion(suspicion, of: Self.two)
         // The confirmations arrive when the verdict is already overdue.
         _ = bench.run(for: .milliseconds(2_400))
-        let accusation = Accusation(try #require(bench.node.member(Self.two)), evidence: .silence)
+        let accusation = Accusation(try #require(bench.node.member(Self.two)), evidence: .noAnswer)
         for peer in UInt64(3)...4 { _ = bench.receive([.confirm(accusation)], from: peer) }
         _ = bench.run(for: .milliseconds(400))
         #expect(bench.state(of: 2) != .dead)
@@ -95,7 +95,7 @@ struct VerdictTests {
             incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .accepted, isOwn: true, membersUp: 8, damping: 1,
             at: .zero)
         for peer in UInt64(3)...5 { suspicion.confirm(by: PeerID(rawValue: peer), evidence: .accepted) }
-        suspicion.evidence = .silence
+        suspicion.evidence = .noAnswer
         suspicion.restart(by: Bench.id, at: .zero + .seconds(9))
         #expect(suspicion.accusers == [Bench.id])
         // There is only one accuser.
@@ -117,8 +117,8 @@ struct VerdictTests {
             try records(bench.handle(.datagram(short, from: Bench.address(9), sender: Self.two, bootID: 10)), to: 9)
                 == [])
         // The receiving side.
-        let asks = bench.receive([.clear(subject: Bench.id, bootID: 11, incarnation: 0)], from: 3)
-        #expect(asks.contains { if case .exchange(_, Bench.address(3), _, _) = $0 { true } else { false } })
+        let requests = bench.receive([.clear(subject: Bench.id, bootID: 11, incarnation: 0)], from: 3)
+        #expect(requests.contains { if case .exchange(_, Bench.address(3), _, _) = $0 { true } else { false } })
     }
 
     @Test func `an unadvertised address gets only an echo, even from a leaving node`() throws {

@@ -26,7 +26,7 @@ import Testing
         if let failure { throw failure }
     }
 
-    private func ask(
+    private func roundTrip(
         _ url: String, method: String = "GET", _ name: String = "X-A", _ value: String = "b"
     ) async throws
         -> String
@@ -45,11 +45,11 @@ import Testing
         try await serving(HTTPServerLimits(), { .text("\($0.path) \($0.query["q"] ?? "") \($0.headers["x-a"] ?? "")") }) {
             url in
             let answers = [
-                try await ask(url + "/a%20b?q=1%262"), try await ask(url, "Host", "localhost:9"),
-                try await ask(url, "Host", "127.0.0.1.example.org"),
-                try await ask(url + "/open", "Host", "example.org"),
-                try await ask(url, method: "DELETE"),
-                try await ask(url, "Cookie", String(repeating: "c", count: 40_000)),
+                try await roundTrip(url + "/a%20b?q=1%262"), try await roundTrip(url, "Host", "localhost:9"),
+                try await roundTrip(url, "Host", "127.0.0.1.example.org"),
+                try await roundTrip(url + "/open", "Host", "example.org"),
+                try await roundTrip(url, method: "DELETE"),
+                try await roundTrip(url, "Cookie", String(repeating: "c", count: 40_000)),
             ]
             #expect(answers == ["/a b 1&2 b\n", "/  \n", "403", "/open  \n", "405", "431"])
         }
@@ -74,8 +74,8 @@ import Testing
                 })
         }
         try await serving(limits, handler) { url in
-            async let streamed = ask(url + "/stream")
-            let answers = [try await ask(url), try await streamed]
+            async let streamed = roundTrip(url + "/stream")
+            let answers = [try await roundTrip(url), try await streamed]
             #expect(answers == ["503", "ab"])
         }
     }
@@ -102,7 +102,7 @@ import Testing
             let client = HTTPClient()
             let answer = try await client.send(HTTPRequest(url: url))
             if goes {
-                #expect(try await ask(url) == "503")
+                #expect(try await roundTrip(url) == "503")
                 client.shutdown()
             }
             let written = await ends.first { _ in true }

@@ -15,11 +15,11 @@ import Testing
         .init(200, body: Array("broken".utf8), cutAfter: 2),
     ])
     func `a download succeeds on retry after a temporary failure`(first: LoopbackHTTPServer.Response) async throws {
-        let asked = Mutex(0)
+        let requested = Mutex(0)
         let server = try await LoopbackHTTPServer.start { _ in
-            let isFirst = asked.withLock { asked in
-                asked += 1
-                return asked == 1
+            let isFirst = requested.withLock { requested in
+                requested += 1
+                return requested == 1
             }
             return isFirst
                 ? first

@@ -100,7 +100,7 @@ import Testing
         } _: { server, _, source in
             let attributes = try HTTPAttributes(attributes: [:])
             let url = "http://\(server.host)/file"
-            let (first, second) = (LoginSession(), LoginSession())
+            let (first, second) = (AuthenticatedSession(), AuthenticatedSession())
             for (session, expected) in [(first, "1"), (first, "1"), (second, "3"), (first, "1")] {
                 let context = OperationContext(session: session)
                 let file = try await source.resolve(url, attributes: attributes, context: context)
@@ -116,11 +116,11 @@ import Testing
         } _: { server, _, source in
             let attributes = try HTTPAttributes(attributes: [:])
             let url = "http://\(server.host)/file"
-            let (first, second) = (LoginSession(), LoginSession())
+            let (first, second) = (AuthenticatedSession(), AuthenticatedSession())
             // Shared work is presented as a new session each time.
             for sessions in [[first], [second, first], [second]] {
                 _ = try await source.resolve(
-                    url, attributes: attributes, context: OperationContext(session: LoginSession()), sessions: sessions)
+                    url, attributes: attributes, context: OperationContext(session: AuthenticatedSession()), sessions: sessions)
             }
             #expect(server.requests.map(\.method) == ["GET"])
         }
@@ -131,7 +131,7 @@ import Testing
             Self.file
         } _: { server, _, source in
             let url = "http://\(server.host)/file"
-            let session = LoginSession()
+            let session = AuthenticatedSession()
             for context in [OperationContext(session: session), OperationContext(session: session), OperationContext()]
             {
                 for attributes in [[:], ["http.filename": "bar"]] as [[String: String]] {
@@ -186,7 +186,7 @@ import Testing
             let error = await #expect(throws: HTTPSourceError.self) {
                 _ = try await source.resolve(
                     "http://\(server.host)/file", attributes: attributes,
-                    context: OperationContext(session: LoginSession()))
+                    context: OperationContext(session: AuthenticatedSession()))
             }
             #expect(error?.description.hasPrefix("failed to retrieve HTTP auth secret key") == true)
             #expect(server.requests.isEmpty)
@@ -199,18 +199,18 @@ import Testing
         } _: { server, _, source in
             let attributes = try HTTPAttributes(attributes: ["http.checksum": Digest.of("data".utf8).description])
             let url = "http://\(server.host)/file"
-            let known = OperationContext(session: LoginSession(secrets: ["HTTP_AUTH_TOKEN_127.0.0.1": "word"]))
+            let known = OperationContext(session: AuthenticatedSession(secrets: ["HTTP_AUTH_TOKEN_127.0.0.1": "word"]))
             _ = try await source.resolve(url, attributes: attributes, context: known)
             let error = await #expect(throws: HTTPSourceError.self) {
                 _ = try await source.resolve(
-                    url, attributes: attributes, context: OperationContext(session: LoginSession()))
+                    url, attributes: attributes, context: OperationContext(session: AuthenticatedSession()))
             }
             #expect(error?.description.hasPrefix("invalid response status 401 (Unauthorized)") == true)
         }
     }
 
     /// A client with some secrets.
-    private final class LoginSession: StepSession {
+    private final class AuthenticatedSession: StepSession {
         private struct NotServed: Error {}
         private let secrets: [String: String]
 

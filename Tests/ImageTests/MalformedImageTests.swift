@@ -44,17 +44,17 @@ import Testing
         (#"{"schemaVersion":2,"config":7,"layers":[]}"#, "ImageManifest expected"),
         ("[]", "DocumentKind expected"), ("", "DocumentKind expected"),
     ])
-    func `a malformed document is rejected with the image, digest and reason`(text: String, fault: String) async throws {
+    func `a malformed document is rejected with the image, digest and reason`(text: String, reason: String) async throws {
         try await ImageFixture.with { node in
             var documents = Documents()
             let root = documents.add(text)
             let error = await #expect(throws: ImageError.self) {
                 _ = try await node.loader.load(root, for: .host, from: documents)
             }
-            let words = try #require(error?.description)
+            let errorMessage = try #require(error?.description)
             #expect(
-                words.hasPrefix("host/image:1: \(root.digest) is not a valid image: ") && words.contains(fault),
-                "\(words)")
+                errorMessage.hasPrefix("host/image:1: \(root.digest) is not a valid image: ") && errorMessage.contains(reason),
+                "\(errorMessage)")
         }
     }
 

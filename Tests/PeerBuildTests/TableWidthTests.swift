@@ -33,11 +33,11 @@ struct TableWidthTests {
         (vertex.node, vertex.name, vertex.outcome, vertex.attempts) = (node, step, "executed", 2)
         vertex.candidates = [.with { $0.node = node }, .with { $0.node = node }]
         (explained.ref, explained.coordinator, explained.vertices, explained.bytesServed) = (id, node, [vertex], [node: 1])
-        var (news, usage) = (Peerbuild_V1_NodeUsage(), UsageReport())
-        (news.node, news.record.id) = (node, id)
-        news.record.description_p = step
-        news.record.recordType = "source.git.checkout"
-        _ = usage.apply(news)
+        var (nodeUsage, usage) = (Peerbuild_V1_NodeUsage(), UsageReport())
+        (nodeUsage.node, nodeUsage.record.id) = (node, id)
+        nodeUsage.record.description_p = step
+        nodeUsage.record.recordType = "source.git.checkout"
+        _ = usage.apply(nodeUsage)
         var why = Peerbuild_V1_WhyResponse.Step()
         (why.name, why.node, why.against) = (step, node, id)
         why.reasons = [.with { ($0.text, $0.origin) = (id + id, step) }]

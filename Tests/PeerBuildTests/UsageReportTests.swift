@@ -20,7 +20,7 @@ struct UsageReportTests {
     /// Interleaved responses from two nodes, from one that fails midway, and from one that is dead.
     private static let report = {
         var report = UsageReport()
-        let news: [Peerbuild_V1_NodeUsage] = [
+        let events: [Peerbuild_V1_NodeUsage] = [
             .with { ($0.node, $0.record) = ("b", record("x", size: 2_000)) },
             .with { ($0.node, $0.record) = ("a", record("y", size: 1_000)) },
             .with { ($0.node, $0.record) = ("a", record("z", size: 500, inUse: true)) },
@@ -28,7 +28,7 @@ struct UsageReportTests {
             .with { ($0.node, $0.absence) = ("c", "it is dead") },
             .with { ($0.node, $0.done.free, $0.done.total) = ("a", 7_000, 9_000) },
         ]
-        let ended = news.map { report.apply($0)?.node }
+        let ended = events.map { report.apply($0)?.node }
         return (report, ended)
     }()
 

@@ -83,24 +83,24 @@ import Testing
     }
 
     @Test func `the request records its options, except machine-specific ones`() throws {
-        let asked = try predicate().buildDefinition.externalParameters
-        #expect(asked.configSource == .init(uri: nil, digest: nil, path: "Dockerfile"))
-        #expect(asked.request.frontend == "dockerfile.v0")
+        let requested = try predicate().buildDefinition.externalParameters
+        #expect(requested.configSource == .init(uri: nil, digest: nil, path: "Dockerfile"))
+        #expect(requested.request.frontend == "dockerfile.v0")
         #expect(
-            asked.request.args == [
+            requested.request.args == [
                 "build-arg:FOO": "bar", "label:a": "b", "target": "all", "context:more": "https://xxxxx:xxxxx@host/y",
             ])
-        #expect(asked.request.secrets == [.init(id: "key", isOptional: true)])
-        #expect(asked.request.locals?.map(\.name) == ["context"])
+        #expect(requested.request.secrets == [.init(id: "key", isOptional: true)])
+        #expect(requested.request.locals?.map(\.name) == ["context"])
         let details = try predicate().runDetails.metadata.details
         #expect(details.vcs == ["source": "https://xxxxx:xxxxx@host/x.git", "revision": "12"])
     }
 
     @Test func `min mode omits arguments, labels, secrets and steps, and is marked incomplete`() throws {
         let small = try predicate { $0.mode = .min }
-        let asked = small.buildDefinition.externalParameters.request
-        #expect(asked.args == ["target": "all", "context:more": "https://xxxxx:xxxxx@host/y"])
-        #expect(asked.secrets == nil)
+        let requested = small.buildDefinition.externalParameters.request
+        #expect(requested.args == ["target": "all", "context:more": "https://xxxxx:xxxxx@host/y"])
+        #expect(requested.secrets == nil)
         #expect(small.buildDefinition.internalParameters.buildConfig == nil)
         #expect(small.runDetails.metadata.details.source == nil && small.runDetails.metadata.details.layers == nil)
         #expect(!small.runDetails.metadata.completeness.request)

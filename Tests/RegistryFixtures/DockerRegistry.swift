@@ -175,10 +175,10 @@ package final class DockerRegistry: Sendable {
         process.standardError = errors
         try process.run()
         let data = pipe.fileHandleForReading.readDataToEndOfFile()
-        let words = errors.fileHandleForReading.readDataToEndOfFile()
+        let errorOutput = errors.fileHandleForReading.readDataToEndOfFile()
         process.waitUntilExit()
         guard process.terminationStatus == 0 else {
-            throw Failure(description: "\(path) \(arguments): \(String(decoding: words, as: UTF8.self))")
+            throw Failure(description: "\(path) \(arguments): \(String(decoding: errorOutput, as: UTF8.self))")
         }
         return String(decoding: data, as: UTF8.self)
     }

@@ -163,14 +163,14 @@ package final class LoopbackHTTPServer: Sendable {
 
         /// Sends a response; returns false if the connection ends with it.
         func send(_ response: Response, isHead: Bool) -> Bool {
-            var head = "HTTP/1.1 \(response.status) \(Self.words[response.status] ?? "Status")\r\n"
+            var head = "HTTP/1.1 \(response.status) \(Self.reasonPhrases[response.status] ?? "Status")\r\n"
             for (name, value) in response.headers { head += "\(name): \(value)\r\n" }
             if !response.headers.contains(where: { $0.0.lowercased() == "content-length" }), response.status != 304 {
                 head += "Content-Length: \(response.body.count)\r\n"
             }
             let body = isHead ? [] : response.body
-            if let silence = response.silentAfter {
-                if silence >= 0 { _ = send(Array((head + "\r\n").utf8) + body.prefix(silence)) }
+            if let stallOffset = response.silentAfter {
+                if stallOffset >= 0 { _ = send(Array((head + "\r\n").utf8) + body.prefix(stallOffset)) }
                 while receive() {}
                 return false
             }
@@ -178,7 +178,7 @@ package final class LoopbackHTTPServer: Sendable {
                 && response.cutAfter == nil
         }
 
-        private static let words = [200: "OK", 304: "Not Modified", 401: "Unauthorized", 404: "Not Found"]
+        private static let reasonPhrases = [200: "OK", 304: "Not Modified", 401: "Unauthorized", 404: "Not Found"]
 
         private func send(_ bytes: [UInt8]) -> Bool {
             var done = 0

@@ -42,20 +42,20 @@ import Testing
     }
 
     @Test(arguments: [RegistryCredentials(username: "me", secret: "secret"), RegistryCredentials(username: "", secret: "id/token")])
-    func `a token is fetched once per scope and reused for every request`(login: RegistryCredentials) async throws {
+    func `a token is fetched once per scope and reused for every request`(account: RegistryCredentials) async throws {
         let (server, body) = try await Self.tokenRegistry()
         let client = RegistryFixture.client()
-        let asked = Mutex<[String]>([])
+        let requested = Mutex<[String]>([])
         let credentials = ClosureCredentials { host in
-            asked.withLock { $0.append(host) }
-            return login
+            requested.withLock { $0.append(host) }
+            return account
         }
         let repository = client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: credentials)
         for _ in 0..<3 { #expect(try await repository.readBlob(RegistryFixture.blob(body)) == body) }
         let tokens = server.requests.filter { $0.target.hasPrefix("/token") }
         #expect(tokens.count == 1)
-        #expect(asked.withLock { $0 } == [server.host])
-        if !login.username.isEmpty {
+        #expect(requested.withLock { $0 } == [server.host])
+        if !account.username.isEmpty {
             #expect(tokens.first?.target.contains("service=reg%2C%20istry") == true)
             #expect(tokens.first?.target.contains("scope=repository%3Aapp%3Apull") == true)
         }

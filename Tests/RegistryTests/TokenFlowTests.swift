@@ -10,7 +10,7 @@ import Testing
     private typealias Response = LoopbackHTTPServer.Response
 
     private static let body = Array("private".utf8)
-    private static let login = RegistryCredentials(username: "me", secret: "secret")
+    private static let credentials = RegistryCredentials(username: "me", secret: "secret")
 
     private static func challenge(
         _ request: LoopbackHTTPServer.Request, realm: String? = nil, scope: String = ""
@@ -80,7 +80,7 @@ import Testing
             let isGrant = request.body.starts(with: "grant_type=password&username=me&password=secret&".utf8)
             return isGrant ? Self.token("good") : Response(status)
         }
-        let repository = try Self.repository(server, client, ClosureCredentials { _ in Self.login })
+        let repository = try Self.repository(server, client, ClosureCredentials { _ in Self.credentials })
         #expect(try await repository.readBlob(blob) == Self.body)
         try await server.stop()
     }
@@ -97,7 +97,7 @@ import Testing
                 : Response(307, headers: [("Location", "http://\(other.host)/v2/moved/blobs/x")])
         }
         let credentials = ClosureCredentials {
-            $0 == other.host ? RegistryCredentials(username: "o", secret: "o") : Self.login
+            $0 == other.host ? RegistryCredentials(username: "o", secret: "o") : Self.credentials
         }
         #expect(try await Self.repository(server, client, credentials).readBlob(blob) == Self.body)
         #expect(other.requests.map { $0.header("Authorization") } == [nil, "Basic bzpv", "Bearer other"])
@@ -117,17 +117,17 @@ import Testing
             default: return Self.challenge(request, realm: realm)
             }
         }
-        let asked = Mutex<[[String]]>([])
+        let requested = Mutex<[[String]]>([])
         let source = ClosureCredentials { _ in
             nil
         } token: { request in
-            asked.withLock { $0.append([request.host] + request.scopes) }
+            requested.withLock { $0.append([request.host] + request.scopes) }
             return RegistryToken(text: "client")
         }
         let credentials = RecordingCredentials(source)
         let repository = try Self.repository(server, client, credentials)
         for _ in 0..<2 { #expect(try await repository.readBlob(blob) == Self.body) }
-        #expect(asked.withLock(\.self) == [[server.host, "repository:app:pull"]])
+        #expect(requested.withLock(\.self) == [[server.host, "repository:app:pull"]])
         #expect(credentials.credentialHashes.count == 1)
         try await server.stop()
     }

@@ -19,14 +19,14 @@ final class DiskJournal: Sendable {
         var unsafeNames: [String: Set<String>] = [:]
         /// The layers that were published with a marker and not yet covered by a syncfs.
         var marked: Set<String> = []
-        var faults: [String] = []
+        var violations: [String] = []
         var renames = 0
         var marksTaken = 0
     }
 
     private let state = Mutex(State())
 
-    var faults: [String] { state.withLock { $0.faults } }
+    var violations: [String] { state.withLock { $0.violations } }
     var renames: Int { state.withLock { $0.renames } }
     /// The number of markers that were removed.
     var marksTaken: Int { state.withLock { $0.marksTaken } }
@@ -64,7 +64,7 @@ final class DiskJournal: Sendable {
         calls.unlink = { path in
             self.state.withLock { state in
                 state.marksTaken += 1
-                if state.marked.contains(Self.parent(path)) { state.faults.append("\(path) is taken away too early") }
+                if state.marked.contains(Self.parent(path)) { state.violations.append("\(path) is taken away too early") }
             }
             return system.unlink(path)
         }
@@ -115,7 +115,7 @@ final class DiskJournal: Sendable {
             return
         }
         for path in all(below: from) where !path.hasSuffix("/chunks") && !isSynced(path, state) {
-            state.faults.append("\(to) appears, and \(path) is not on the disk")
+            state.violations.append("\(to) appears, and \(path) is not on the disk")
         }
     }
 

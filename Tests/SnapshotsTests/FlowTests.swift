@@ -168,7 +168,7 @@ private final class BusyHolder: Sendable {
     private struct State {
         var isTaken = true
         /// The number of notices sent to each stream.
-        var told: [Int: Int] = [:]
+        var reported: [Int: Int] = [:]
         var streams = 0
     }
 
@@ -199,7 +199,7 @@ private final class BusyHolder: Sendable {
     private func serve(_ number: Int, _ stream: MemoryStream) async throws {
         while !takeSlot() {
             try await stream.send(TransferMessage.waiting.encoded())
-            state.withLock { $0.told[number, default: 0] += 1 }
+            state.withLock { $0.reported[number, default: 0] += 1 }
             try await Task.sleep(for: Self.pulse)
         }
         defer { state.withLock { $0.isTaken = false } }
@@ -216,7 +216,7 @@ private final class BusyHolder: Sendable {
     /// Frees the slot once `streams` streams have waited for at least `duration`.
     func release(after duration: Duration, streams: Int) async throws {
         let words = Int(duration / Self.pulse)
-        while state.withLock({ $0.told.values.count { $0 > words } < streams }) {
+        while state.withLock({ $0.reported.values.count { $0 > words } < streams }) {
             try await Task.sleep(for: Self.pulse)
         }
         state.withLock { $0.isTaken = false }

@@ -88,7 +88,7 @@ internal import Transfer
                     let width = Int.random(in: 1...12, using: &random)
                     for index in start..<min(bytes.count, start + width) { bytes[index] = value ?? 0 }
                 }
-                ArchiveSamples.mendChecksums(&bytes)
+                ArchiveSamples.repairChecksums(&bytes)
                 guard let layer = try? SnapshotDecoding.layer(ofArchive: bytes) else { continue }
                 #expect(try LayerManifest(decoding: layer.encoded()) == layer)
             }

@@ -1,4 +1,5 @@
 internal import Archive
+internal import ArchiveFixtures
 internal import ClusterModel
 internal import ContentStore
 internal import Files
@@ -25,7 +26,7 @@ internal import Transfer
         let chain = try store.layer(script)
         let next = try store.layer(over: chain, "rm -r d; echo 2 > other")
         #expect(next.layers.count == 2 && journal.renames == 2)
-        #expect(journal.faults == [] && journal.unsafeNames == [])
+        #expect(journal.violations == [] && journal.unsafeNames == [])
     }
 
     @Test(arguments: [few, many])
@@ -35,12 +36,12 @@ internal import Transfer
         let layer = try source.layer(script).layers[0].id
         _ = try await store.archives.importLayer(tar: Bytes(try source.exported(layer)))
         #expect(store.snapshots.contains(layer) && journal.renames == 1)
-        #expect(journal.faults == [] && journal.unsafeNames == [])
+        #expect(journal.violations == [] && journal.unsafeNames == [])
         shell("mkdir \(store.root)/context; cd \(store.root)/context; \(script)")
         _ = try store.snapshots.importDirectory(store.root + "/context")
         _ = try store.snapshots.emptyLayer()
         #expect(journal.renames == 3)
-        #expect(journal.faults == [] && journal.unsafeNames == [])
+        #expect(journal.violations == [] && journal.unsafeNames == [])
     }
 
     /// Since Linux 5.8, syncfs(2) reports a failure once to each descriptor that was open at the time.
@@ -68,7 +69,7 @@ internal import Transfer
         let layer = try holder.layer(Self.few).layers[0].id
         _ = try await transfer(layer, from: holder.snapshots, to: store.puller)
         #expect(store.snapshots.contains(layer) && journal.renames == 1 && journal.marksTaken == 0)
-        #expect(journal.faults == [] && journal.unsafeNames == [])
+        #expect(journal.violations == [] && journal.unsafeNames == [])
     }
 
     @Test func `a large pulled layer has a durable marker until it is synced`() async throws {
@@ -83,7 +84,7 @@ internal import Transfer
             await Task.yield()
         }
         #expect(journal.renames == 1 && journal.marksTaken == 1)
-        #expect(journal.faults == [] && journal.unsafeNames == [])
+        #expect(journal.violations == [] && journal.unsafeNames == [])
     }
 
     @Test func `a blob is synced before it is named, and its name before the commit returns`() throws {
@@ -93,6 +94,6 @@ internal import Transfer
         let store = try ContentStore(root: root, disk: journal.calls)
         _ = try store.put([UInt8](repeating: 7, count: 100_000))
         #expect(journal.renames == 1)
-        #expect(journal.faults == [] && journal.unsafeNames == [])
+        #expect(journal.violations == [] && journal.unsafeNames == [])
     }
 }

@@ -204,8 +204,8 @@ internal import Transfer
         #expect(!puller.snapshots.contains(part.manifest.id))
         let tally = PullTally()
         let holders = [memoryHolder(1, whole.id, holder.snapshots)]
-        let asked = try await puller.puller.manifest(of: whole.id, from: holders)
-        #expect(asked == whole)
+        let requested = try await puller.puller.manifest(of: whole.id, from: holders)
+        #expect(requested == whole)
         // The manifest is fetched once, and cached for the next partial pull.
         #expect(try await puller.puller.manifest(of: whole.id, from: []) == whole)
         #expect(!puller.snapshots.contains(whole.id))

@@ -1,3 +1,4 @@
+internal import ArchiveFixtures
 internal import Archive
 internal import ClusterModel
 internal import Files

@@ -1,4 +1,5 @@
 internal import Archive
+internal import ArchiveFixtures
 internal import ClusterModel
 internal import ContentStore
 internal import Files

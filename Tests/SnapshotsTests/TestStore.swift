@@ -1,4 +1,5 @@
 internal import Archive
+internal import ArchiveFixtures
 internal import ClusterModel
 internal import ContentStore
 internal import Dispatch
@@ -161,7 +162,7 @@ final class MemoryStream: PeerStream {
             for continuation in waiting { continuation?.resume() }
         }
         /// Waits until the buffer has room or the stream has ended.
-        func waitForRoom() async {
+        func waitForCapacity() async {
             await withCheckedContinuation { continuation in
                 let isReady = inbox.withLock { inbox in
                     if inbox.isReset || inbox.bytes < windowBytes { return true }
@@ -199,7 +200,7 @@ final class MemoryStream: PeerStream {
             reset()
             throw StreamReset()
         }
-        await outgoing.waitForRoom()
+        await outgoing.waitForCapacity()
         outgoing.change {
             $0.messages.append(changed)
             $0.bytes += changed.count

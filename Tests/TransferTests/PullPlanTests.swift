@@ -24,7 +24,7 @@ internal import Transfer
             plan = PullPlan(missing: Array(0..<chunks), holders: holders) { _ in PullPlanTests.chunkBytes }
         }
 
-        mutating func tell(_ event: PullPlan.Event) {
+        mutating func feed(_ event: PullPlan.Event) {
             for effect in plan.handle(event, at: now) {
                 switch effect {
                 case .send(let holder, let request): inFlight[holder, default: []].append(request)
@@ -47,8 +47,8 @@ internal import Transfer
             inFlight[holder] = line
             served[holder, default: 0] += request.bytes
             let before = checked[request.number] ?? 0
-            tell(.arrived(holder, request: request.number))
-            if (checked[request.number] ?? 0) > before { tell(.stored(request: request.number)) }
+            feed(.arrived(holder, request: request.number))
+            if (checked[request.number] ?? 0) > before { feed(.stored(request: request.number)) }
             return true
         }
 
@@ -67,8 +67,8 @@ internal import Transfer
 
     @Test func `a faster holder serves more, each chunk is stored once, and a slow holder does not delay the end`() {
         var exchange = Exchange(chunks: 1_000, holders: 2)
-        exchange.tell(.joined(1))
-        exchange.tell(.joined(2))
+        exchange.feed(.joined(1))
+        exchange.feed(.joined(2))
         exchange.run([1: 10, 2: 100])
         #expect(exchange.isFinished && exchange.dropped.isEmpty)
         #expect(exchange.checked.count == exchange.plan.requests.count)
@@ -82,8 +82,8 @@ internal import Transfer
 
     @Test func `a fast holder has more requests in flight than a slow one`() {
         var exchange = Exchange(chunks: 4_000, holders: 2)
-        exchange.tell(.joined(1))
-        exchange.tell(.joined(2))
+        exchange.feed(.joined(1))
+        exchange.feed(.joined(2))
         var most: [Int: Int] = [:]
         for round in 1...40 {
             exchange.now = .zero + .milliseconds(round * 20)
@@ -97,26 +97,26 @@ internal import Transfer
     @Test func `requests move to another holder if theirs sends bad data, leaves or goes silent`() {
         for way in 0..<3 {
             var exchange = Exchange(chunks: 200, holders: 2)
-            exchange.tell(.joined(1))
-            exchange.tell(.joined(2))
+            exchange.feed(.joined(1))
+            exchange.feed(.joined(2))
             let own = exchange.inFlight[1] ?? []
             #expect(!own.isEmpty)
             switch way {
             case 0:
-                exchange.tell(.arrived(1, request: own[0].number))
-                exchange.tell(.rejected(1, request: own[0].number))
+                exchange.feed(.arrived(1, request: own[0].number))
+                exchange.feed(.rejected(1, request: own[0].number))
                 #expect(exchange.dropped == [1: .corrupt])
             case 1:
-                exchange.tell(.left(1))
+                exchange.feed(.left(1))
                 exchange.inFlight[1] = nil
                 #expect(exchange.dropped.isEmpty)
             default:
                 exchange.now = exchange.now + TransferLimits().idleTimeout
-                exchange.tell(.progressed(2, .part(bytes: 1)))
-                exchange.tell(.tick)
+                exchange.feed(.progressed(2, .part(bytes: 1)))
+                exchange.feed(.tick)
                 #expect(exchange.dropped.isEmpty)
                 exchange.now = exchange.now + .milliseconds(1)
-                exchange.tell(.tick)
+                exchange.feed(.tick)
                 #expect(exchange.dropped == [1: .stalled])
             }
             exchange.run([2: 10])
@@ -128,14 +128,14 @@ internal import Transfer
 
     @Test func `a pull without holders reports starvation once, and resumes when a holder is added`() {
         var exchange = Exchange(chunks: 50, holders: 1)
-        exchange.tell(.joined(1))
-        exchange.tell(.left(1))
+        exchange.feed(.joined(1))
+        exchange.feed(.left(1))
         #expect(exchange.isStarved && !exchange.isFinished)
         exchange.isStarved = false
         exchange.inFlight = [:]
-        exchange.tell(.tick)
+        exchange.feed(.tick)
         #expect(!exchange.isStarved)
-        exchange.tell(.joined(2))
+        exchange.feed(.joined(2))
         exchange.run([2: 1])
         #expect(exchange.isFinished)
     }
@@ -143,17 +143,17 @@ internal import Transfer
     @Test func `a holder that trickles data is replaced, but not reported as corrupt`() {
         let limits = TransferLimits()
         var exchange = Exchange(chunks: 50, holders: 1)
-        exchange.tell(.joined(1))
+        exchange.feed(.joined(1))
         let drop = Duration.seconds(4)
         #expect(drop < limits.idleTimeout)
         while exchange.dropped.isEmpty, exchange.now - .zero < limits.rateInterval * 3 {
             exchange.now = exchange.now + drop
-            exchange.tell(.progressed(1, .part(bytes: 1)))
-            exchange.tell(.tick)
+            exchange.feed(.progressed(1, .part(bytes: 1)))
+            exchange.feed(.tick)
         }
         #expect(exchange.dropped == [1: .stalled])
         #expect(exchange.now - .zero <= limits.rateInterval + drop)
-        exchange.tell(.joined(2))
+        exchange.feed(.joined(2))
         exchange.run([2: 10])
         #expect(exchange.isFinished)
     }
@@ -161,27 +161,27 @@ internal import Transfer
     @Test func `a slow holder that sustains the minimum rate is not replaced`() {
         let limits = TransferLimits()
         var exchange = Exchange(chunks: 50, holders: 1)
-        exchange.tell(.joined(1))
+        exchange.feed(.joined(1))
         for _ in 0..<300 {
             exchange.now = exchange.now + .seconds(1)
-            exchange.tell(.progressed(1, .part(bytes: limits.rateMin)))
-            exchange.tell(.tick)
+            exchange.feed(.progressed(1, .part(bytes: limits.rateMin)))
+            exchange.feed(.tick)
         }
         #expect(exchange.dropped.isEmpty)
     }
 
     @Test func `a busy holder does not time out while it sends waiting messages`() {
         var exchange = Exchange(chunks: 50, holders: 1)
-        exchange.tell(.joined(1))
+        exchange.feed(.joined(1))
         for _ in 0..<3_600 {
             exchange.now = exchange.now + .seconds(1)
-            exchange.tell(.progressed(1, .waiting))
-            exchange.tell(.tick)
+            exchange.feed(.progressed(1, .waiting))
+            exchange.feed(.tick)
         }
         #expect(exchange.dropped.isEmpty)
         var frozen = exchange
         frozen.now = frozen.now + TransferLimits().idleTimeout + .milliseconds(1)
-        frozen.tell(.tick)
+        frozen.feed(.tick)
         #expect(frozen.dropped == [1: .stalled])
         // The rate excludes the time spent waiting.
         exchange.now = exchange.now + .milliseconds(10)
@@ -195,13 +195,13 @@ internal import Transfer
 
     @Test func `requests queued at a busy holder move to an available one`() {
         var exchange = Exchange(chunks: 50, holders: 2)
-        exchange.tell(.joined(1))
-        exchange.tell(.joined(2))
+        exchange.feed(.joined(1))
+        exchange.feed(.joined(2))
         #expect(exchange.inFlight[1]?.isEmpty == false)
         for _ in 0..<exchange.plan.requests.count where !exchange.isFinished {
             exchange.now = exchange.now + .seconds(1)
-            exchange.tell(.progressed(1, .waiting))
-            exchange.tell(.tick)
+            exchange.feed(.progressed(1, .waiting))
+            exchange.feed(.tick)
             let answers = exchange.answer(2)
             #expect(answers)
         }
@@ -211,8 +211,8 @@ internal import Transfer
 
     @Test func `a pack is accepted once, and only from a holder that it was requested from`() throws {
         var exchange = Exchange(chunks: 200, holders: 2)
-        exchange.tell(.joined(1))
-        exchange.tell(.joined(2))
+        exchange.feed(.joined(1))
+        exchange.feed(.joined(2))
         let own = try #require(exchange.inFlight[1]?.first)
         #expect(exchange.plan.expected(own.number, of: 1) == own.bytes)
         #expect(exchange.plan.expected(own.number, of: 2) == nil)
@@ -223,7 +223,7 @@ internal import Transfer
         #expect(exchange.plan.expected(own.number, of: 1) == nil)
         #expect(exchange.plan.isActive(1))
         let next = try #require(exchange.inFlight[1]?.first)
-        exchange.tell(.left(1))
+        exchange.feed(.left(1))
         #expect(!exchange.plan.isActive(1) && exchange.plan.expected(next.number, of: 1) == nil)
     }
 

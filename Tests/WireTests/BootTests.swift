@@ -75,15 +75,15 @@ import Testing
         let keys = ClusterKeyRing(primary: try .generate())
         let identity = try NodeIdentity.generate()
         let receiver = try await TestNode.start(keys: keys)
-        let heard = Mutex<[ReceivedDatagram]>([])
-        await receiver.links.setDatagramHandler { datagram in heard.withLock { $0.append(datagram) } }
+        let received = Mutex<[ReceivedDatagram]>([])
+        await receiver.links.setDatagramHandler { datagram in received.withLock { $0.append(datagram) } }
         let original = try await TestNode.start(keys: keys, identity: identity)
         let copy = try await TestNode.start(keys: keys, identity: identity) { $0.bootID = Self.later }
         try await copy.links.sendDatagram([1], to: receiver.address)
-        await eventually("the later boot is heard") { heard.withLock { $0.count } == 1 }
+        await eventually("the later boot is heard") { received.withLock { $0.count } == 1 }
         for _ in 0..<3 { try await original.links.sendDatagram([2], to: receiver.address) }
         await eventually("counted") { await receiver.links.counters().dropped(.staleBoot) == 3 }
-        let second = try #require(heard.withLock { $0.count == 2 ? $0.last : nil })
+        let second = try #require(received.withLock { $0.count == 2 ? $0.last : nil })
         #expect(second.source == original.address && second.senderBootID < Self.later)
         try await receiver.links.sendDatagram([3], to: second.source)
         #expect(await original.links.datagrams.first { _ in true }?.bytes == [3])
@@ -91,21 +91,21 @@ import Testing
     }
 
     @Test func `a datagram of an earlier boot does not replace the node at an address`() {
-        var heard = AddressValidator()
+        var validator = AddressValidator()
         let now = ContinuousClock.now
         let (address, unknown) = (PeerAddress(host: "10.0.0.9", port: 1), PeerAddress(host: "10.0.0.8", port: 1))
         let (later, earlier) = (DatagramCipher.Receiver(node: 4, bootID: 2), DatagramCipher.Receiver(node: 4, bootID: 1))
         let other = DatagramCipher.Receiver(node: 5, bootID: 1)
         for resident in [later, other] {
-            heard.heard(resident, at: address, bytes: 80, isBound: true, now: now)
-            let mayAnswer = heard.recordStale(earlier, at: address, bytes: 80, now: now)
+            validator.recordReceived(resident, at: address, bytes: 80, isBound: true, now: now)
+            let mayAnswer = validator.recordStale(earlier, at: address, bytes: 80, now: now)
             #expect(!mayAnswer)
-            #expect(heard.permit(1_000, to: address, now: now) == .bound(resident))
+            #expect(validator.permit(1_000, to: address, now: now) == .bound(resident))
         }
-        let mayAnswer = heard.recordStale(earlier, at: unknown, bytes: 80, now: now)
+        let mayAnswer = validator.recordStale(earlier, at: unknown, bytes: 80, now: now)
         #expect(mayAnswer)
-        #expect(heard.permit(81, to: unknown, now: now) == .withheld)
-        #expect(heard.permit(80, to: unknown, now: now) == .bound(earlier))
+        #expect(validator.permit(81, to: unknown, now: now) == .withheld)
+        #expect(validator.permit(80, to: unknown, now: now) == .bound(earlier))
     }
 }
 

@@ -81,11 +81,11 @@ extension PeerLinks {
         try await withPair { left, right in
             try await left.links.sendDatagram([1], to: right.address)
             await eventually("it is there") { await right.links.counters().datagramsIn == 1 }
-            let room = PeerLinks.datagramBytes(inPacketOf: 1_200)
-            try await right.links.sendDatagram([UInt8](repeating: 1, count: room + 1), to: left.address)
+            let remainingBytes = PeerLinks.datagramBytes(inPacketOf: 1_200)
+            try await right.links.sendDatagram([UInt8](repeating: 1, count: remainingBytes + 1), to: left.address)
             #expect(await right.links.counters().dropped(.unvalidated) == 1)
             #expect(await right.links.counters().datagramsOut == 0)
-            try await right.links.sendDatagram([UInt8](repeating: 1, count: room), to: left.address)
+            try await right.links.sendDatagram([UInt8](repeating: 1, count: remainingBytes), to: left.address)
             try await right.links.sendDatagram([1], to: left.address)
             #expect(await right.links.counters().dropped(.unvalidated) == 2)
             await eventually("what was allowed is there") { await left.links.counters().datagramsIn == 1 }
@@ -125,8 +125,8 @@ extension PeerLinks {
                 sealing: sealing, now: now + .seconds(second))
         }
         feed.finish()
-        let told = await notices.reduce(into: []) { $0.append($1.peer.rawValue) }
-        #expect(told == [1, 2, 1])
+        let reported = await notices.reduce(into: []) { $0.append($1.peer.rawValue) }
+        #expect(reported == [1, 2, 1])
     }
 
     @Test func `a cause is logged once a minute, with the number of suppressed lines`() {

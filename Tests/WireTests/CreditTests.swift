@@ -112,22 +112,22 @@ import Testing
             var streams = StreamMultiplexer(isDialer: true)
             let id = try streams.open(service: "x")
             for size in sizes {
-                #expect(streams.hasRoom(id))
+                #expect(streams.hasCapacity(id))
                 _ = streams.send([UInt8](repeating: 1, count: size), on: id)
             }
-            #expect(!streams.hasRoom(id))
+            #expect(!streams.hasCapacity(id))
             var writable = 0
             var allowance = Int.max
             let block = ByteBlock(capacity: WireLimits.recordTextBytesMax)
             for _ in 0..<10 {
                 var writer = FrameWriter(block.start, capacity: block.capacity)
                 writable += streams.fill(&writer, bulkAllowance: &allowance).count { $0 == .writable(stream: id) }
-                #expect((writable == 1) == streams.hasRoom(id), "\(sizes)")
+                #expect((writable == 1) == streams.hasCapacity(id), "\(sizes)")
             }
             #expect(writable == 1)
             _ = streams.send([UInt8](repeating: 1, count: 300 << 10), on: id)
             streams.reset(id)
-            #expect(streams.hasRoom(id), "who is over finds out by sending")
+            #expect(streams.hasCapacity(id), "who is over finds out by sending")
         }
     }
 

@@ -225,93 +225,93 @@ import Testing
     private func address(_ number: Int) -> PeerAddress { PeerAddress(host: "10.0.0.8", port: UInt16(number)) }
 
     @Test func `packets stay bound for eight unanswered sends and ten minutes`() {
-        var heard = AddressValidator()
+        var validator = AddressValidator()
         func permit(_ later: Duration = .zero) -> AddressValidator.Permit {
-            heard.permit(100, to: address, now: now + later)
+            validator.permit(100, to: address, now: now + later)
         }
-        heard.know(peer, at: address, now: now)
+        validator.know(peer, at: address, now: now)
         for _ in 0..<8 { #expect(permit() == .bound(peer)) }
         #expect(permit() == .open(isKnown: true))
-        heard.heard(peer, at: address, bytes: 50, isBound: false, now: now + .seconds(5))
+        validator.recordReceived(peer, at: address, bytes: 50, isBound: false, now: now + .seconds(5))
         #expect(permit(.seconds(605) - .nanoseconds(1)) == .bound(peer))
         #expect(permit(.seconds(605)) == .open(isKnown: true))
-        #expect(heard.permit(100, to: address(1), now: now) == .open(isKnown: false))
+        #expect(validator.permit(100, to: address(1), now: now) == .open(isKnown: false))
     }
 
     @Test func `an address's credit equals the bytes received, up to one maximum datagram`() {
-        var heard = AddressValidator()
-        func permit(_ bytes: Int) -> AddressValidator.Permit { heard.permit(bytes, to: address, now: now) }
-        heard.heard(peer, at: address, bytes: 60, isBound: false, now: now)
-        heard.heard(peer, at: address, bytes: 40, isBound: false, now: now)
+        var validator = AddressValidator()
+        func permit(_ bytes: Int) -> AddressValidator.Permit { validator.permit(bytes, to: address, now: now) }
+        validator.recordReceived(peer, at: address, bytes: 60, isBound: false, now: now)
+        validator.recordReceived(peer, at: address, bytes: 40, isBound: false, now: now)
         #expect(permit(101) == .withheld)
         #expect(permit(100) == .bound(peer))
         #expect(permit(1) == .withheld)
-        for _ in 0..<3 { heard.heard(peer, at: address, bytes: 8_000, isBound: false, now: now) }
+        for _ in 0..<3 { validator.recordReceived(peer, at: address, bytes: 8_000, isBound: false, now: now) }
         #expect(permit(8_901) == .withheld)
         #expect(permit(8_900) == .bound(peer))
-        heard.heard(peer, at: address, bytes: 10, isBound: false, now: now)
+        validator.recordReceived(peer, at: address, bytes: 10, isBound: false, now: now)
         for _ in 0..<8 { #expect(permit(1) == .bound(peer)) }
         #expect(permit(1) == .open(isKnown: false), "who has proved nothing is a stranger")
     }
 
     @Test func `validation of an address survives the node's restart but does not extend to another node`() {
-        var heard = AddressValidator()
+        var validator = AddressValidator()
         let restarted = DatagramCipher.Receiver(node: 4, bootID: 3)
-        heard.heard(peer, at: address, bytes: 10, isBound: true, now: now)
-        heard.heard(restarted, at: address, bytes: 10, isBound: false, now: now)
-        #expect(heard.permit(9_000, to: address, now: now) == .bound(restarted))
+        validator.recordReceived(peer, at: address, bytes: 10, isBound: true, now: now)
+        validator.recordReceived(restarted, at: address, bytes: 10, isBound: false, now: now)
+        #expect(validator.permit(9_000, to: address, now: now) == .bound(restarted))
         let other = DatagramCipher.Receiver(node: 5, bootID: 3)
-        heard.heard(other, at: address, bytes: 10, isBound: false, now: now)
-        #expect(heard.permit(11, to: address, now: now) == .withheld)
-        heard.heard(restarted, at: address, bytes: 10, isBound: false, now: now)
-        #expect(heard.permit(9_000, to: address, now: now) == .withheld, "it has to prove it anew")
+        validator.recordReceived(other, at: address, bytes: 10, isBound: false, now: now)
+        #expect(validator.permit(11, to: address, now: now) == .withheld)
+        validator.recordReceived(restarted, at: address, bytes: 10, isBound: false, now: now)
+        #expect(validator.permit(9_000, to: address, now: now) == .withheld, "it has to prove it anew")
     }
 
     @Test func `the member table overrides an address's node if it has a newer boot or another node`() {
-        var heard = AddressValidator()
-        func receiver() -> AddressValidator.Permit { heard.permit(1, to: address, now: now) }
-        heard.heard(peer, at: address, bytes: 100, isBound: false, now: now)
-        heard.know(peer, at: address, now: now)
-        #expect(heard.permit(101, to: address, now: now) == .withheld, "the same boot is no news")
+        var validator = AddressValidator()
+        func receiver() -> AddressValidator.Permit { validator.permit(1, to: address, now: now) }
+        validator.recordReceived(peer, at: address, bytes: 100, isBound: false, now: now)
+        validator.know(peer, at: address, now: now)
+        #expect(validator.permit(101, to: address, now: now) == .withheld, "the same boot ID changes nothing")
         let newer = DatagramCipher.Receiver(node: 4, bootID: 3)
-        heard.know(newer, at: address, now: now)
-        #expect(heard.permit(101, to: address, now: now) == .bound(newer))
-        heard.know(peer, at: address, now: now)
+        validator.know(newer, at: address, now: now)
+        #expect(validator.permit(101, to: address, now: now) == .bound(newer))
+        validator.know(peer, at: address, now: now)
         #expect(receiver() == .bound(newer))
         let other = DatagramCipher.Receiver(node: 9, bootID: 1)
-        heard.know(other, at: address, now: now)
+        validator.know(other, at: address, now: now)
         #expect(receiver() == .bound(other))
     }
 
     @Test func `a packet of an earlier boot validates nothing and earns only its own size as credit`() {
-        var heard = AddressValidator()
+        var validator = AddressValidator()
         let stale = DatagramCipher.Receiver(node: 4, bootID: 1)
-        let isFirst = heard.recordStale(stale, at: address, bytes: 50, now: now)
+        let isFirst = validator.recordStale(stale, at: address, bytes: 50, now: now)
         #expect(isFirst)
-        #expect(heard.permit(51, to: address, now: now) == .withheld)
-        #expect(heard.permit(50, to: address, now: now) == .bound(stale))
-        heard.heard(peer, at: address, bytes: 10, isBound: true, now: now)
-        let taken = heard.recordStale(stale, at: address, bytes: 50, now: now)
+        #expect(validator.permit(51, to: address, now: now) == .withheld)
+        #expect(validator.permit(50, to: address, now: now) == .bound(stale))
+        validator.recordReceived(peer, at: address, bytes: 10, isBound: true, now: now)
+        let taken = validator.recordStale(stale, at: address, bytes: 50, now: now)
         #expect(!taken)
-        #expect(heard.permit(9_000, to: address, now: now) == .bound(peer))
+        #expect(validator.permit(9_000, to: address, now: now) == .bound(peer))
     }
 
     @Test func `at most 4,096 addresses are tracked, and stale ones make room for new ones`() {
-        var heard = AddressValidator()
-        for port in 0..<4_095 { heard.know(peer, at: address(port), now: now) }
-        heard.heard(peer, at: address(4_095), bytes: 1, isBound: true, now: now + .seconds(1))
-        #expect(heard.count == 4_096)
-        heard.know(peer, at: address(5_000), now: now + .seconds(1))
-        heard.heard(peer, at: address(5_001), bytes: 1, isBound: true, now: now + .seconds(1))
-        let isStaleKept = heard.recordStale(peer, at: address(5_002), bytes: 1, now: now + .seconds(1))
-        #expect(heard.count == 4_096 && !isStaleKept)
-        #expect(heard.permit(1, to: address(5_000), now: now) == .open(isKnown: false))
+        var validator = AddressValidator()
+        for port in 0..<4_095 { validator.know(peer, at: address(port), now: now) }
+        validator.recordReceived(peer, at: address(4_095), bytes: 1, isBound: true, now: now + .seconds(1))
+        #expect(validator.count == 4_096)
+        validator.know(peer, at: address(5_000), now: now + .seconds(1))
+        validator.recordReceived(peer, at: address(5_001), bytes: 1, isBound: true, now: now + .seconds(1))
+        let isStaleKept = validator.recordStale(peer, at: address(5_002), bytes: 1, now: now + .seconds(1))
+        #expect(validator.count == 4_096 && !isStaleKept)
+        #expect(validator.permit(1, to: address(5_000), now: now) == .open(isKnown: false))
         // Known addresses are still updated in a full table.
         let newer = DatagramCipher.Receiver(node: 4, bootID: 9)
-        heard.know(newer, at: address(7), now: now + .seconds(1))
-        #expect(heard.permit(1, to: address(7), now: now + .seconds(2)) == .bound(newer))
-        heard.know(peer, at: address(5_000), now: now + .seconds(600))
-        #expect(heard.count == 3, "one was heard later, one was named later, one is new")
+        validator.know(newer, at: address(7), now: now + .seconds(1))
+        #expect(validator.permit(1, to: address(7), now: now + .seconds(2)) == .bound(newer))
+        validator.know(peer, at: address(5_000), now: now + .seconds(600))
+        #expect(validator.count == 3, "one was heard later, one was named later, one is new")
     }
 
     @Test func `services beyond 64 are counted together`() {

@@ -151,46 +151,46 @@ private struct Ends {
     }
 
     @Test func `an unvalidated address gets no more bytes than it sent`() {
-        var heard = AddressValidator()
+        var validator = AddressValidator()
         let now = ContinuousClock.now
         let address = PeerAddress(host: "10.0.0.9", port: 7_946)
         let peer = DatagramCipher.Receiver(node: 4, bootID: 1)
         func maySend(_ bytes: Int) -> Bool {
-            heard.permit(bytes, to: address, now: now) != .withheld
+            validator.permit(bytes, to: address, now: now) != .withheld
         }
         #expect(maySend(1_200), "this node speaks first")
-        heard.heard(peer, at: address, bytes: 300, isBound: false, now: now)
+        validator.recordReceived(peer, at: address, bytes: 300, isBound: false, now: now)
         #expect(maySend(200))
         #expect(!maySend(101))
         #expect(maySend(100))
         #expect(!maySend(1))
-        heard.heard(peer, at: address, bytes: 44, isBound: true, now: now)
+        validator.recordReceived(peer, at: address, bytes: 44, isBound: true, now: now)
         #expect(maySend(1_200))
         // Another node at that address must validate it again.
-        heard.heard(DatagramCipher.Receiver(node: 5, bootID: 1), at: address, bytes: 50, isBound: false, now: now)
+        validator.recordReceived(DatagramCipher.Receiver(node: 5, bootID: 1), at: address, bytes: 50, isBound: false, now: now)
         #expect(!maySend(51))
         for port in 0..<UInt16(10_000) {
-            heard.heard(peer, at: PeerAddress(host: "10.0.0.8", port: port), bytes: 1, isBound: false, now: now)
+            validator.recordReceived(peer, at: PeerAddress(host: "10.0.0.8", port: port), bytes: 1, isBound: false, now: now)
         }
-        #expect(heard.count <= AddressValidator.addressesMax)
+        #expect(validator.count <= AddressValidator.addressesMax)
     }
 
     @Test func `packets are bound to the known node until it stops answering`() {
-        var heard = AddressValidator()
+        var validator = AddressValidator()
         let now = ContinuousClock.now
         let address = PeerAddress(host: "10.0.0.9", port: 7_946)
         let peer = DatagramCipher.Receiver(node: 4, bootID: 1)
         func receiver(_ later: Duration = .zero) -> DatagramCipher.Receiver? {
-            guard case .bound(let receiver) = heard.permit(100, to: address, now: now + later) else { return nil }
+            guard case .bound(let receiver) = validator.permit(100, to: address, now: now + later) else { return nil }
             return receiver
         }
         #expect(receiver() == nil)
-        heard.know(peer, at: address, now: now)
+        validator.know(peer, at: address, now: now)
         for _ in 0..<AddressValidator.unansweredMax { #expect(receiver() == peer) }
         #expect(receiver() == nil, "it may have started anew")
         let restarted = DatagramCipher.Receiver(node: 4, bootID: 2)
-        heard.heard(restarted, at: address, bytes: 80, isBound: true, now: now)
-        heard.know(peer, at: address, now: now)
+        validator.recordReceived(restarted, at: address, bytes: 80, isBound: true, now: now)
+        validator.know(peer, at: address, now: now)
         #expect(receiver() == restarted, "an older word changes nothing")
         #expect(receiver(AddressValidator.entryTTL) == nil)
     }

@@ -151,7 +151,7 @@ actor RawClient {
 @Suite(.serialized) struct `Strangers at the listener` {
     @Test(arguments: UInt64(0)..<8) func `garbage closes only its own connection`(_ seed: UInt64) async throws {
         var times = LinkTimeouts()
-        times.handshake = .seconds(1)
+        times.handshakeTimeout = .seconds(1)
         try await withPair(times: times) { left, right in
             var random = SplitMix64(seed: seed)
             let count = seed == 0 ? 0 : Int.random(in: 1...400, using: &random)

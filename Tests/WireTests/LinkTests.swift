@@ -122,7 +122,7 @@ import Wire
 
     @Test func `silent connections do not block new handshakes for long`() async throws {
         var times = LinkTimeouts()
-        times.handshake = .seconds(60)
+        times.handshakeTimeout = .seconds(60)
         try await withPair(times: times) { left, right in
             var clients: [RawClient] = []
             for _ in 0..<WireLimits.pendingHandshakesMax {
@@ -162,8 +162,8 @@ import Wire
 
     @Test func `a corrupt record and a wrong key are counted separately`() async throws {
         var times = LinkTimeouts()
-        times.ping = .milliseconds(50)
-        times.silence = .seconds(3)
+        times.pingInterval = .milliseconds(50)
+        times.pingTimeout = .seconds(3)
         try await withPair(times: times) { left, right in
             let relay = try Relay(to: right.address)
             let stream = try await left.links.open("echo", to: try await relay.start(), expecting: nil)

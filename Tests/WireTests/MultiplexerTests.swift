@@ -94,17 +94,17 @@ import Testing
         var streams = StreamMultiplexer(isDialer: false)
         var opened = 0
         var id: UInt32 = 1
-        var fault: (any Error)?
-        while fault == nil, id < 100_000 {
+        var failure: (any Error)?
+        while failure == nil, id < 100_000 {
             do {
                 opened += try streams.receive(RecordText.open(id)).count
             } catch {
-                fault = error
+                failure = error
             }
             id += 2
         }
         #expect(opened == WireLimits.streamsMax * 2)
-        #expect(fault is LinkProtocolError)
+        #expect(failure is LinkProtocolError)
         #expect(streams.streamCount == WireLimits.streamsMax * 2)
     }
 
@@ -112,19 +112,19 @@ import Testing
         var streams = StreamMultiplexer(isDialer: false)
         // Each announces a message of nearly 1 MiB and sends one byte; announced memory counts before it is allocated.
         let announced: [UInt8] = [0, 15, 255, 254, 1]
-        var fault: (any Error)?
+        var failure: (any Error)?
         var id: UInt32 = 1
-        while fault == nil, id < 1_000 {
+        while failure == nil, id < 1_000 {
             do {
                 _ = try streams.receive(RecordText.open(id))
                 _ = try streams.receive(RecordText.of(.data, stream: id, data: announced))
             } catch {
-                fault = error
+                failure = error
             }
             id += 2
         }
         #expect(streams.held <= WireLimits.linkBufferBytes)
-        #expect("\(String(describing: fault))".contains("unread"))
+        #expect("\(String(describing: failure))".contains("unread"))
         #expect(streams.streamCount == WireLimits.linkBufferBytes >> 20)
     }
 

@@ -48,13 +48,13 @@ import Testing
     @Test func `the inbound buffer is compacted to make room for the rest of a record`() {
         let pool = BlockPool(blockBytes: 1_000, keptMax: 1)
         var inbound = InboundBytes(pool: pool)
-        for (filled, taken, room) in [(500, 400, 500), (260, 0, 640), (640, 0, 0)] {
-            let before = inbound.room()
+        for (filled, taken, readBuffer) in [(500, 400, 500), (260, 0, 640), (640, 0, 0)] {
+            let before = inbound.readBuffer()
             #expect(before.count >= filled)
             inbound.filled(filled)
             if taken > 0 { _ = inbound.take(taken) }
-            #expect(inbound.isFull == (room == 0))
-            if room > 0 { #expect(inbound.room().count == room) }
+            #expect(inbound.isFull == (readBuffer == 0))
+            if readBuffer > 0 { #expect(inbound.readBuffer().count == readBuffer) }
         }
         #expect(inbound.count == 1_000)
     }

@@ -60,16 +60,16 @@ import Testing
         case .cut: records[index].removeLast(Int.random(in: 1...40, using: &random))
         case .splice: records[index] = records[index + 1]
         }
-        var fault: (any Error)?
+        var failure: (any Error)?
         var events: [LinkMachine.Event] = []
         do {
             for record in records { events += try listener.receive(record) }
         } catch {
-            fault = error
+            failure = error
         }
         // A truncated record is read together with the following bytes, and may announce any length.
-        let isNoticed = mischief == .cut ? fault is LinkProtocolError : fault as? LinkProtocolError == .damaged
-        #expect(isNoticed, "\(String(describing: fault))")
+        let isNoticed = mischief == .cut ? failure is LinkProtocolError : failure as? LinkProtocolError == .damaged
+        #expect(isNoticed, "\(String(describing: failure))")
         #expect(!events.contains(.stream(.readable(stream: id))) || mischief == .repeated)
     }
 
@@ -88,15 +88,15 @@ import Testing
     @Test func `an idle link holds no buffer block`() throws {
         let pool = BlockPool(blockBytes: WireLimits.blockBytes, keptMax: 1)
         var inbound = InboundBytes(pool: pool)
-        let first = inbound.room()
+        let first = inbound.readBuffer()
         inbound.filled(0)
-        let second = inbound.room()
+        let second = inbound.readBuffer()
         #expect(first.start == second.start && first.count == WireLimits.blockBytes)
         inbound.filled(10)
         #expect(inbound.count == 10)
         let taken = inbound.take(10)
         #expect(taken.count == 10 && inbound.count == 0)
-        let third = inbound.room()
+        let third = inbound.readBuffer()
         #expect(third.start == first.start && third.count == WireLimits.blockBytes)
     }
 }
@@ -168,8 +168,8 @@ import Testing
         ]
         for (dialers, listeners, works) in cases {
             var (dialer, listener) = try machines { $1.keys = $0 == .dialer ? dialers : listeners }
-            let fault = try? exchange(&dialer, &listener)
-            #expect((fault != nil) == works)
+            let failure = try? exchange(&dialer, &listener)
+            #expect((failure != nil) == works)
             #expect(listener.isEstablished == works)
             if works { #expect(listener.clusterKeyID == dialers.primary.id) }
         }

@@ -81,8 +81,8 @@ actor Relay {
 @Suite struct `A peer that hangs` {
     @Test func `both sides detect a dead connection by ping timeout`() async throws {
         var times = LinkTimeouts()
-        times.ping = .milliseconds(50)
-        times.silence = .seconds(1)
+        times.pingInterval = .milliseconds(50)
+        times.pingTimeout = .seconds(1)
         try await withPair(times: times) { left, right in
             let relay = try Relay(to: right.address)
             let stream = try await left.links.open("echo", to: try await relay.start(), expecting: right.links.peerID)
@@ -104,7 +104,7 @@ actor Relay {
 
     @Test func `a dial to a silent listener times out`() async throws {
         var times = LinkTimeouts()
-        times.handshake = .seconds(1)
+        times.handshakeTimeout = .seconds(1)
         try await withPair(times: times) { left, right in
             let relay = try Relay(to: right.address)
             let address = try await relay.start()

@@ -147,7 +147,7 @@ import Testing
         done.finish(1)
         _ = try done.dueFrames()
         done.abandon(1)
-        #expect(try done.dueFrames().map(\.type) == [.reset], "its peer goes on")
+        #expect(try done.dueFrames().map(\.type) == [.reset], "its peer is still sending")
         #expect(done.streamCount == 0)
     }
 

@@ -196,7 +196,7 @@ import Testing
 
     @Test func `an idle link is closed on both sides and dialed again when needed`() async throws {
         var times = LinkTimeouts()
-        times.idle = .milliseconds(100)
+        times.idleTimeout = .milliseconds(100)
         try await withPair(times: times) { left, right in
             do {
                 let stream = try await left.links.open("echo", to: right.address, expecting: nil)
@@ -218,8 +218,8 @@ import Testing
 
     @Test func `pings keep a quiet stream's link alive`() async throws {
         var times = LinkTimeouts()
-        times.ping = .milliseconds(50)
-        times.silence = .seconds(2)
+        times.pingInterval = .milliseconds(50)
+        times.pingTimeout = .seconds(2)
         try await withPair(times: times) { left, right in
             let stream = try await left.links.open("echo", to: right.address, expecting: nil)
             let end = ContinuousClock.now + .seconds(3)

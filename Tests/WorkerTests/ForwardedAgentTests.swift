@@ -9,7 +9,7 @@ import Testing
 @Suite(.timeLimit(.minutes(1))) struct ForwardedAgentTests {
     /// An agent that rejects and records every request.
     private final class Agent: StepSession, ByteDuplex {
-        let asked = Mutex<[UInt8]>([])
+        let requested = Mutex<[UInt8]>([])
         private let answers = AsyncStream<[UInt8]>.makeStream()
 
         func secret(_ id: String) async throws -> [UInt8]? { nil }
@@ -22,7 +22,7 @@ import Testing
             return nil
         }
         func write(_ bytes: [UInt8]) async throws {
-            asked.withLock { $0 += bytes }
+            requested.withLock { $0 += bytes }
             // SSH_AGENT_FAILURE
             answers.continuation.yield([0, 0, 0, 1, 5])
         }
@@ -46,7 +46,7 @@ import Testing
             }
         }
         // SSH_AGENTC_REQUEST_IDENTITIES
-        #expect(agent.asked.withLock(\.self).starts(with: [0, 0, 0, 1, 11]))
+        #expect(agent.requested.withLock(\.self).starts(with: [0, 0, 0, 1, 11]))
         #expect(!FileManager.default.fileExists(atPath: path.withLock(\.self)))
     }
 }

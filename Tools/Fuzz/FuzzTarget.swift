@@ -9,7 +9,7 @@ struct FuzzTarget {
     enum Outcome {
         case refused
         case decoded
-        /// What the decoder did that it must not do.
+        /// The rule that the decoder violated.
         case failed(String)
     }
 

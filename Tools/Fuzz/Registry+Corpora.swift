@@ -51,7 +51,7 @@ extension Registry {
         }
     }
 
-    /// What a node of a link sends: a question and an announcement.
+    /// The messages that one end of a link sends: a request and an announcement.
     static var linkMessages: [[UInt8]] {
         let addresses = ["10.0.0.7", "fd00::7"].map { PeerAddress(host: $0, port: 7_946) }
         var beacon = MDNSResponder(id: PeerID(rawValue: 7), addresses: addresses, random: SplitMix64(seed: 7))

@@ -44,7 +44,7 @@ extension Registry {
             for other in rings.dropFirst() {
                 ring.merge(other, at: now, graceSeconds: graceSeconds)
                 guard !ring.entries.isEmpty else { return .failed("no key is left") }
-                // Members tell it to each other, and a node that starts again reads it.
+                // Members exchange it, and a node reads it after a restart.
                 guard let again = try? ClusterKeyRing(decoding: ring.encoded()) else {
                     return .failed("the merged ring's own encoding is refused")
                 }

@@ -4,7 +4,7 @@ internal import ClusterModel
 internal import Snapshots
 internal import Transfer
 
-/// What comes of the messages of a transfer, and layer archives.
+/// Fuzz targets for transfer messages and layer archives.
 extension Registry {
     /// Chunks of which a puller has an old version, and what it asks for.
     private struct Outlined {
@@ -104,9 +104,9 @@ extension Registry {
     /// Layer archives, from their compression to the layer that they make: its manifest can be sent and read.
     static func archives() -> FuzzTarget {
         FuzzTarget(name: "layer archive", corpus: ArchiveSamples.all()) { bytes in
-            var mended = bytes
-            ArchiveSamples.mendChecksums(&mended)
-            guard let layer = try? SnapshotDecoding.layer(ofArchive: mended) else { return .refused }
+            var repaired = bytes
+            ArchiveSamples.repairChecksums(&repaired)
+            guard let layer = try? SnapshotDecoding.layer(ofArchive: repaired) else { return .refused }
             guard let again = try? LayerManifest(decoding: layer.encoded()) else {
                 return .failed("the layer's own encoding is refused")
             }

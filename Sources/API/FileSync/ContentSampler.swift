@@ -42,12 +42,12 @@ struct ContentSampler {
         if isKeyless, changed >= candidates.count { return candidates }
         let factor = isKeyless ? Self.keylessFactor : 1
         let isUnproven = { (file: Candidate) in isKeyless && file.modified % 1_000_000_000 == 0 }
-        var room = Self.bytesMax * factor
+        var remainingBytes = Self.bytesMax * factor
         var sample: [Candidate] = []
         let small = candidates.filter { $0.size <= Self.fileBytesMax * factor && !isUnproven($0) }
-        for file in small.sorted(by: { $0.modified > $1.modified }) where file.size <= room {
+        for file in small.sorted(by: { $0.modified > $1.modified }) where file.size <= remainingBytes {
             guard sample.count < Self.filesMax else { break }
-            room -= file.size
+            remainingBytes -= file.size
             sample.append(file)
         }
         return sample + candidates.filter(isUnproven)

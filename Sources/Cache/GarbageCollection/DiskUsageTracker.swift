@@ -68,7 +68,7 @@ package struct DiskUsageTracker: Sendable {
     /// Whether work that needs `space` bytes must wait for garbage collection, given `free` bytes on disk.
     ///
     /// Before the first scan only the free space counts, because a scan may take longer than the work.
-    package func needsCollection(for space: Int64, free: Int64, below hardLimit: DiskHardLimit, now: Int64) -> Bool {
+    package func needsGC(for space: Int64, free: Int64, below hardLimit: DiskHardLimit, now: Int64) -> Bool {
         if let collected, now - collected < backoff { return false }
         guard let total = total(whenFree: free) else { return free - space < hardLimit.freeBytesMin }
         return !hardLimit.admits(space, total: total, free: free)

@@ -219,9 +219,9 @@ package struct EvictionPlanner: Sendable {
     }
 
     /// Records the ids of the entries in `asked` that another node has leased.
-    package mutating func confirmed(_ asked: [CacheUsage], leased kept: Set<String>) {
+    package mutating func confirmed(_ requested: [CacheUsage], leased kept: Set<String>) {
         leased.formUnion(kept)
-        let denied = Set(asked.map(\.id)).subtracting(kept)
+        let denied = Set(requested.map(\.id)).subtracting(kept)
         clearHolders { denied.contains($0.id) }
     }
 

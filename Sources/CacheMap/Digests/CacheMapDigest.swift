@@ -61,7 +61,7 @@ package struct CacheMapDigest: Sendable {
     private(set) var changed: [UInt32: Bool] = [:]
     private var announcedCount = 0
     /// The lowest published rank; nil if all keys are published.
-    private var floor: Double?
+    private var rankMin: Double?
     private(set) var partition: DigestPartition
     var log: [(at: MonotonicInstant, delta: MapDelta)] = []
     var rendered: (sequence: UInt32, pages: [DigestPage])?
@@ -105,7 +105,7 @@ package struct CacheMapDigest: Sendable {
     }
     /// The number of published keys.
     package var publishedCount: Int { published.values.reduce(0) { $0 + Int($1) } }
-    package var isPartial: Bool { floor != nil }
+    package var isPartial: Bool { rankMin != nil }
     /// The position as of the last flush.
     package var position: MapPosition { MapPosition(epoch: epoch, sequence: sequence, root: root) }
     package var saved: SavedPosition { SavedPosition(position: position, rate: rate) }
@@ -124,7 +124,7 @@ package struct CacheMapDigest: Sendable {
         } else {
             entries[hash] = Entry(rank: rank, isPublished: false)
         }
-        if let floor, rank < floor { return }
+        if let rankMin, rank < rankMin { return }
         publish(hash)
         if published.count > keysMax { publishLess() }
     }
@@ -137,7 +137,7 @@ package struct CacheMapDigest: Sendable {
         let rank = entry.rank
         guard let known = entries[hash], rank > known.rank else { return }
         entries[hash]?.rank = rank
-        guard !known.isPublished, let floor, rank >= floor + Self.rankGainMin else { return }
+        guard !known.isPublished, let rankMin, rank >= rankMin + Self.rankGainMin else { return }
         publish(hash)
         if published.count > keysMax { publishLess() }
     }
@@ -147,7 +147,7 @@ package struct CacheMapDigest: Sendable {
         guard let entry = entries[hash] else { return }
         if entry.isPublished { retract(hash) }
         entries[hash] = nil
-        if floor != nil, published.count * 100 < keysMax * Self.refillPercent { publishMore() }
+        if rankMin != nil, published.count * 100 < keysMax * Self.refillPercent { publishMore() }
     }
 
     /// Whether `key` has been announced, or will be with the next flush.
@@ -217,7 +217,7 @@ package struct CacheMapDigest: Sendable {
     package mutating func setRate(_ rate: FalseHitRate) {
         guard rate != self.rate else { return }
         self.rate = rate
-        if published.count > keysMax { publishLess() } else if floor != nil { publishMore() }
+        if published.count > keysMax { publishLess() } else if rankMin != nil { publishMore() }
         for (short, wasAnnounced) in changed where wasAnnounced != (published[short] != nil) {
             root ^= MapPosition.mix(short)
         }
@@ -279,13 +279,13 @@ package struct CacheMapDigest: Sendable {
     private mutating func publishBest(_ count: Int) {
         guard entries.count > count else {
             for (hash, entry) in entries where !entry.isPublished { publish(hash) }
-            floor = nil
+            rankMin = nil
             return
         }
         let order = entries.map { ($0.value.rank, $0.key) }.sorted { $0 > $1 }
         for (_, hash) in order.prefix(count) where entries[hash]?.isPublished == false { publish(hash) }
         for (_, hash) in order.dropFirst(count) where entries[hash]?.isPublished == true { retract(hash) }
-        floor = order[max(0, count - 1)].0
+        rankMin = order[max(0, count - 1)].0
     }
 
     // MARK: Responses

@@ -38,7 +38,7 @@ package struct HaveExchange: Sendable {
     /// Queries `peer`.
     ///
     /// The outcome is an effect of this call or a later one.
-    package mutating func ask(
+    package mutating func sendQuery(
         _ keys: [CacheKey], _ peer: PeerID, datagramBytesMax: Int, at now: MonotonicInstant
     ) -> (QueryID, [Effect]) {
         number &+= 1

@@ -95,7 +95,7 @@ struct JoinSchedule: Sendable {
         change(address) { $0.nextAt = now + Self.checkInterval }
     }
 
-    mutating func asked(_ address: PeerAddress) {
+    mutating func joinStarted(_ address: PeerAddress) {
         change(address) {
             precondition(!$0.isJoining, "the seed \(address) is asked twice at once")
             $0.isJoining = true

@@ -37,7 +37,7 @@ extension Membership {
         }
         if isResolved || joining.lookUpTimedOut(at: now) {
             for address in due {
-                joining.asked(address)
+                joining.joinStarted(address)
                 antiEntropy.exchange(for: .seed(address), to: address, expecting: nil, at: now, as: &local)
             }
         } else if joining.wantsLookUp(at: now, hasDue: !due.isEmpty, random: &local.random) {
@@ -90,9 +90,9 @@ extension Membership {
             return
         }
         do throws(CodecError) {
-            let asked = try StateMessage(decoding: bytes)
-            let before = local.table[asked.sender]?.member
-            merge(asked, at: now)
+            let joinStarted = try StateMessage(decoding: bytes)
+            let before = local.table[joinStarted.sender]?.member
+            merge(joinStarted, at: now)
             let state = local.fullState(to: before, at: now)
             local.outbox.effects.append(.answerExchange(token: token, state))
         } catch {

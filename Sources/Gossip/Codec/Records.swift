@@ -47,7 +47,7 @@ package struct MemberClaim: Hashable, Sendable {
     var bootID: UInt64
     var incarnation: UInt32
     var accuser: PeerID
-    var evidence = Suspicion.Evidence.silence
+    var evidence = Suspicion.Evidence.noAnswer
     /// The number of nodes that had failed to reach the subject.
     var accusers: UInt8 = 1
 

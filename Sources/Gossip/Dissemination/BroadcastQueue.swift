@@ -90,12 +90,12 @@ struct BroadcastQueue: Sendable {
         wasThrottled = false
     }
 
-    /// Returns the next record that fits `room` and `credit` and was not sent in this round.
+    /// Returns the next record that fits `remainingBytes` and `credit` and was not sent in this round.
     ///
     /// Once the token bucket refuses an item, only exempt items are returned until the next `rewind`. So a refutation
     /// never waits, and nothing else overtakes the refused item.
     mutating func next(
-        room: Int, credit: Int, pushesOnly: Bool, limit: Int, tokens: inout GossipBudget
+        remainingBytes: Int, credit: Int, pushesOnly: Bool, limit: Int, tokens: inout GossipBudget
     )
         -> [UInt8]?
     {
@@ -110,7 +110,7 @@ struct BroadcastQueue: Sendable {
                 cursor.offset += 1
                 continue
             }
-            guard item.round != round, !pushesOnly || item.pushesLeft > 0, item.bytes.count <= room else {
+            guard item.round != round, !pushesOnly || item.pushesLeft > 0, item.bytes.count <= remainingBytes else {
                 pass(item)
                 continue
             }

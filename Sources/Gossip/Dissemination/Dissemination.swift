@@ -103,7 +103,7 @@ struct Dissemination: Sendable {
 
     /// Fills one datagram: first each class up to its credit, then whatever else fits.
     private mutating func fill(_ budget: Int, pushesOnly: Bool, limit: Int) -> [[UInt8]] {
-        var room = budget
+        var remainingBytes = budget
         var records: [[UInt8]] = []
         turn = (turn + 1) % queues.count
         let order = queues.indices.map { (turn + $0) % queues.count }
@@ -117,11 +117,11 @@ struct Dissemination: Sendable {
             for index in order {
                 if isLeftover { queues[index].rewind() }
                 while let bytes = queues[index].next(
-                    room: room, credit: isLeftover ? room : deficits[index], pushesOnly: pushesOnly, limit: limit,
+                    remainingBytes: remainingBytes, credit: isLeftover ? remainingBytes : deficits[index], pushesOnly: pushesOnly, limit: limit,
                     tokens: &tokens)
                 {
                     records.append(bytes)
-                    room -= bytes.count
+                    remainingBytes -= bytes.count
                     deficits[index] = max(0, deficits[index] - bytes.count)
                     sentBytes[index] += UInt64(bytes.count)
                 }

@@ -86,7 +86,7 @@ extension FailureDetector {
     mutating func receive(
         _ alive: AliveRecord, rebroadcast rebroadcasts: Bool = true, at now: MonotonicInstant, as local: inout LocalNode
     ) {
-        precondition(alive.id != local.id, "\(alive.id) hears of itself as of another")
+        precondition(alive.id != local.id, "\(alive.id) handles a record about itself as if it were about a peer")
         switch local.table.admit(alive, at: now) {
         case .notNew: return
         case .refused:
@@ -119,7 +119,7 @@ extension FailureDetector {
 
     /// Applies a claim that another member is suspect, dead or has left.
     mutating func receive(_ claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode) {
-        precondition(claim.subject != local.id, "\(claim.subject) hears of itself as of another")
+        precondition(claim.subject != local.id, "\(claim.subject) handles a record about itself as if it were about a peer")
         guard let entry = local.table[claim.subject], entry.member.bootID == claim.bootID else { return }
         switch claim.kind {
         case .left:

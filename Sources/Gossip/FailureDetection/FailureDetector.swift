@@ -49,7 +49,7 @@ struct FailureDetector: Sendable {
     ) {
         local.outbox.counters.probesFailed += 1
         // A nack or a TCP response shows that this node's own network works.
-        if probe.nacks == 0, probe.evidence == .silence, !probe.relays.isEmpty { prober.health.probeFailedWithoutNack() }
+        if probe.nacks == 0, probe.evidence == .noAnswer, !probe.relays.isEmpty { prober.health.probeFailedWithoutNack() }
         if probe.purpose == .final, local.table.suspicions[probe.subject]?.isOwn == true {
             return finalProbeFailed(probe, entry, at: now, as: &local)
         }
@@ -59,7 +59,7 @@ struct FailureDetector: Sendable {
             local.outbox.send([.confirm(accusation)], to: address)
         }
         if let verdict = probe.verdict, verdict.incarnation >= entry.member.incarnation,
-            max(probe.evidence, local.table.suspicions[probe.subject]?.evidence ?? .silence) != .accepted
+            max(probe.evidence, local.table.suspicions[probe.subject]?.evidence ?? .noAnswer) != .accepted
         {
             return markDown(entry, by: verdict, to: .dead, at: now, as: &local)
         }
@@ -157,7 +157,7 @@ struct FailureDetector: Sendable {
                 damping: entry.returns.factor(at: now), at: now)
             local.outbox.counters.accusations += 1
         }
-        ask(&suspicion, about: entry.member, at: now, as: &local)
+        requestConfirmations(&suspicion, about: entry.member, at: now, as: &local)
         setSuspicion(suspicion, of: id, as: &local)
         confirmed(id, at: now, as: &local)
     }
@@ -165,7 +165,7 @@ struct FailureDetector: Sendable {
     /// Requests confirmations from the members after a position that all nodes derive alike.
     ///
     /// Each round asks different members.
-    private func ask(
+    private func requestConfirmations(
         _ suspicion: inout Suspicion, about member: Member, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         suspicion.nextConfirmationAt = now + local.configuration.period * ProbeTiming.confirmationRetry
@@ -174,12 +174,12 @@ struct FailureDetector: Sendable {
         let start = Int(SplitMix64.mix(member.id.rawValue ^ UInt64(member.incarnation)) >> 33)
         var sent = 0
         for step in 0..<min(up.count, Self.confirmers + 2) where sent < Self.confirmers {
-            let id = up[(start + suspicion.asked + step) % up.count]
+            let id = up[(start + suspicion.confirmersQueried + step) % up.count]
             guard id != local.id, id != member.id, let address = local.table[id]?.address else { continue }
             local.outbox.send([.accuse(accusation)], to: address)
             sent += 1
         }
-        suspicion.asked += Self.confirmers
+        suspicion.confirmersQueried += Self.confirmers
     }
 
     /// Publishes the suspicion or gives the verdict if the accusation has enough confirmations.
@@ -244,7 +244,7 @@ struct FailureDetector: Sendable {
             } else {
                 suspicion.finalProbeEndsAt = now + configuration.period * ProbeTiming.finalProbe
                 // The confirmers probe once more, too.
-                ask(&suspicion, about: entry.member, at: now, as: &local)
+                requestConfirmations(&suspicion, about: entry.member, at: now, as: &local)
                 setSuspicion(suspicion, of: id, as: &local)
                 prober.start(of: id, for: .final, at: now, as: &local)
             }
@@ -261,11 +261,11 @@ struct FailureDetector: Sendable {
         suspicion.evidence = probe.evidence
         if probe.evidence == .accepted {
             suspicion.nextConfirmationAt = now + local.configuration.period * ProbeTiming.stalledProbe
-        } else if before == .accepted, probe.evidence == .silence {
+        } else if before == .accepted, probe.evidence == .noAnswer {
             // The kernel has stopped answering too, or its answer was lost. Restart the timeout and request
             // confirmations.
             suspicion.restart(by: local.id, at: now)
-            ask(&suspicion, about: entry.member, at: now, as: &local)
+            requestConfirmations(&suspicion, about: entry.member, at: now, as: &local)
         }
         setSuspicion(suspicion, of: probe.subject, as: &local)
         if before != suspicion.evidence { confirmed(probe.subject, at: now, as: &local) }

@@ -26,7 +26,7 @@ struct Probe: Hashable, Sendable {
     var relays: [PeerID] = []
     var nacks = 0
     /// The result of the TCP probe so far.
-    var evidence = Suspicion.Evidence.silence
+    var evidence = Suspicion.Evidence.noAnswer
     /// The peers that wait for the result.
     var requesters: [PeerID] = []
     /// A peer's verdict, which this node accepts only if the probe fails.

@@ -115,7 +115,7 @@ struct Prober: Sendable {
             case .relayed:
                 escalate(index, to: .moreRelayed, relays: ProbeTiming.relaysSecond, entry: entry, as: &local)
                 // Connect again in case the SYN was lost: the kernel retransmits it only after a second.
-                if probes[index].evidence == .silence { connect(probes[index], entry, as: &local) }
+                if probes[index].evidence == .noAnswer { connect(probes[index], entry, as: &local) }
             case .moreRelayed: return (probes.remove(at: index), entry)
             }
         }

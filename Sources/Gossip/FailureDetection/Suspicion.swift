@@ -8,7 +8,7 @@ struct Suspicion: Hashable, Sendable {
     /// The result of the accusers' TCP probes, weakest first.
     enum Evidence: UInt8, Hashable, Sendable, Comparable {
         /// There was no response.
-        case silence
+        case noAnswer
         /// The kernel accepts connections, so the process is stopped or overloaded.
         case accepted
         /// The connection was refused, so the process is gone.
@@ -32,7 +32,7 @@ struct Suspicion: Hashable, Sendable {
     var isOwn: Bool
     /// The time to ask more confirmers, while too few have answered.
     var nextConfirmationAt: MonotonicInstant?
-    var asked = 0
+    var confirmersQueried = 0
     /// The end of the accuser's final probe, which counts for a verdict that is due by then.
     var finalProbeEndsAt: MonotonicInstant?
     /// The factor for the minimum suspicion timeout of a flapping member.
@@ -99,7 +99,7 @@ struct Suspicion: Hashable, Sendable {
         switch evidence {
         case .refused where accusers.count >= min(Self.refusedNeeded, accusersNeeded): periods = 0
         case .accepted: periods = Self.stalledPeriods
-        case .refused, .silence:
+        case .refused, .noAnswer:
             periods =
                 accusers.count >= accusersNeeded
                 ? configuration.suspicionPeriodsMin * damping : configuration.suspicionPeriodsMax(membersUp: membersUp)
@@ -154,7 +154,7 @@ struct FlapCounter: Hashable, Sendable {
     private var lastAt = MonotonicInstant(nanoseconds: .min)
 
     /// The count is reset after a member has stayed up for this long.
-    static let memory: Duration = .seconds(600)
+    static let resetInterval: Duration = .seconds(600)
     static let factorMax = 8.0
 
     mutating func countReturn(at now: MonotonicInstant) {
@@ -168,6 +168,6 @@ struct FlapCounter: Hashable, Sendable {
     }
 
     private func isFresh(at now: MonotonicInstant) -> Bool {
-        count > 0 && now.nanoseconds < lastAt.nanoseconds &+ Self.memory.nanoseconds
+        count > 0 && now.nanoseconds < lastAt.nanoseconds &+ Self.resetInterval.nanoseconds
     }
 }

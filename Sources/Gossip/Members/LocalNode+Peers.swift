@@ -97,7 +97,7 @@ extension LocalNode {
 
     /// Returns this node's cache summary if the peer lacks the current version, and marks it as sent.
     private mutating func unsentCacheSummary(to peer: PeerID) -> GossipRecord? {
-        guard cacheSummaryVersion > 0, let told = table[peer]?.cacheSummarySent, told != cacheSummaryVersion else { return nil }
+        guard cacheSummaryVersion > 0, let sentVersion = table[peer]?.cacheSummarySent, sentVersion != cacheSummaryVersion else { return nil }
         table.cacheSummarySent(cacheSummaryVersion, to: peer)
         return .cacheSummary(own.cacheSummary)
     }

@@ -223,7 +223,7 @@ struct AddressObservations: Hashable, Sendable {
     private var quietUntil: MonotonicInstant?
 
     /// The minimum time between two notices.
-    static let quiet: Duration = .seconds(600)
+    static let noticeInterval: Duration = .seconds(600)
 
     /// Records a report, and returns whether a second member has now seen the same address and a notice is due.
     mutating func record(_ seen: PeerAddress, by member: PeerID, at now: MonotonicInstant) -> Bool {
@@ -233,7 +233,7 @@ struct AddressObservations: Hashable, Sendable {
             witness = member
             return false
         }
-        quietUntil = now + Self.quiet
+        quietUntil = now + Self.noticeInterval
         return true
     }
 }

@@ -276,8 +276,8 @@ package actor ClusterShell: ClusterMembership {
                 return log(.ownSeed(address), .info, "seed \(address) resolves to this node itself; retrying")
             }
             let refusal = refusal(by: address)
-            let silence = "seed \(address) does not answer; check that a node runs there with that --bind"
-            log(refusal == nil ? .seed(address) : .refusal(address), .warning, "\(refusal ?? silence); retrying")
+            let noAnswer = "seed \(address) does not answer; check that a node runs there with that --bind"
+            log(refusal == nil ? .seed(address) : .refusal(address), .warning, "\(refusal ?? noAnswer); retrying")
         case .seedReached(let address, let peer): logger.info("seed \(address) answers", metadata: ["id": "\(peer)"])
         case .identityConflict(let address):
             let text =

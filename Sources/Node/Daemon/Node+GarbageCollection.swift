@@ -140,17 +140,17 @@ extension Node: LocalCache {
         var wanted: [PeerID: [Digest]] = [:]
         for entry in entries {
             guard let layer = Digest(hex: entry.id) else { continue }
-            for keeper in entry.keepers { wanted[keeper, default: []].append(layer) }
+            for holder in entry.keepers { wanted[holder, default: []].append(layer) }
         }
         let calls = PeerClient(dialer: peers.cluster)
         return await withTaskGroup(of: Set<Digest>.self) { group in
-            for (keeper, layers) in wanted {
+            for (holder, layers) in wanted {
                 group.addTask {
                     var kept: Set<Digest> = []
                     for start in stride(from: 0, to: layers.count, by: PeerMessage.layersMax) {
                         let some = Array(layers[start..<min(layers.count, start + PeerMessage.layersMax)])
                         // Stop at the first call that the holder does not answer.
-                        guard let answer = try? await calls.lease(some, at: keeper) else { break }
+                        guard let answer = try? await calls.lease(some, at: holder) else { break }
                         kept.formUnion(answer)
                     }
                     return kept

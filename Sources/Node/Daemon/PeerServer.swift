@@ -96,7 +96,7 @@ struct PeerServer: Sendable {
         services.register(unary: .have) { request, _ in try have(request) }
         services.register(unary: .content) { request, _ in try await content(request) }
         services.register(unary: .lease) { request, _ in try lease(request) }
-        services.register(.reunion) { try await executing.reconciliation.serve($0, from: $1) }
+        services.register(.reconcile) { try await executing.reconciliation.serve($0, from: $1) }
         services.register(.invalidations) { stream, _ in try await executing.records.invalidations.serve(stream) }
         services.register(.copies) { try await replicaReceiver.serve($0, from: $1) }
         services.register(.mounts) { try await executing.mounts.serve($0, from: $1) { cluster.isDraining } }

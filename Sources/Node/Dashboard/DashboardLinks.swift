@@ -28,7 +28,7 @@ final class DashboardLinks: Sendable {
     /// It stays pending if the node serves no dashboard.
     let own = Promise<(address: String, isShared: Bool)>()
     private let dialer: any PeerDialer
-    private let neighbour = Mutex<(id: PeerID, address: String?, asked: ContinuousClock.Instant)?>(nil)
+    private let neighbour = Mutex<(id: PeerID, address: String?, queriedAt: ContinuousClock.Instant)?>(nil)
 
     init(dialer: any PeerDialer) { self.dialer = dialer }
 
@@ -41,7 +41,7 @@ final class DashboardLinks: Sendable {
     private func neighbourAddress() async -> String? {
         let peers = dialer.livePeers.filter { $0.state == .alive && !$0.load.isDraining }
         guard let peer = peers.first(where: { $0.id > dialer.selfID }) ?? peers.first else { return nil }
-        if let known = neighbour.withLock(\.self), known.id == peer.id, .now - known.asked < Self.addressTTL {
+        if let known = neighbour.withLock(\.self), known.id == peer.id, .now - known.queriedAt < Self.addressTTL {
             return known.address
         }
         let response: Peerbuild_Peer_V1_LiveResponse? = try? await dialer.call(

@@ -18,10 +18,10 @@ struct WhyCommand: AsyncParsableCommand {
 
     func run() async throws {
         let (step, build, against) = (step.joined(separator: " "), build ?? "", against ?? "")
-        let ask: @Sendable (NodeConnection) async throws -> Peerbuild_V1_WhyResponse = {
+        let query: @Sendable (NodeConnection) async throws -> Peerbuild_V1_WhyResponse = {
             try await $0.why(step: step, build: build, against: against)
         }
-        let response = try await node.withAnyNode(ask)
+        let response = try await node.withAnyNode(query)
         switch format {
         case .json: Terminal.printResult(try response.jsonString())
         case .table: Terminal.printResult(Self.text(response, columns: Terminal.resultColumns))

@@ -104,7 +104,7 @@ struct ReplayCommand: AsyncParsableCommand {
         let client = RegistryClient(
             configuration: RegistryConfiguration(hosts: try hosts()),
             logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })
-        let logins = ClosureCredentials { host in
+        let credentialSource = ClosureCredentials { host in
             try await credentials.credentials(forHost: host).map {
                 RegistryCredentials(username: $0.username, secret: $0.secret)
             }
@@ -112,7 +112,7 @@ struct ReplayCommand: AsyncParsableCommand {
             credentials.registryToken(forHost: request.host).map { RegistryToken(text: $0) }
         }
         return try await RegistryStore(
-            client.repository(of: reference, credentials: logins), layersIn: try scratch.make())
+            client.repository(of: reference, credentials: credentialSource), layersIn: try scratch.make())
     }
 
     private func hosts() throws -> [String: RegistryHostConfiguration] {

@@ -7,7 +7,7 @@ package struct DrainState: Sendable {
     package struct Status: Sendable {
         /// Builds that it leads, or clients that may begin one.
         package var builds = 0
-        /// Steps and pushes that run or wait here, for any home.
+        /// Steps and pushes that run or wait here, for any coordinator.
         package var steps = 0
         /// Results that it has made since its start.
         package var resultCount: UInt64 = 0
@@ -24,7 +24,7 @@ package struct DrainState: Sendable {
     package enum Action: Hashable, Sendable {
         /// Begin a pass that gives the results to other nodes.
         case replicate
-        /// End the steps of other homes, which place them anew.
+        /// End the steps of other coordinators, which reschedule them.
         case evictSteps
         /// Ask clients to take their builds to another node.
         case migrateBuilds
@@ -53,7 +53,7 @@ package struct DrainState: Sendable {
         if !isIdle || status.resultCount != resultsBeforeIdlePass { resultsBeforeIdlePass = nil }
         if status.isReplicating { lastPassAt = elapsed }
         if resultsBeforeIdlePass != nil, !status.isReplicating { return [.end(timedOut: false)] }
-        // Without a taker a step would only begin again at a node that drains too.
+        // Without a target, a step would only restart on a node that is also draining.
         let evictsSteps = status.steps > 0 && status.hasTargets && elapsed >= timeout - min(timeout / 5, Self.reserveMax)
         var moves: [Action] = evictsSteps ? [.evictSteps] : []
         if status.builds > 0, status.hasTargets, elapsed >= min(timeout / 2, Self.migrationDelayMax) { moves += [.migrateBuilds] }

@@ -132,12 +132,12 @@ package struct PlacementQueue: Sendable {
             pending.append((id, request))
             return pending.count == 1 ? begin() : []
         case .nodesListed(let id, let coordinator, let peers):
-            precondition(coordinator.peer == self.coordinator, "\(coordinator.peer) answers for the home node \(self.coordinator)")
+            precondition(coordinator.peer == self.coordinator, "\(coordinator.peer) answers for the coordinator \(self.coordinator)")
             return choose(for: id, coordinator, peers)
         case .offered(let id, let candidates):
             _ = turn(of: id)
             guard let action = search?.offered(candidates, outstanding) else {
-                preconditionFailure("placement \(id.number) has offers and has asked nobody")
+                preconditionFailure("placement \(id.number) has offers but sent no query")
             }
             return follow(action, for: id)
         case .ended(let node):

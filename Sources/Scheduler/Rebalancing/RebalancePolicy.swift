@@ -112,9 +112,9 @@ package struct RebalancePolicy: Sendable {
                 recordLoads(offers)
                 guard !remainingSlots.isEmpty else { return compareWaits(at: now) }
                 steps = steps.sorted { $0.estimate?.urgency ?? 0 > $1.estimate?.urgency ?? 0 }[...]
-                return askForNextStep(at: now)
+                return queryForNextStep(at: now)
             }
-            return move(step, offers, of: queried, at: now) + askForNextStep(at: now)
+            return move(step, offers, of: queried, at: now) + queryForNextStep(at: now)
         }
     }
 
@@ -148,7 +148,7 @@ package struct RebalancePolicy: Sendable {
         fanOut = min(Self.queriedMax, 4 * Self.queriesPerNode * (queried + 1) / (4 * enough + 1) + 1)
     }
 
-    private mutating func askForNextStep(at now: MonotonicInstant) -> [Effect] {
+    private mutating func queryForNextStep(at now: MonotonicInstant) -> [Effect] {
         while !nodes.isEmpty, offersLeft > 0, let step = steps.popFirst() {
             let condition: NodeCondition = (now - step.since).inSeconds < Self.degradedWaitSeconds ? .healthy : .degraded
             let fit = nodes.filter { $0.condition <= condition && step.constraints.isSatisfied(by: $0) }

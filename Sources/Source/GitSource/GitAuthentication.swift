@@ -34,11 +34,11 @@ struct GitAuthentication: Sendable {
         if request.remote.isHTTP, let header = try await header() {
             program.settings.append(("http.\(request.remote.tokenScope).extraHeader", "Authorization: " + header))
         }
-        if let login = request.remote.login {
+        if let userInfo = request.remote.userInfo {
             // Submodules with relative URLs inherit the repository's credentials; the stored URL omits them.
             let server = request.remote.server
             program.settings.append(
-                ("url." + server.replacingOccurrences(of: "://", with: "://\(login)@") + ".insteadOf", server))
+                ("url." + server.replacingOccurrences(of: "://", with: "://\(userInfo)@") + ".insteadOf", server))
         }
         let needsSSH = request.remote.scheme == "ssh"
         guard !needsSSH || FileManager.default.isExecutableFile(atPath: "/usr/bin/ssh") else {
@@ -68,8 +68,8 @@ struct GitAuthentication: Sendable {
         // Only the server knows what an SSH agent's keys may read.
         guard request.sshAgent == nil else { return UUID().uuidString }
         guard bundlePath == nil, request.remote.isHTTP else { return Self.anonymous }
-        let logins = [request.remote.login, try await header()].map { $0 ?? "" }
-        return logins == ["", ""] ? Self.anonymous : Digest.of(logins.joined(separator: "\n").utf8).hex
+        let secrets = [request.remote.userInfo, try await header()].map { $0 ?? "" }
+        return secrets == ["", ""] ? Self.anonymous : Digest.of(secrets.joined(separator: "\n").utf8).hex
     }
 
     /// Builds the `Authorization` header.
@@ -82,8 +82,8 @@ struct GitAuthentication: Sendable {
                 return try Self.plain(header, name + suffix)
             }
             if let name = request.tokenSecret, let token = try await session.secret(name + suffix) {
-                let login = "x-access-token:" + (try Self.plain(token, name + suffix))
-                return "basic " + Data(login.utf8).base64EncodedString()
+                let userInfo = "x-access-token:" + (try Self.plain(token, name + suffix))
+                return "basic " + Data(userInfo.utf8).base64EncodedString()
             }
         }
         return nil

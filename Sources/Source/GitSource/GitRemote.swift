@@ -37,15 +37,15 @@ package struct GitRemote: Sendable, Hashable {
         let path = rest.dropFirst(authority.count)
         let at = authority.lastIndex(of: "@")
         let host = at.map { authority[authority.index(after: $0)...] } ?? authority
-        let login = at.map { authority[..<$0] }
-        guard !host.isEmpty, !host.hasPrefix("-"), login?.hasPrefix("-") != true else {
+        let userInfo = at.map { authority[..<$0] }
+        guard !host.isEmpty, !host.hasPrefix("-"), userInfo?.hasPrefix("-") != true else {
             throw .address(Self.shown(full), "it has no valid host")
         }
         url = scheme + "://" + rest
         self.scheme = scheme
         self.host = String(host)
         // An HTTP user is a credential or token; an SSH user is part of the location.
-        let shown = scheme == "ssh" ? login?.prefix { $0 != ":" } : nil
+        let shown = scheme == "ssh" ? userInfo?.prefix { $0 != ":" } : nil
         shownURL = scheme + "://" + (shown.map { $0 + "@" } ?? "") + host + path
     }
 
@@ -59,13 +59,13 @@ package struct GitRemote: Sendable, Hashable {
 
     /// Removes the URL's credentials from git's output.
     func masked(_ text: String) -> String {
-        guard isHTTP, let login = Self.login(in: url) else { return text }
-        let user = login.prefix { $0 != ":" }
-        return text.replacingOccurrences(of: login + "@", with: "").replacingOccurrences(of: user + "@", with: "")
+        guard isHTTP, let userInfo = Self.userInfo(in: url) else { return text }
+        let user = userInfo.prefix { $0 != ":" }
+        return text.replacingOccurrences(of: userInfo + "@", with: "").replacingOccurrences(of: user + "@", with: "")
     }
 
     /// Returns the user information before the host's `@`.
-    private static func login(in url: String) -> Substring? {
+    private static func userInfo(in url: String) -> Substring? {
         let rest = url.firstRange(of: "://").map { url[$0.upperBound...] } ?? url[...]
         let authority = rest.prefix { $0 != "/" && $0 != "?" && $0 != "#" }
         return authority.lastIndex(of: "@").map { authority[..<$0] }
@@ -73,11 +73,11 @@ package struct GitRemote: Sendable, Hashable {
 
     /// Removes the credentials from a URL, for messages.
     private static func shown(_ text: String) -> String {
-        login(in: text).map { text.replacingOccurrences(of: $0 + "@", with: "") } ?? text
+        userInfo(in: text).map { text.replacingOccurrences(of: $0 + "@", with: "") } ?? text
     }
 
     /// The user and password in an HTTP URL, if any.
-    var login: String? { isHTTP ? Self.login(in: url).map(String.init) : nil }
+    var userInfo: String? { isHTTP ? Self.userInfo(in: url).map(String.init) : nil }
 
     /// `SCHEME://HOST/`.
     var server: String { scheme + "://" + host + "/" }

@@ -93,7 +93,7 @@ package final class GitSource: Sendable {
         let ref = request.ref.isEmpty || request.pinned != nil ? "HEAD" : request.ref
         let patterns = ref == "HEAD" ? [ref] : [ref, ref + "^{}"]
         let listing = try await store.withScratch { scratch in
-            try await login(request, context).use(in: scratch) { program in
+            try await userInfo(request, context).use(in: scratch) { program in
                 var program = program
                 // Ignore the configuration of any repository that contains this directory.
                 program.environment.append("GIT_CEILING_DIRECTORIES=" + scratch)
@@ -117,7 +117,7 @@ package final class GitSource: Sendable {
         let place = CommitLocation(remote: request.remote, object: revision.object)
         guard submodules[place]?.isEmpty != true else { return revision }
         // An anonymous checkout contains only public files, so all clients can share it.
-        guard try await login(request, context).credentialsHash() != GitAuthentication.anonymous else { return revision }
+        guard try await userInfo(request, context).credentialsHash() != GitAuthentication.anonymous else { return revision }
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
         if let known = submoduleScope.withLock({ submoduleScope in sessions.compactMap { submoduleScope[$0, place] }.first }) {
             revision.submoduleScope = known
@@ -126,7 +126,7 @@ package final class GitSource: Sendable {
         switch try await checkSubmodules(place, revision, request, context) {
         case .none: return revision
         case .readable: revision.submoduleScope = "all who may read them"
-        case .unknown: revision.submoduleScope = try await login(request, context).credentialsHash()
+        case .unknown: revision.submoduleScope = try await userInfo(request, context).credentialsHash()
         }
         submoduleScope.withLock { [revision] submoduleScope in
             for session in sessions { submoduleScope[session, place] = revision.submoduleScope }
@@ -140,7 +140,7 @@ package final class GitSource: Sendable {
         let checkSubmodules = { @Sendable [store, submodules] in
             try await WaitNotice.during("reading the submodules of \(request.remote.shownURL)", context.progress) { _ in
                 try await store.withScratch { scratch in
-                    try await self.login(request, context).use(in: scratch) { program in
+                    try await self.userInfo(request, context).use(in: scratch) { program in
                         try await SubmoduleAccessCheck(program: program, scratch: scratch, cache: submodules).run(on: place)
                     }
                 }
@@ -216,7 +216,7 @@ package final class GitSource: Sendable {
         // A bundle gets its own repository: it proves no access to the remote's cached objects.
         let kind = GitFetch.objectFormat(of: revision.object) + (request.bundle.map { " \($0.digest)" } ?? "")
         return try await store.withScratch { scratch in
-            try await login(request, context).use(in: scratch) { [store] program in
+            try await userInfo(request, context).use(in: scratch) { [store] program in
                 var program = program
                 let log = GitProgressLogger(context: context)
                 program.onOutput = { log.parse($0) }
@@ -236,7 +236,7 @@ package final class GitSource: Sendable {
         }
     }
 
-    private func login(_ request: GitRequest, _ context: OperationContext) -> GitAuthentication {
+    private func userInfo(_ request: GitRequest, _ context: OperationContext) -> GitAuthentication {
         GitAuthentication(
             request: request, session: context.session, forwardAgent: forwardAgent,
             bundlePath: request.bundle.map { blobPath($0.digest) })

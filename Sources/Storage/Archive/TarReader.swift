@@ -27,7 +27,7 @@ package struct TarReader {
         var pax: [[UInt8]: [UInt8]] = [:]
         var longName: [UInt8]?
         var longLink: [UInt8]?
-        var room = Self.metadataBytesMax
+        var remainingBytes = Self.metadataBytesMax
         while true {
             let start = stream.position
             guard let header = try nextHeader() else { return nil }
@@ -35,10 +35,10 @@ package struct TarReader {
             let type = header[156]
             switch type {
             case UInt8(ascii: "x"):
-                for (key, value) in try records(size, at: start, &room) { Self.keep(key, value, in: &pax) }
-            case UInt8(ascii: "g"): _ = try extended(size, at: start, &room)
-            case UInt8(ascii: "L"): longName = Array(try extended(size, at: start, &room).prefix { $0 != 0 })
-            case UInt8(ascii: "K"): longLink = Array(try extended(size, at: start, &room).prefix { $0 != 0 })
+                for (key, value) in try records(size, at: start, &remainingBytes) { Self.keep(key, value, in: &pax) }
+            case UInt8(ascii: "g"): _ = try extended(size, at: start, &remainingBytes)
+            case UInt8(ascii: "L"): longName = Array(try extended(size, at: start, &remainingBytes).prefix { $0 != 0 })
+            case UInt8(ascii: "K"): longLink = Array(try extended(size, at: start, &remainingBytes).prefix { $0 != 0 })
             default:
                 var entry = try entry(header, type, size: size, at: start)
                 if let longName { entry.name = longName }
@@ -141,22 +141,22 @@ package struct TarReader {
         return entry
     }
 
-    /// Reads the data of an extended header, and subtracts its size from the entry's remaining `room`.
-    private func extended(_ size: Int64, at start: Int64, _ room: inout Int64) throws -> [UInt8] {
-        guard (0...room).contains(size) else {
+    /// Reads the data of an extended header, and subtracts its size from the entry's `remainingBytes`.
+    private func extended(_ size: Int64, at start: Int64, _ remainingBytes: inout Int64) throws -> [UInt8] {
+        guard (0...remainingBytes).contains(size) else {
             throw ArchiveError.malformedHeader(
                 atByte: start,
                 "an extended header of \(size) bytes; a member has at most \(Self.metadataBytesMax) of them together")
         }
-        room -= size
+        remainingBytes -= size
         let bytes = try stream.bytes(Int(size))
         try stream.read(Self.padding(size)) { _ in }
         return bytes
     }
 
     /// Parses PAX records: "length key=value\n", where the length includes itself.
-    private func records(_ size: Int64, at start: Int64, _ room: inout Int64) throws -> [([UInt8], [UInt8])] {
-        let bytes = try extended(size, at: start, &room)
+    private func records(_ size: Int64, at start: Int64, _ remainingBytes: inout Int64) throws -> [([UInt8], [UInt8])] {
+        let bytes = try extended(size, at: start, &remainingBytes)
         var records: [([UInt8], [UInt8])] = []
         var position = 0
         while position < bytes.count {

@@ -137,9 +137,9 @@ actor Authorizer {
         let token: RegistryToken?
         switch method {
         case .basic:
-            guard let login = try await credentials.credentials(forHost: target.endpoint.host), !login.username.isEmpty
+            guard let account = try await credentials.credentials(forHost: target.endpoint.host), !account.username.isEmpty
             else { return nil }
-            return Grant(header: login.basicAuthorization, method: method)
+            return Grant(header: account.basicAuthorization, method: method)
         case .nodeToken(let request):
             token = try await TokenServer(request: request, target: target, transport: transport)
                 .token(for: credentials.credentials(forHost: request.host))

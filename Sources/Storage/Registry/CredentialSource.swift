@@ -52,8 +52,8 @@ package struct CredentialsHash: Hashable, Sendable {
     package init(digest: Digest) { self.digest = digest }
 
     /// Hashes the credentials for a registry host.
-    package init(_ login: RegistryCredentials, host: String) {
-        digest = Digest.of([host, login.username, login.secret].joined(separator: "\0").utf8)
+    package init(_ fixed: RegistryCredentials, host: String) {
+        digest = Digest.of([host, fixed.username, fixed.secret].joined(separator: "\0").utf8)
     }
 }
 
@@ -70,9 +70,9 @@ package final class RecordingCredentials: CredentialSource {
     package var credentialHashes: Set<CredentialsHash> { used.withLock(\.self) }
 
     package func credentials(forHost host: String) async throws -> RegistryCredentials? {
-        let login = try await base.credentials(forHost: host)
-        if let login, !login.secret.isEmpty { used.withLock { _ = $0.insert(CredentialsHash(login, host: host)) } }
-        return login
+        let fixed = try await base.credentials(forHost: host)
+        if let fixed, !fixed.secret.isEmpty { used.withLock { _ = $0.insert(CredentialsHash(fixed, host: host)) } }
+        return fixed
     }
 
     /// Records a token like other credentials, because content fetched with it is not public.

@@ -23,14 +23,14 @@ struct TokenServer {
     private var host: String { HTTPAddress(request.realm)?.authority ?? request.realm }
 
     /// Requests a token, anonymously if `login` is nil: by GET with Basic authentication, or by an OAuth 2 POST.
-    func token(for login: RegistryCredentials?) async throws -> RegistryToken {
-        guard let login, !login.secret.isEmpty else { return try await send(get(nil)) }
+    func token(for credentials: RegistryCredentials?) async throws -> RegistryToken {
+        guard let credentials, !credentials.secret.isEmpty else { return try await send(get(nil)) }
         guard target.endpoint.maySendCredentials(to: request.realm) else {
             throw RegistryError(
                 .invalid, subject: target.subject, host: target.endpoint.host,
                 detail: "its token server \(request.realm) has no TLS, so credentials are not sent to it")
         }
-        let (first, second) = login.username.isEmpty ? (post(login), get(login)) : (get(login), post(login))
+        let (first, second) = credentials.username.isEmpty ? (post(credentials), get(credentials)) : (get(credentials), post(credentials))
         do {
             return try await send(first)
         } catch let error as RegistryError where Self.otherFormStatuses.contains(error.status ?? 0) {
@@ -55,19 +55,19 @@ struct TokenServer {
         return RegistryToken(text: text, lifetimeSeconds: decoded.expires_in ?? 0)
     }
 
-    private func get(_ login: RegistryCredentials?) -> HTTPRequest {
-        let fields = [("service", request.service), ("account", login?.username ?? "")]
+    private func get(_ credentials: RegistryCredentials?) -> HTTPRequest {
+        let fields = [("service", request.service), ("account", credentials?.username ?? "")]
         let query = Self.form(fields + request.scopes.map { ("scope", $0) })
         var get = HTTPRequest(url: RegistryURL.adding(query: query, to: request.realm))
-        if let login { get.set("Authorization", login.basicAuthorization) }
+        if let credentials { get.set("Authorization", credentials.basicAuthorization) }
         return get
     }
 
-    private func post(_ login: RegistryCredentials) -> HTTPRequest {
+    private func post(_ credentials: RegistryCredentials) -> HTTPRequest {
         let grant =
-            login.username.isEmpty
-            ? [("grant_type", "refresh_token"), ("refresh_token", login.secret)]
-            : [("grant_type", "password"), ("username", login.username), ("password", login.secret)]
+            credentials.username.isEmpty
+            ? [("grant_type", "refresh_token"), ("refresh_token", credentials.secret)]
+            : [("grant_type", "password"), ("username", credentials.username), ("password", credentials.secret)]
         let scope = request.scopes.joined(separator: " ")
         let form = Self.form(grant + [("service", request.service), ("client_id", "peerbuild"), ("scope", scope)])
         var post = HTTPRequest("POST", url: request.realm, body: HTTPBody(Array(form.utf8)))

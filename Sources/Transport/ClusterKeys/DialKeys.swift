@@ -6,7 +6,7 @@ package import ClusterModel
 /// refused handshake; after a refusal, the keys are tried in turn. So two sides of a partition that both rotated
 /// reconnect with the key that both still have.
 package struct DialKeys: Sendable {
-    private var heard: [PeerAddress: KeyFingerprint] = [:]
+    private var lastSeenKeys: [PeerAddress: KeyFingerprint] = [:]
     /// The number of consecutive failed handshakes per address.
     private var failures: [PeerAddress: Int] = [:]
     /// The maximum number of tracked addresses; others are dialed with the primary key.
@@ -18,7 +18,7 @@ package struct DialKeys: Sendable {
     ///
     /// `keys` are the valid keys, the primary first.
     package func key(for address: PeerAddress, of keys: [KeyFingerprint]) -> KeyFingerprint? {
-        if let known = heard[address], keys.contains(known) { return known }
+        if let known = lastSeenKeys[address], keys.contains(known) { return known }
         return keys.isEmpty ? nil : keys[(failures[address] ?? 0) % keys.count]
     }
 
@@ -26,21 +26,21 @@ package struct DialKeys: Sendable {
     package mutating func heard(_ key: KeyFingerprint, at address: PeerAddress, sealing: KeyFingerprint) {
         failures[address] = nil
         if key == sealing {
-            heard[address] = nil
-        } else if heard.count < addressesMax || heard[address] != nil {
-            heard[address] = key
+            lastSeenKeys[address] = nil
+        } else if lastSeenKeys.count < addressesMax || lastSeenKeys[address] != nil {
+            lastSeenKeys[address] = key
         }
     }
 
     /// Records that the peer accepted the connection but refused the handshake.
     package mutating func failed(at address: PeerAddress) {
-        heard[address] = nil
+        lastSeenKeys[address] = nil
         if failures.count < addressesMax || failures[address] != nil { failures[address, default: 0] += 1 }
     }
 
     /// Records that the peer has the same ring as this node.
     package mutating func agreed(at address: PeerAddress) {
-        heard[address] = nil
+        lastSeenKeys[address] = nil
         failures[address] = nil
     }
 }

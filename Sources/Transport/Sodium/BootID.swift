@@ -7,7 +7,7 @@ package enum BootID {
     /// The new ID also exceeds `floor`, the boot ID of a clone of this node.
     ///
     /// - Throws: `SodiumError` if the file cannot be read or written, holds no number, or no higher ID is left.
-    package static func next(file path: String, unixSeconds: UInt32, above floor: UInt64 = 0) throws -> UInt64 {
+    package static func next(file path: String, unixSeconds: UInt32, above lowerBound: UInt64 = 0) throws -> UInt64 {
         var last: UInt64 = 0
         if SecretFile.exists(path) {
             let text = String(decoding: try SecretFile.read(path, bytesMax: 32).filter { $0 > 32 }, as: UTF8.self)
@@ -18,10 +18,10 @@ package enum BootID {
             }
             last = number
         }
-        let next = make(unixSeconds: unixSeconds, after: max(last, floor))
-        guard floor == 0 || next > floor else {
+        let next = make(unixSeconds: unixSeconds, after: max(last, lowerBound))
+        guard lowerBound == 0 || next > lowerBound else {
             throw SodiumError.malformed(
-                what: "no boot ID is above \(floor)", place: path, remedy: "give this node a new root directory")
+                what: "no boot ID is above \(lowerBound)", place: path, remedy: "give this node a new root directory")
         }
         try SecretFile.write(Array("\(next)\n".utf8), to: path)
         return next

@@ -44,7 +44,7 @@ package struct RecordKey: Sendable {
     /// Wraps a 32-byte secret; `algorithm` is one of `RecordAlgorithm.available`.
     package init(_ secret: SecretBytes, algorithm: RecordAlgorithm) throws {
         precondition(secret.count == Self.keyBytes, "a record key has \(Self.keyBytes) bytes, not \(secret.count)")
-        precondition(RecordAlgorithm.available.contains(algorithm), "\(algorithm) on a processor without it")
+        precondition(RecordAlgorithm.available.contains(algorithm), "\(algorithm) on a CPU that does not support it")
         self.algorithm = algorithm
         self.secret = secret
         switch algorithm {

@@ -57,7 +57,7 @@ package actor PeerLinks {
     /// Derives the keys and starts the event loop, without binding a socket.
     ///
     /// The caller must call `stop()`. With `loop`, several nodes in one process share a thread.
-    package init(configuration: PeerLinkConfiguration, logger: Logger, loop lent: LoopThread? = nil) throws {
+    package init(configuration: PeerLinkConfiguration, logger: Logger, loop sharedLoop: LoopThread? = nil) throws {
         self.configuration = configuration
         self.logger = logger
         own = PeerID(rawValue: configuration.identity.id)
@@ -70,8 +70,8 @@ package actor PeerLinks {
             of: KeyMismatch.self, bufferingPolicy: .bufferingNewest(WireLimits.loggedSourcesMax))
         peerKeys = PeerKeyTracker(notices: keyMismatchFeed)
         datagramPort = try DatagramPort(configuration: configuration, inbox: inbox, keys: peerKeys, telemetry: telemetry)
-        ownsLoop = lent == nil
-        loop = try lent ?? LoopThread()
+        ownsLoop = sharedLoop == nil
+        loop = try sharedLoop ?? LoopThread()
     }
 
     /// This node's ID.

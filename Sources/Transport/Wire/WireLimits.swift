@@ -87,18 +87,18 @@ package enum WireLimits {
 /// The timeouts of links; tests use shorter ones.
 package struct LinkTimeouts: Sendable, Hashable {
     /// The time from the connection's start until both sides must be authenticated.
-    package var handshake: Duration = .seconds(5)
+    package var handshakeTimeout: Duration = .seconds(5)
     /// A link without streams is closed after this time.
-    package var idle: Duration = .seconds(60)
+    package var idleTimeout: Duration = .seconds(60)
     /// A link sends a ping after this much silence.
-    package var ping: Duration = .seconds(5)
+    package var pingInterval: Duration = .seconds(5)
     /// A link with an unanswered ping is broken after this much silence.
-    package var silence: Duration = .seconds(15)
+    package var pingTimeout: Duration = .seconds(15)
     /// The interval of keepalives on a queued stream, which is well below a puller's idle timeout.
     package var queuedKeepaliveInterval: Duration = .seconds(1)
 
     package init() {}
 
     /// The minimum interval between checks of the links.
-    var tick: Duration { max(.milliseconds(20), min(handshake, idle, ping, silence) / 5) }
+    var tick: Duration { max(.milliseconds(20), min(handshakeTimeout, idleTimeout, pingInterval, pingTimeout) / 5) }
 }

@@ -9,7 +9,7 @@ package struct StepLimits: Hashable, Sendable {
     package var totalMemoryBytes: Int64?
     /// Processes and threads of one step; nil derives it from the system's limits, and 0 is no limit.
     package var pids: Int64?
-    /// How long the process of a step may run; zero is no limit.
+    /// The timeout of a step's process; zero means none.
     package var timeout = Self.defaultTimeout
 
     package init() {}

@@ -28,7 +28,7 @@ struct BuildMigrationNodeTests {
             _ traits: [String] = [], withoutCache: Bool = false
         ) async throws {
             var request = BuildRequest(reference: reference, session: cluster.session("\(reference)\(number)"))
-            request.client = ClientTraits(words: ["keeps-reference"] + traits)
+            request.client = ClientTraits(headerValues: ["keeps-reference"] + traits)
             var definition = try TestGraph.chain(scripts)
             for bytes in definition.def.dropFirst().dropLast() {
                 definition.metadata[Digest.of(bytes).description] = .with { $0.ignoreCache = withoutCache }

@@ -10,7 +10,7 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 
-/// How builds resolve their sources, and what they then read.
+/// Tests how builds resolve and read their sources.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct BuildSourceTests {
     /// Runs `body` with a build on its own node; the client may have a source policy.
     private static func withBuild(
@@ -75,9 +75,9 @@ import Testing
         }
         let source = Pb_Op.with { $0.source.identifier = "http://\(server.host)/foo" }
         try await Self.withBuild { build in
-            let told = try await build.resolveSource(SourceQuery(source.source), policies: [])
-            #expect(told.digest == Digest.of("1".utf8))
-            #expect(told.modified == 784_111_777)
+            let reported = try await build.resolveSource(SourceQuery(source.source), policies: [])
+            #expect(reported.digest == Digest.of("1".utf8))
+            #expect(reported.modified == 784_111_777)
             let reference = try await build.load(try Self.definition([source]))
             #expect(try await build.readFile(reference, path: "foo", range: nil) == Array("1".utf8))
             #expect(try await build.stat(reference, path: "foo").modified == 784_111_777_000_000_000)
@@ -98,9 +98,9 @@ import Testing
                 $0.identifier = repository.identifier + "#v1"
                 $0.attrs = ["git.fullurl": repository.url]
             }
-            let told = try await build.resolveSource(SourceQuery(source), policies: [])
-            #expect(told.commit?.ref == "refs/tags/v1" && told.commit?.commit == commit)
-            #expect(told.commit?.commitObject.isEmpty == false && told.commit?.tagObject.isEmpty == false)
+            let reported = try await build.resolveSource(SourceQuery(source), policies: [])
+            #expect(reported.commit?.ref == "refs/tags/v1" && reported.commit?.commit == commit)
+            #expect(reported.commit?.commitObject.isEmpty == false && reported.commit?.tagObject.isEmpty == false)
             try repository.commit(["note": "second"])
             try repository.git("tag", "--force", "v1")
             try repository.publish()
@@ -127,14 +127,14 @@ import Testing
             guard let known else {
                 var query = SourceQuery(source)
                 query.hashRequest = SuffixedHash.Request(.sha256, suffix: Array("bc".utf8))
-                return .ask(query)
+                return .needsMetadata(query)
             }
             let isGit = source.identifier.hasPrefix("git://")
-            let isTold =
+            let isReported =
                 isGit
                 ? known.commit?.commit == commit && known.commit?.tagObject.isEmpty == false
                 : known.hash?.text == Digest.of("abc".utf8).description
-            return isTold ? .allow : .deny(action: "DENY", messages: [])
+            return isReported ? .allow : .deny(action: "DENY", messages: [])
         }
         let sources = ["http://\(files.host)/a", repository.identifier + "#v1"].map { name in
             Pb_SourceOp.with {
@@ -144,8 +144,8 @@ import Testing
         }
         try await Self.withBuild(policy: policy) { build in
             for source in sources {
-                let told = try await build.resolveSource(SourceQuery(source), policies: [])
-                #expect(told.source == source)
+                let reported = try await build.resolveSource(SourceQuery(source), policies: [])
+                #expect(reported.source == source)
             }
         }
         try await files.stop()

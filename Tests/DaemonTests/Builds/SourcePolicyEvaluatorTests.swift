@@ -90,16 +90,16 @@ struct SourcePolicyEvaluatorTests {
     }
 
     @Test func `a source is replaced before it is read, and the replacement is checked too`() async throws {
-        let asked = Mutex<[String]>([])
+        let requested = Mutex<[String]>([])
         let policy = Self.policy { source, _ in
-            asked.withLock { $0.append(source.identifier) }
+            requested.withLock { $0.append(source.identifier) }
             return source.identifier == Self.alpine ? .convert(Self.source("docker-image://debian")) : .allow
         }
         let graph = try await policy.evaluate(try Self.definition(), [])
         #expect(graph.vertices.map(\.name).contains("docker-image://docker.io/library/debian:latest"))
         #expect(!graph.vertices.map(\.name).contains("docker-image://alpine"))
         #expect(
-            asked.withLock { $0.sorted() } == [
+            requested.withLock { $0.sorted() } == [
                 Self.alpine, Self.busybox, "docker-image://docker.io/library/debian:latest",
             ])
     }
@@ -111,7 +111,7 @@ struct SourcePolicyEvaluatorTests {
                 try await met.value
                 return .allow
             }
-            guard let known else { return .ask(SourceQuery(source)) }
+            guard let known else { return .needsMetadata(SourceQuery(source)) }
             #expect(known.digest == Digest.of(Array("x".utf8)))
             met.fulfil(())
             return .allow
@@ -142,7 +142,7 @@ struct SourcePolicyEvaluatorTests {
             await Self.failure { try await circle.evaluate(query, []) }?.message.contains("too many policy requests")
                 == true)
         #expect(count.withLock { $0 } == SourcePolicyEvaluator.requestsMax)
-        let curious = Self.policy { _, _ in .ask(SourceQuery(Self.source(Self.busybox))) }
+        let curious = Self.policy { _, _ in .needsMetadata(SourceQuery(Self.source(Self.busybox))) }
         #expect(
             await Self.failure { try await curious.evaluate(query, []) }?.message.contains("different source identifier")
                 == true)

@@ -15,16 +15,16 @@ import Wire
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct ClusterUsageTests {
     /// Returns each node's events in order.
-    private static func ask(
+    private static func query(
         _ node: Node, _ request: UsageRequest, at names: [String] = []
     ) async throws -> [String: [UsageEvent]] {
-        let news = Mutex<[String: [UsageEvent]]>([:])
-        try await node.usage(request, at: names) { name, word in news.withLock { $0[name, default: []].append(word) } }
-        return news.withLock(\.self)
+        let events = Mutex<[String: [UsageEvent]]>([:])
+        try await node.usage(request, at: names) { name, event in events.withLock { $0[name, default: []].append(event) } }
+        return events.withLock(\.self)
     }
 
-    private static func blobs(_ news: [UsageEvent]?) -> [String] {
-        (news ?? []).compactMap {
+    private static func blobs(_ events: [UsageEvent]?) -> [String] {
+        (events ?? []).compactMap {
             if case .record(let usage) = $0, usage.id.hasPrefix("sha256:") { usage.id } else { nil }
         }
     }
@@ -34,7 +34,7 @@ struct ClusterUsageTests {
             let blobs = try cluster.nodes.enumerated().map { number, node in
                 "\(try node.parts.blobs.put(Array("blob \(number)".utf8)))"
             }
-            let all = try await Self.ask(cluster.nodes[0], .list(filters: []))
+            let all = try await Self.query(cluster.nodes[0], .list(filters: []))
             for number in 0..<3 {
                 #expect(Self.blobs(all["n\(number)"]) == [blobs[number]])
                 guard case .done(let disk)? = all["n\(number)"]?.last else {
@@ -43,14 +43,14 @@ struct ClusterUsageTests {
                 }
                 #expect(disk.free > 0 && disk.total >= disk.free)
             }
-            let gone = try await Self.ask(
+            let gone = try await Self.query(
                 cluster.nodes[0], .prune(GCPolicy()), at: ["n1", "\(cluster.nodes[2].selfID)"])
             #expect(Set(gone.keys) == ["n1", "n2"])
             #expect(Self.blobs(gone["n1"]) == [blobs[1]] && Self.blobs(gone["n2"]) == [blobs[2]])
-            let left = try await Self.ask(cluster.nodes[2], .list(filters: ["type==regular"]))
+            let left = try await Self.query(cluster.nodes[2], .list(filters: ["type==regular"]))
             #expect(left.mapValues(Self.blobs) == ["n0": [blobs[0]], "n1": [], "n2": []])
             await #expect(throws: NodeError.self) {
-                _ = try await Self.ask(cluster.nodes[0], .list(filters: []), at: ["n9"])
+                _ = try await Self.query(cluster.nodes[0], .list(filters: []), at: ["n9"])
             }
         }
     }
@@ -58,9 +58,9 @@ struct ClusterUsageTests {
     @Test func `a node that resets the usage call does not hide the results of the others`() async throws {
         try await TestCluster.with(2) { cluster in
             await cluster.nodes[1].peers.links.setHandler { _, _, stream in stream.reset() }
-            let news = try await Self.ask(cluster.nodes[0], .list(filters: []))
-            guard case .done? = news["n0"]?.last, case .failed(let reason)? = news["n1"]?.last else {
-                Issue.record("\(news)")
+            let events = try await Self.query(cluster.nodes[0], .list(filters: []))
+            guard case .done? = events["n0"]?.last, case .failed(let reason)? = events["n1"]?.last else {
+                Issue.record("\(events)")
                 return
             }
             #expect(reason.contains("reset the usage stream"))

@@ -30,7 +30,7 @@ struct CorruptBlobTests {
             try blob.store(at: bench.second)
             try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
-            #expect(bench.dialer.asked == [bench.first.selfID, bench.second.selfID])
+            #expect(bench.dialer.requested == [bench.first.selfID, bench.second.selfID])
             #expect(bench.share.reputation.distrustedPeers == [bench.first.selfID])
             // The holder received a report and has deleted its replica.
             #expect(!bench.first.parts.blobs.contains(blob.digest))
@@ -40,7 +40,7 @@ struct CorruptBlobTests {
             for node in [bench.first, bench.second] { try later.store(at: node) }
             try await bench.share.fetchBlob(later.descriptor, from: bench.source)
             #expect(try later.stored(at: bench.puller) == later.bytes)
-            #expect(bench.dialer.asked.dropFirst(2) == [bench.second.selfID])
+            #expect(bench.dialer.requested.dropFirst(2) == [bench.second.selfID])
         }
     }
 
@@ -53,7 +53,7 @@ struct CorruptBlobTests {
             try blob.store(at: bench.second)
             try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
-            #expect(bench.dialer.asked.last == bench.second.selfID)
+            #expect(bench.dialer.requested.last == bench.second.selfID)
             #expect(bench.share.reputation.distrustedPeers.isEmpty)
         }
     }
@@ -104,9 +104,9 @@ struct CorruptBlobTests {
             let blob = bench.blob(seed: 5)
             try blob.store(at: bench.first)
             let (near, far) = MemoryStream.pair()
-            let ask = ShareMessage.Fetch(
+            let fetchRequest = ShareMessage.Fetch(
                 mode: .hold, blob: blob.descriptor, offset: offset, repository: bench.source.reference.name)
-            try await near.send(ShareMessage.fetch(ask).proto)
+            try await near.send(ShareMessage.fetch(fetchRequest).proto)
             try await bench.first.executing.sharing.serve(far)
             let answer = try await near.receive()
             guard case .refused = try ShareMessage(decoding: try #require(answer)) else {
@@ -200,7 +200,7 @@ private final class BreakingDialer: PeerDialer {
 
     init(_ real: any PeerDialer) { self.real = real }
 
-    var asked: [PeerID] { peers.withLock { $0 } }
+    var requested: [PeerID] { peers.withLock { $0 } }
 
     /// Makes this peer disconnect from now on, after sending a prefix of `content`.
     func breakOff(_ peer: PeerID, _ content: [UInt8]) { contents.withLock { $0[peer] = content } }
@@ -216,15 +216,15 @@ private final class BreakingDialer: PeerDialer {
             return try await real.open(service, to: peer, priority: priority)
         }
         let (near, far) = MemoryStream.pair()
-        Task { await Self.give(some: content, on: far) }
+        Task { await Self.serve(some: content, on: far) }
         return near
     }
 
-    private static func give(some content: [UInt8], on stream: MemoryStream) async {
+    private static func serve(some content: [UInt8], on stream: MemoryStream) async {
         defer { stream.reset() }
-        guard let message = try? await stream.receive(), case .fetch(let ask)? = try? ShareMessage(decoding: message)
+        guard let message = try? await stream.receive(), case .fetch(let fetchRequest)? = try? ShareMessage(decoding: message)
         else { return }
-        let some = [UInt8](content.dropFirst(Int(ask.offset)).prefix(bytesGiven))
+        let some = [UInt8](content.dropFirst(Int(fetchRequest.offset)).prefix(bytesGiven))
         try? await stream.send(ShareMessage.bytes(some).proto)
     }
 }

@@ -35,14 +35,14 @@ struct GarbageCollectorTests {
         var names: [String] { entries.withLock { $0.map(\.id) } }
         var free: Int64 { entries.withLock { 1_000 * GarbageCollectorTests.megabyte - $0.reduce(0) { $0 + $1.size } } }
 
-        func keeper(removing: @escaping @Sendable () async -> Void = {}) async -> GarbageCollector {
+        func collector(removing: @escaping @Sendable () async -> Void = {}) async -> GarbageCollector {
             var limits = DiskLimits()
             limits.collects = false
             let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
-            let keeper = GarbageCollector(limits, at: "/root", jobs: TaskRegistry(), logger: logger) {
+            let collector = GarbageCollector(limits, at: "/root", jobs: TaskRegistry(), logger: logger) {
                 (self.free, 1_000 * GarbageCollectorTests.megabyte)
             }
-            await keeper.start(
+            await collector.start(
                 GarbageCollector.Backend(
                     report: {
                         self.reports.withLock { $0 += 1 }
@@ -55,19 +55,19 @@ struct GarbageCollectorTests {
                         await removing()
                         self.entries.withLock { entries in entries.removeAll { gone.contains($0) } }
                     }))
-            return keeper
+            return collector
         }
     }
 
     @Test func `GC frees at most a step's disk limit for it, and exceeding that limit is not a full disk`() async {
         let disk = Disk(inUse: [false, false, false])
-        let keeper = await disk.keeper()
+        let collector = await disk.collector()
         // The first scan, which evicts the oldest result.
-        await keeper.reclaimSpace(for: 1)
-        #expect(await keeper.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
+        await collector.reclaimSpace(for: 1)
+        #expect(await collector.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
         let exceeded = OperationError.limitExceeded(.disk(StepDiskLimit(bytes: 1)), arguments: [], code: nil)
-        #expect(await !keeper.isOutOfSpace(exceeded))
-        _ = try? await keeper.retryingOnDiskFull({ _ in }) { () throws -> Void in
+        #expect(await !collector.isOutOfSpace(exceeded))
+        _ = try? await collector.retryingOnDiskFull({ _ in }) { () throws -> Void in
             throw OperationError.diskFull(arguments: [], code: 1, path: "/root", bytesFree: 0)
         }
         #expect(disk.names == ["1", "2"])
@@ -75,21 +75,21 @@ struct GarbageCollectorTests {
 
     @Test func `space is freed before work starts by evicting only the least recently used entries`() async {
         let disk = Disk(inUse: [false, true, false])
-        let keeper = await disk.keeper()
-        await keeper.reclaimSpace()
+        let collector = await disk.collector()
+        await collector.reclaimSpace()
         #expect(disk.names == ["0", "1", "2"] && disk.reports.withLock(\.self) == 0)
-        await keeper.reclaimSpace(for: 200 * Self.megabyte)
+        await collector.reclaimSpace(for: 200 * Self.megabyte)
         #expect(disk.names == ["1", "2"])
-        await keeper.reclaimSpace(for: 200 * Self.megabyte)
+        await collector.reclaimSpace(for: 200 * Self.megabyte)
         #expect(disk.reports.withLock(\.self) == 1)
     }
 
     /// Fails the first `failures` attempts with a full disk; returns the number of attempts and whether the last
     /// succeeded.
     private static func attempts(failures: Int, on disk: Disk) async -> (count: Int, isDone: Bool) {
-        let keeper = await disk.keeper()
+        let collector = await disk.collector()
         var count = 0
-        let isDone: Void? = try? await keeper.retryingOnDiskFull({ _ in }) {
+        let isDone: Void? = try? await collector.retryingOnDiskFull({ _ in }) {
             count += 1
             if count <= failures { throw SnapshotError.diskFull(path: "/root") }
         }
@@ -109,20 +109,20 @@ struct GarbageCollectorTests {
 
     @Test func `an out-of-space error says what uses the disk`() async {
         let disk = Disk(inUse: [true, true])
-        let keeper = await disk.keeper()
-        await keeper.reclaimSpace(for: 900 * Self.megabyte)
-        let text = await keeper.diskUsageSummary
+        let collector = await disk.collector()
+        await collector.reclaimSpace(for: 900 * Self.megabyte)
+        let text = await collector.diskUsageSummary
         for part in ["400 MB of the 1000 MB of the disk of /root are free", "600 MB are the node's cache", "--root"] {
             #expect(text.contains(part), "\(text)")
         }
-        #expect(await keeper.isOutOfSpace(SystemError("write", "/a", code: ENOSPC)))
-        #expect(await !keeper.isOutOfSpace(SystemError("write", "/a", code: EIO)))
+        #expect(await collector.isOutOfSpace(SystemError("write", "/a", code: ENOSPC)))
+        #expect(await !collector.isOutOfSpace(SystemError("write", "/a", code: EIO)))
     }
 
     @Test func `entries in use are kept, and the disk is not scanned again immediately`() async {
         let disk = Disk(inUse: [true, true, true])
-        let keeper = await disk.keeper()
-        for _ in 0..<3 { await keeper.reclaimSpace(for: 200 * Self.megabyte) }
+        let collector = await disk.collector()
+        for _ in 0..<3 { await collector.reclaimSpace(for: 200 * Self.megabyte) }
         #expect(disk.names.count == 3 && disk.reports.withLock(\.self) == 1)
     }
 
@@ -130,11 +130,11 @@ struct GarbageCollectorTests {
         let (gate, opening) = AsyncStream.makeStream(of: Void.self)
         let (started, starting) = AsyncStream.makeStream(of: Void.self)
         let disk = Disk(inUse: [false, false, false])
-        let keeper = await disk.keeper {
+        let collector = await disk.collector {
             starting.finish()
             for await _ in gate {}
         }
-        let work = Task { await keeper.reclaimSpace(for: 200 * Self.megabyte) }
+        let work = Task { await collector.reclaimSpace(for: 200 * Self.megabyte) }
         for await _ in started {}
         work.cancel()
         await work.value

@@ -18,12 +18,12 @@ import Testing
 
     /// Builds a definition that is only an image; the build stays open until `body` returns.
     private static func pull(
-        _ name: String, at node: Node, login: (user: String, secret: String)? = nil,
+        _ name: String, at node: Node, registryCredentials: (user: String, secret: String)? = nil,
         _ body: () async throws -> Void = {}
     ) async throws {
         let id = UUID().uuidString
         let session = DirectorySession(
-            id: id, directory: "/", login: login.map { RegistryCredentials(username: $0.user, secret: $0.secret) })
+            id: id, directory: "/", registryCredentials: registryCredentials.map { RegistryCredentials(username: $0.user, secret: $0.secret) })
         let source = try Pb_Op.with { $0.source.identifier = "docker-image://" + name }.serializedBytes() as [UInt8]
         let target = try Pb_Op.with { $0.inputs = [.with { $0.digest = Digest.of(source).description }] }
             .serializedData()
@@ -84,7 +84,7 @@ import Testing
                         for (name, stranger) in [pinned, tag].flatMap({ name in strangers.map { (name, $0) } }) {
                             group.addTask {
                                 await #expect(throws: BuildError.self, "\(String(describing: stranger)) \(name)") {
-                                    try await Self.pull(name, at: node, login: stranger)
+                                    try await Self.pull(name, at: node, registryCredentials: stranger)
                                 }
                             }
                         }
@@ -92,14 +92,14 @@ import Testing
                 }
             }
             // Also while a build with valid credentials holds the same vertex.
-            try await Self.pull(pinned, at: cluster.nodes[0], login: ann) { await refuseStrangers() }
-            try await Self.pull(pinned, at: cluster.nodes[1], login: ann)
+            try await Self.pull(pinned, at: cluster.nodes[0], registryCredentials: ann) { await refuseStrangers() }
+            try await Self.pull(pinned, at: cluster.nodes[1], registryCredentials: ann)
             try await Pushed.expectOnce(blobs, at: registry)
             registry.halt()
             await refuseStrangers()
             for node in cluster.nodes {
-                try await Self.pull(pinned, at: node, login: ann)
-                try await Self.pull(tag, at: node, login: ann)
+                try await Self.pull(pinned, at: node, registryCredentials: ann)
+                try await Self.pull(tag, at: node, registryCredentials: ann)
             }
         }
     }

@@ -91,8 +91,8 @@ import Testing
             ShareMessage.Fetch(
                 mode: .get, blob: Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1 << 40),
                 offset: 77, repository: "registry.example:5000/team/image")),
-        .refused("no"), .credentialsRequest(host: "registry.example"), .login(nil),
-        .login(RegistryCredentials(username: "ann", secret: "s3cr3t\n")), .waiting, .bytes([]), .bytes([1, 2, 3]), .end,
+        .refused("no"), .credentialsRequest(host: "registry.example"), .registryCredentials(nil),
+        .registryCredentials(RegistryCredentials(username: "ann", secret: "s3cr3t\n")), .waiting, .bytes([]), .bytes([1, 2, 3]), .end,
         .tokenRequest(RegistryTokenRequest(host: "h", realm: "https://h/token", service: "", scopes: ["a:b:c", "d:e:f"])),
         .token(nil), .token(RegistryToken(text: "jwt", lifetimeSeconds: 300)),
         .resolve("a/b:1", credentialsHashes: [Digest.of([1]), Digest.of([2])]),

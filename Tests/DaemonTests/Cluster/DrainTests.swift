@@ -35,7 +35,7 @@ struct DrainTests {
     private static func drain(_ name: String, from node: Node, within limit: Duration? = nil) async throws -> DrainProgress
     {
         let last = Mutex<DrainProgress?>(nil)
-        try await node.drain(node: name, within: limit) { news in last.withLock { $0 = news } }
+        try await node.drain(node: name, within: limit) { update in last.withLock { $0 = update } }
         return try #require(last.withLock { $0 })
     }
 
@@ -46,8 +46,8 @@ struct DrainTests {
             let (scripts, last) = (["echo 1 > /1", Self.random], cluster.nodes[2])
             let made = try await Self.build(scripts, at: cluster.nodes[0], cluster)
             for number in 0...1 {
-                let news = try await Self.drain("n\(number)", from: last)
-                #expect(news.state == .complete, "\(news.text)")
+                let update = try await Self.drain("n\(number)", from: last)
+                #expect(update.state == .complete, "\(update.text)")
                 await cluster.nodes[number].stop(leaving: true)
             }
             #expect(try await Self.build(scripts, at: last, cluster) == made)
@@ -65,8 +65,8 @@ struct DrainTests {
             try await Self.build([Self.random], at: cluster.nodes[0], cluster)
             // The other node may not know about it yet.
             try await cluster.nodes[1].setDraining(node: "n1", true)
-            let news = try await Self.drain("n0", from: cluster.nodes[0], within: .seconds(3_600))
-            #expect(news.state == .incomplete, "\(news.text)")
+            let update = try await Self.drain("n0", from: cluster.nodes[0], within: .seconds(3_600))
+            #expect(update.state == .incomplete, "\(update.text)")
         }
     }
 
@@ -89,7 +89,7 @@ struct DrainTests {
                 try await TestCluster.wait("the drain has begun") { other.admissionGate.refusal != nil }
                 for name in ["n1", "n0"] { try await coordinator.setDraining(node: name, false) }
                 #expect(await waiting == nil)
-                try await TestCluster.wait("the home takes steps") { other.cluster.livePeers.allSatisfy(\.takesWork) }
+                try await TestCluster.wait("the coordinator accepts steps") { other.cluster.livePeers.allSatisfy(\.takesWork) }
                 _ = try await Self.drain("n1", from: coordinator, within: .milliseconds(200))
                 try await TestCluster.wait("the step has moved") {
                     other.slots.current.running == 0 && coordinator.slots.current.running == 1
@@ -108,14 +108,14 @@ struct DrainTests {
             var costly = records[1]
             costly.cost = 3_600
             try coordinator.store.store(costly)
-            let giver = coordinator.replicator
+            let source = coordinator.replicator
             var others = Array(cluster.nodes[1...])
             for _ in 0...1 {
-                await giver.runPass()
-                let keeper = try #require(others.first { $0.records.local(costly.key) != nil })
-                #expect(records.map { keeper.records.local($0.key) != nil } == [true, true, false])
-                others.removeAll { $0 === keeper }
-                await keeper.stop(leaving: true)
+                await source.runPass()
+                let holder = try #require(others.first { $0.records.local(costly.key) != nil })
+                #expect(records.map { holder.records.local($0.key) != nil } == [true, true, false])
+                others.removeAll { $0 === holder }
+                await holder.stop(leaving: true)
                 try await TestCluster.wait("it has gone") { coordinator.cluster.peersInService.count == others.count }
             }
         }
@@ -176,7 +176,7 @@ struct DrainTests {
         #expect(refusal() == "")
         let layer = root + "/snapshots/layers/" + Digest.of([1]).hex
         try FileManager.default.createDirectory(atPath: layer, withIntermediateDirectories: true)
-        for (file, text, words) in [
+        for (file, text, expectedMessage) in [
             ("snapshots/format", "99\n", "use the newer peerbuild"), ("snapshots/format", "\0\0", "format is damaged"),
             ("identity", "x", "delete it"),
         ] {
@@ -184,7 +184,7 @@ struct DrainTests {
             let good = try Data(contentsOf: path)
             try Data(text.utf8).write(to: path)
             let said = refusal()
-            #expect(said.contains(words) && FileManager.default.fileExists(atPath: layer), "\(file): \(said)")
+            #expect(said.contains(expectedMessage) && FileManager.default.fileExists(atPath: layer), "\(file): \(said)")
             try good.write(to: path)
         }
     }

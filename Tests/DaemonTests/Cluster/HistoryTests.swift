@@ -77,7 +77,7 @@ struct HistoryTests {
             // Nothing is missing yet.
             #expect(await holder.history.repairReplicas() && !holds(last))
             await coordinator.stop(leaving: true)
-            try await TestCluster.wait("the home has gone") { holder.cluster.livePeers.count == 1 }
+            try await TestCluster.wait("the coordinator has left") { holder.cluster.livePeers.count == 1 }
             #expect(await holder.history.repairReplicas() && holds(last))
             await holder.stop(leaving: true)
             try await TestCluster.wait("the holder has gone") { last.cluster.livePeers.isEmpty }

@@ -27,14 +27,14 @@ struct KeylessClusterTests {
     {
         let session = DirectorySession(
             id: "s", directory: "/", secrets: ["token": "t0p"],
-            login: RegistryCredentials(username: "ann", secret: "word"))
+            registryCredentials: RegistryCredentials(username: "ann", secret: "word"))
         let service = SessionServer(session: { _ in session }, hasClusterKey: hasKey)
-        for ask in [Peerbuild_Peer_V1_SessionRequest.OneOf_Ask.secret("token"), .credentialsHost("registry.test")] {
+        for kind in [Peerbuild_Peer_V1_SessionRequest.OneOf_Kind.secret("token"), .credentialsHost("registry.test")] {
             let (near, far) = MemoryStream.pair()
             try await near.send(
                 Peerbuild_Peer_V1_SessionRequest.with {
                     $0.requester.build = "b"
-                    $0.ask = ask
+                    $0.kind = kind
                 })
             try await service.serve(far)
             let reply = try await near.receive(Peerbuild_Peer_V1_SessionReply.self)
@@ -58,15 +58,15 @@ struct KeylessClusterTests {
         let share = ImageShare(
             content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
             counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: hasKey, logger: logger)
-        let login = RegistryCredentials(username: "ann", secret: "word")
+        let registryCredentials = RegistryCredentials(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
         let source = SharedSource(
-            reference: reference, provider: ClosedRegistry(), credentials: ClosureCredentials { _ in login })
+            reference: reference, provider: ClosedRegistry(), credentials: ClosureCredentials { _ in registryCredentials })
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
         await #expect(throws: ClosedRegistry.Closed.self) { try await share.fetchBlob(blob, from: source) }
-        #expect(Set(dialer.heard) == [hasKey ? "login of ann" : "no login"])
-        _ = await share.resolutionFromPeers(of: reference, to: [CredentialsHash(login, host: "registry.test")])
-        #expect(dialer.heard.last == (hasKey ? "1 marks" : "0 marks"))
+        #expect(Set(dialer.received) == [hasKey ? "login of ann" : "no login"])
+        _ = await share.resolutionFromPeers(of: reference, to: [CredentialsHash(registryCredentials, host: "registry.test")])
+        #expect(dialer.received.last == (hasKey ? "1 marks" : "0 marks"))
     }
 }
 
@@ -86,10 +86,10 @@ private struct ClosedRegistry: BlobProvider {
 
 /// Connects to one member, which requests credentials and disconnects.
 private final class CredentialsProbingDialer: PeerDialer {
-    private let words = Mutex<[String]>([])
+    private let messages = Mutex<[String]>([])
 
     /// The responses that the member received.
-    var heard: [String] { words.withLock { $0 } }
+    var received: [String] { messages.withLock { $0 } }
 
     let selfID = PeerID(rawValue: 1)
     let livePeers = [
@@ -106,13 +106,13 @@ private final class CredentialsProbingDialer: PeerDialer {
             defer { far.reset() }
             guard let first = try await far.receive() else { return }
             if case .resolve(_, let marks) = try ShareMessage(decoding: first) {
-                return words.withLock { $0.append("\(marks.count) marks") }
+                return messages.withLock { $0.append("\(marks.count) marks") }
             }
             try await far.send(ShareMessage.credentialsRequest(host: "registry.test").proto)
-            guard let bytes = try await far.receive(), case .login(let login) = try ShareMessage(decoding: bytes) else {
+            guard let bytes = try await far.receive(), case .registryCredentials(let registryCredentials) = try ShareMessage(decoding: bytes) else {
                 return
             }
-            words.withLock { $0.append(login.map { "login of \($0.username)" } ?? "no login") }
+            messages.withLock { $0.append(registryCredentials.map { "login of \($0.username)" } ?? "no login") }
         }
         return near
     }

@@ -63,12 +63,12 @@ struct ListenerLabelTests {
 
     @Test func `new addresses are announced at once, then once per minute, and removals after ten minutes`() {
         let start = ContinuousClock.now
-        var news = AddressAnnouncer(["a", "b"])
+        var announcer = AddressAnnouncer(["a", "b"])
         let seen = [
             (["a"], 0), (["a", "c"], 1), (["d"], 2), (["d"], 60), (["d"], 61), (["d"], 200), ([], 300), ([], 899),
             ([], 900),
         ].map {
-            news.isDue($0, at: start + .seconds($1))
+            announcer.isDue($0, at: start + .seconds($1))
         }
         #expect(seen == [false, true, false, false, true, false, false, false, true])
     }

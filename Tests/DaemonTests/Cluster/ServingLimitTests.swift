@@ -28,8 +28,8 @@ struct ServingLimitTests {
             // This stream reads no data, but occupies the slot.
             let first = try await open()
             let second = try await open()
-            let word = try #require(PeerService.layer.queuedMessage)
-            for _ in 0..<2 { #expect(try await second.receive() == word) }
+            let message = try #require(PeerService.layer.queuedMessage)
+            for _ in 0..<2 { #expect(try await second.receive() == message) }
             second.reset()
             async let pulled: Void = puller.parts.fetcher.fetch(layer, from: [holder.selfID])
             try await TestCluster.wait("the pull waits") {

@@ -251,15 +251,15 @@ struct ClusterMountTests {
     {
         try await Self.with(3) { cluster in
             try await Self.run("echo kept > f", at: 0, cluster)
-            let news = Output()
+            let events = Output()
             for node in cluster.nodes {
-                try await node.drain(node: nil, within: nil) { if $0.state != .underWay { news.add("\($0.text)\n") } }
+                try await node.drain(node: nil, within: nil) { if $0.state != .underWay { events.add("\($0.text)\n") } }
                 guard node !== cluster.nodes[2] else { break }
                 await node.stop(leaving: true)
                 try await TestCluster.wait("it has gone") { !cluster.nodes[2].cluster.isLive(node.selfID) }
             }
             #expect(try await Self.run("cat f", at: 2, cluster) == "kept\n")
-            #expect(news.text.contains("n1 is drained") && news.text.contains("1 cache mount without"), "\(news.text)")
+            #expect(events.text.contains("n1 is drained") && events.text.contains("1 cache mount without"), "\(events.text)")
         }
     }
 

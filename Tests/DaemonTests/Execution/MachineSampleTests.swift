@@ -92,18 +92,18 @@ struct MachineSampleTests {
     @Test func `a disk is low below gossip's threshold, and stays low until a quarter more is free`() {
         #expect(DiskWatermark.lowBytes == LoadRecord.diskLowBytes)
         var mark = DiskWatermark()
-        func isTold(_ free: UInt64) -> Bool {
+        func isReported(_ free: UInt64) -> Bool {
             var record = LoadRecord()
             record.diskFree = mark.reported(free)
             #expect((record.rounded.loadClass == .diskLow) == mark.isLow && record.rounded.isDiskLow == mark.isLow)
             return mark.isLow
         }
-        #expect(!isTold(DiskWatermark.lowBytes))
-        #expect(isTold(DiskWatermark.lowBytes - 1))
-        #expect(isTold(DiskWatermark.lowBytes) && isTold(DiskWatermark.recoveredBytes - 1))
-        #expect(!isTold(DiskWatermark.recoveredBytes))
+        #expect(!isReported(DiskWatermark.lowBytes))
+        #expect(isReported(DiskWatermark.lowBytes - 1))
+        #expect(isReported(DiskWatermark.lowBytes) && isReported(DiskWatermark.recoveredBytes - 1))
+        #expect(!isReported(DiskWatermark.recoveredBytes))
         // A full disk must not look like an unknown one.
-        #expect(isTold(0))
+        #expect(isReported(0))
     }
 
     @Test func `small changes are not published until they add up to a large one`() {

@@ -35,7 +35,7 @@ struct NodeFaultTests {
         }
 
         func breakDown() throws { try Data().write(to: URL(filePath: mark)) }
-        func mend() throws { try FileManager.default.removeItem(atPath: mark) }
+        func repair() throws { try FileManager.default.removeItem(atPath: mark) }
         func remove() { try? FileManager.default.removeItem(at: URL(filePath: path).deletingLastPathComponent()) }
     }
 
@@ -71,7 +71,7 @@ struct NodeFaultTests {
             try await build("echo 3 > /3", at: coordinator, cluster)
             #expect(await coordinator.report(ofBuild: "echo 3 > /3")?.vertices.allSatisfy { $0.attempts <= 1 } == true)
 
-            try runtime.mend()
+            try runtime.repair()
             #expect(await sick.health.check() == nil)
             try await TestCluster.wait("the other is known to be well") { await conditions() == [] }
         }

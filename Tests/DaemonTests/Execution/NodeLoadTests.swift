@@ -112,7 +112,7 @@ struct NodeLoadTests {
             }
             #expect(await restored.gossip().counters["bootsTaken"] == 0)
             ahead.withLock { $0 += .seconds(300) }
-            try await TestCluster.wait("the other hears of the new boot") {
+            try await TestCluster.wait("the peer sees the new boot ID") {
                 coordinator.cluster.livePeers.first.map { $0.bootID > boot } == true
             }
             #expect(await restored.gossip().counters["bootsTaken"] == 1)

@@ -14,9 +14,9 @@ import Testing
 struct SharedRunTests {
     /// Records the events that a follower receives, as text.
     private final class RecordingFollower: Sendable {
-        let words = Mutex<[String]>([])
+        let messages = Mutex<[String]>([])
 
-        var heard: [String] { words.withLock { $0 } }
+        var received: [String] { messages.withLock { $0 } }
         var follower: SharedRun.Follower {
             .init(
                 observer: .init(
@@ -24,7 +24,7 @@ struct SharedRunTests {
                     progress: { self.add("\($0.id) \($0.current)\($0.isDone ? " done" : "")") }))
         }
 
-        private func add(_ word: String) { words.withLock { $0.append(word) } }
+        private func add(_ message: String) { messages.withLock { $0.append(message) } }
     }
 
     private static let outcome = StepRequest.Outcome.failed(VertexFailure("exit code: 3", exitCode: 3))
@@ -40,8 +40,8 @@ struct SharedRunTests {
         let second = try #require(run.join(late.follower))
         run.observer.log(2, Array("two".utf8))
         run.end(.success(Self.outcome))
-        #expect(early.heard == ["pull 1", "pull 2 done", "started", "1:one", "2:two"])
-        #expect(late.heard == ["started", "pull 2 done", "1:one", "2:two"])
+        #expect(early.received == ["pull 1", "pull 2 done", "started", "1:one", "2:two"])
+        #expect(late.received == ["started", "pull 2 done", "1:one", "2:two"])
         for number in [first, second] {
             guard case .failed(let failure) = try await run.outcome(for: number) else {
                 Issue.record("another outcome")

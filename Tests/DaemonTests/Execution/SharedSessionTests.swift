@@ -24,12 +24,12 @@ import Testing
     /// A client that serves secrets, or fails.
     private final class Client: StepSession {
         let secrets: [String: String]?
-        let asked = Mutex(0)
+        let requested = Mutex(0)
 
         init(_ secrets: [String: String]?) { self.secrets = secrets }
 
         func secret(_ id: String) async throws -> [UInt8]? {
-            asked.withLock { $0 += 1 }
+            requested.withLock { $0 += 1 }
             guard let secrets else { throw Gone() }
             return secrets[id].map { Array($0.utf8) }
         }
@@ -45,7 +45,7 @@ import Testing
         #expect(try await session.secret("b") == Array("only".utf8))
         #expect(try await session.hasSSHAgent("key"))
         #expect(try await session.hasSSHAgent("other") == false)
-        #expect(clients.map { client in client.asked.withLock { $0 } } == [2, 2, 1])
+        #expect(clients.map { client in client.requested.withLock { $0 } } == [2, 2, 1])
     }
 
     @Test func `a client's error is reported when no other client has the item`() async {

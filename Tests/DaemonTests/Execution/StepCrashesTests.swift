@@ -38,7 +38,7 @@ struct StepCrashesTests {
             client.counted.withLock { $0 = counts ? $0.union([attempt.text]) : $0.subtracting([attempt.text]) }
         }
         func carried() -> [String] {
-            ClientTraits(words: client.counted.withLock { $0.map { "crash=" + $0 } }).crashes.map(\.nodeName).sorted()
+            ClientTraits(headerValues: client.counted.withLock { $0.map { "crash=" + $0 } }).crashes.map(\.nodeName).sorted()
         }
         crashes.began(key, on: node(2), named: "n2")
         #expect(carried() == [])

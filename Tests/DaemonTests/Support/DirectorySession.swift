@@ -19,7 +19,7 @@ final class DirectorySession: ClientSession {
     let sharedKey: String
     private let directory: String
     private let secrets: [String: String]
-    private let login: RegistryCredentials?
+    private let registryCredentials: RegistryCredentials?
     /// The source policy; nil for a client without one.
     private let policy: Policy?
     private let log = Mutex<[Sync]>([])
@@ -31,18 +31,18 @@ final class DirectorySession: ClientSession {
 
     init(
         id: String, directory: String, secrets: [String: String] = [:], sharedKey: String = "",
-        login: RegistryCredentials? = nil, policy: Policy? = nil
+        registryCredentials: RegistryCredentials? = nil, policy: Policy? = nil
     ) {
         self.policy = policy
         self.id = id
         self.sharedKey = sharedKey
-        self.login = login
+        self.registryCredentials = registryCredentials
         self.directory = directory
         self.secrets = secrets
     }
 
     func secret(_ id: String) async throws -> [UInt8]? { secrets[id].map { Array($0.utf8) } }
-    func credentials(forHost host: String) async throws -> RegistryCredentials? { login }
+    func credentials(forHost host: String) async throws -> RegistryCredentials? { registryCredentials }
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { throw NotServed() }
     func hasSSHAgent(_ id: String) async throws -> Bool { false }
     func checkPolicy(

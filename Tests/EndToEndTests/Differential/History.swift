@@ -33,7 +33,7 @@ struct History: Hashable, Sendable {
         var operation: Operation
     }
 
-    /// What the output of a `RUN` depends on, besides its command.
+    /// The inputs that determine the output of a `RUN`, besides its command.
     enum Output: Hashable, Sendable, CaseIterable {
         case constant
         case functionOfInput

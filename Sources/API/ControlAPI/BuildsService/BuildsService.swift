@@ -47,7 +47,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     }
 
     func watch(
-        request: Peerbuild_V1_WatchRequest, response: RPCWriter<Peerbuild_V1_WatchNews>, context: ServerContext
+        request: Peerbuild_V1_WatchRequest, response: RPCWriter<Peerbuild_V1_WatchResponse>, context: ServerContext
     ) async throws {
         guard let live else { throw RPCError(code: .unimplemented, message: "this server has no dashboard stream") }
         try await cancelledByClient(context, shutdown) {

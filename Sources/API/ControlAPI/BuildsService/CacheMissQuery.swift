@@ -61,7 +61,7 @@ package struct CacheMissQuery: Sendable {
     /// - Throws: `Failure`.
     package func answer(step: String, build: String? = nil, against: String? = nil) async throws -> Answer {
         let outlines = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted && $0.completed != nil }
-        let (record, asked, places) = try await find(step, in: build, outlines)
+        let (record, requested, places) = try await find(step, in: build, outlines)
         var earlier: [BuildComparison.Build] = []
         if let against {
             earlier = [try await read(try await self.record(of: against))]
@@ -75,10 +75,10 @@ package struct CacheMissQuery: Sendable {
                 if let read = try? await read(other.record) { earlier.append(read) }
             }
         }
-        let comparison = BuildComparison(asked, earlier: earlier)
+        let comparison = BuildComparison(requested, earlier: earlier)
         let steps = places.prefix(Self.stepsMax).map { place in
             let (against, reasons) = comparison.reasons(ofStep: place)
-            return Step(record: asked.inputs.steps[place], against: against, reasons: reasons)
+            return Step(record: requested.inputs.steps[place], against: against, reasons: reasons)
         }
         return Answer(build: record.entry.reference, steps: steps, leftOut: places.count - steps.count)
     }

@@ -83,12 +83,12 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     ) async throws {
         let timeout = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil
         try await Self.failing(with: .failedPrecondition) {
-            try await cluster.drain(node: request.node.isEmpty ? nil : request.node, within: timeout) { news in
+            try await cluster.drain(node: request.node.isEmpty ? nil : request.node, within: timeout) { update in
                 try await response.write(
                     .with {
-                        $0.text = news.text
-                        $0.over = news.state != .underWay
-                        $0.complete = news.state == .complete
+                        $0.text = update.text
+                        $0.over = update.state != .underWay
+                        $0.complete = update.state == .complete
                     })
             }
         }
@@ -270,10 +270,10 @@ extension ClusterService {
         }
     }
 
-    private static func message(_ news: UsageEvent, of node: String) -> Peerbuild_V1_NodeUsage {
+    private static func message(_ update: UsageEvent, of node: String) -> Peerbuild_V1_NodeUsage {
         .with {
             $0.node = node
-            switch news {
+            switch update {
             case .record(let usage): $0.record = UsageMessage.record(usage)
             case .done(let disk):
                 $0.done.free = disk.free

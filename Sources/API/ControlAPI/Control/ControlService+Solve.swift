@@ -12,7 +12,7 @@ extension ControlService {
         request: ServerRequest<Moby_Buildkit_V1_SolveRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
         guard !request.message.ref.isEmpty else { throw RPCError(code: .invalidArgument, message: "Solve needs a Ref") }
-        let client = ClientTraits(words: Array(request.metadata[stringValues: ClientTraits.header]))
+        let client = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
         return try await telemetry.around(request, context) { steps in
             try await solve(request.message, of: client, context, &steps)
         }

@@ -44,15 +44,15 @@ enum ErrorStatus {
     static func rpcError(_ status: Google_Rpc_Status) -> RPCError {
         var status = status
         status.message = cut(status.message)
-        var room = detailBytesMax(besideMessage: status.message)
+        var remainingBytes = detailBytesMax(besideMessage: status.message)
         let offered = status.details
         status.details = []
-        room -= bytes(of: status)
+        remainingBytes -= bytes(of: status)
         for detail in offered {
             // Each detail is preceded by a tag and a length.
             let bytes = bytes(of: detail) + 6
-            guard bytes <= room else { continue }
-            room -= bytes
+            guard bytes <= remainingBytes else { continue }
+            remainingBytes -= bytes
             status.details.append(detail)
         }
         let code = Status.Code(rawValue: Int(status.code)).flatMap { RPCError.Code($0) } ?? .unknown

@@ -136,7 +136,7 @@ struct FrontendImage: Sendable {
         return try result(own, end, standardError.text)
     }
 
-    private func result(_ own: ActiveBuild, _ end: ProcessEnd, _ words: String) throws -> BuildResult {
+    private func result(_ own: ActiveBuild, _ end: ProcessEnd, _ errorOutput: String) throws -> BuildResult {
         let reason: String
         switch end {
         case .exited(let code): reason = "exit code: \(code)"
@@ -144,12 +144,12 @@ struct FrontendImage: Sendable {
         case .released: throw CancellationError()
         }
         guard let outcome = own.returnedOutcome else {
-            throw BuildError("the frontend image \(name) exited without a result: \(reason)\(words)")
+            throw BuildError("the frontend image \(name) exited without a result: \(reason)\(errorOutput)")
         }
         let result = try outcome.get()
         // 137: it was killed after `shutdownTimeout`.
         guard [.exited(0), .exited(128 + Self.kill)].contains(end) else {
-            throw BuildError("the frontend image \(name) failed after it returned its result: \(reason)\(words)")
+            throw BuildError("the frontend image \(name) failed after it returned its result: \(reason)\(errorOutput)")
         }
         return result
     }

@@ -181,7 +181,7 @@ extension TunneledSession {
     private static func translated(_ answer: Answer) throws -> PolicyDecision {
         switch answer.result {
         case .request(let request):
-            return .ask(try SourceMetaMessage.query(request))
+            return .needsMetadata(try SourceMetaMessage.query(request))
         case .decision(let decision):
             switch decision.action {
             case .allow: return .allow

@@ -77,8 +77,8 @@ final class TunneledSession: ClientSession {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { try? await self.tunnel.pump(from: incoming, to: outgoing) }
             group.addTask {
-                guard let silence = try? await self.health.watch(self) else { return }
-                self.closed.fulfil(.unresponsive(id: self.id, seconds: silence.components.seconds))
+                guard let idleTime = try? await self.health.watch(self) else { return }
+                self.closed.fulfil(.unresponsive(id: self.id, seconds: idleTime.components.seconds))
             }
             await group.next()
             group.cancelAll()

@@ -95,12 +95,12 @@ struct UnsentBytes {
     }
 
     /// Moves as many bytes as fit into `room`, and returns their number.
-    mutating func move(into room: UnsafeMutableRawBufferPointer) -> Int {
+    mutating func move(into destination: UnsafeMutableRawBufferPointer) -> Int {
         var filled = 0
-        while filled < room.count, let piece = pieces.first {
-            let part = min(piece.count - sentOfFirst, room.count - filled)
+        while filled < destination.count, let piece = pieces.first {
+            let part = min(piece.count - sentOfFirst, destination.count - filled)
             piece.withUnsafeBytes { bytes in
-                UnsafeMutableRawBufferPointer(rebasing: room[filled..<filled + part])
+                UnsafeMutableRawBufferPointer(rebasing: destination[filled..<filled + part])
                     .copyMemory(from: UnsafeRawBufferPointer(rebasing: bytes[sentOfFirst..<sentOfFirst + part]))
             }
             filled += part

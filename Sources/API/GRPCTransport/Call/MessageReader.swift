@@ -118,11 +118,11 @@ enum GzipMessage {
 
     /// - Returns: zlib's code: `Z_OK` when there may be more, `Z_STREAM_END` at the end.
     private static func inflatePiece(_ stream: UnsafeMutablePointer<z_stream>, onto message: inout [UInt8]) -> Int32 {
-        withUnsafeTemporaryAllocation(byteCount: pieceBytes, alignment: 16) { room in
-            stream.pointee.next_out = room.baseAddress?.assumingMemoryBound(to: UInt8.self)
-            stream.pointee.avail_out = UInt32(room.count)
+        withUnsafeTemporaryAllocation(byteCount: pieceBytes, alignment: 16) { destination in
+            stream.pointee.next_out = destination.baseAddress?.assumingMemoryBound(to: UInt8.self)
+            stream.pointee.avail_out = UInt32(destination.count)
             let code = inflate(stream, Z_NO_FLUSH)
-            message.append(contentsOf: UnsafeRawBufferPointer(rebasing: room.dropLast(Int(stream.pointee.avail_out))))
+            message.append(contentsOf: UnsafeRawBufferPointer(rebasing: destination.dropLast(Int(stream.pointee.avail_out))))
             // Concatenated gzip members form one stream.
             return code == Z_STREAM_END && stream.pointee.avail_in > 0 ? inflateReset(stream) : code
         }

@@ -29,8 +29,8 @@ extension HTTP2Connection: SessionEvents {
         if !state.hasHead {
             // An informational response.
             if fields[":status"]?.hasPrefix("1") == true { return }
-            if let fault = ResponseHead.error(in: fields) {
-                state.end = .failure(fault)
+            if let headError = ResponseHead.error(in: fields) {
+                state.end = .failure(headError)
                 return
             }
             state.hasHead = true
@@ -144,9 +144,9 @@ extension HTTP2Connection: SessionEvents {
         closing = RPCError(code: .unavailable, message: "the peer is shutting down")
     }
 
-    func fill(_ room: UnsafeMutableRawBufferPointer, for stream: Int32) -> OutgoingPart {
+    func fill(_ destination: UnsafeMutableRawBufferPointer, for stream: Int32) -> OutgoingPart {
         guard let state = states[stream] else { return .none }
-        let count = state.unsent.move(into: room)
+        let count = state.unsent.move(into: destination)
         if state.unsent.count < limits.unsentBytesMax { wake(&state.writers) }
         if state.isFinished, state.unsent.count == 0 {
             state.hasSentAll = true

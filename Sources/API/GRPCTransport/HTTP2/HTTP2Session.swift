@@ -14,7 +14,7 @@ protocol SessionEvents: AnyObject {
     /// The peer accepts no new streams.
     func receivedGoAway()
     /// Fills `room` with the stream's queued bytes.
-    func fill(_ room: UnsafeMutableRawBufferPointer, for stream: Int32) -> OutgoingPart
+    func fill(_ destination: UnsafeMutableRawBufferPointer, for stream: Int32) -> OutgoingPart
 }
 
 /// The result of asking a stream for bytes to send.

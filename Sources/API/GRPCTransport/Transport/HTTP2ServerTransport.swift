@@ -27,7 +27,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         func add(calls: Int) { state.withLock { $0 = ($0.calls + calls, .now) } }
     }
 
-    /// How long to wait for free descriptors before the next connection is accepted.
+    /// The time to wait for free descriptors before the next connection is accepted.
     private static let acceptBackoff = Duration.milliseconds(100)
 
     private let source: Source

@@ -40,7 +40,7 @@ package enum Peerbuild_V1_Builds: Sendable {
             /// Request type for "Watch".
             package typealias Input = Peerbuild_V1_WatchRequest
             /// Response type for "Watch".
-            package typealias Output = Peerbuild_V1_WatchNews
+            package typealias Output = Peerbuild_V1_WatchResponse
             /// Descriptor for "Watch".
             package static let descriptor = GRPCCore.MethodDescriptor(
                 service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
@@ -150,11 +150,11 @@ extension Peerbuild_V1_Builds {
         /// - Throws: Any error which occurred during the processing of the request. Thrown errors
         ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
         ///     to an internal error.
-        /// - Returns: A streaming response of `Peerbuild_V1_WatchNews` messages.
+        /// - Returns: A streaming response of `Peerbuild_V1_WatchResponse` messages.
         func watch(
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WatchRequest>,
             context: GRPCCore.ServerContext
-        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews>
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchResponse>
 
         /// Handle the "Attach" method.
         ///
@@ -249,11 +249,11 @@ extension Peerbuild_V1_Builds {
         /// - Throws: Any error which occurred during the processing of the request. Thrown errors
         ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
         ///     to an internal error.
-        /// - Returns: A streaming response of `Peerbuild_V1_WatchNews` messages.
+        /// - Returns: A streaming response of `Peerbuild_V1_WatchResponse` messages.
         func watch(
             request: GRPCCore.ServerRequest<Peerbuild_V1_WatchRequest>,
             context: GRPCCore.ServerContext
-        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews>
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchResponse>
 
         /// Handle the "Attach" method.
         ///
@@ -342,14 +342,14 @@ extension Peerbuild_V1_Builds {
         ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_WatchRequest` message.
-        ///   - response: A response stream of `Peerbuild_V1_WatchNews` messages.
+        ///   - response: A response stream of `Peerbuild_V1_WatchResponse` messages.
         ///   - context: Context providing information about the RPC.
         /// - Throws: Any error which occurred during the processing of the request. Thrown errors
         ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
         ///     to an internal error.
         func watch(
             request: Peerbuild_V1_WatchRequest,
-            response: GRPCCore.RPCWriter<Peerbuild_V1_WatchNews>,
+            response: GRPCCore.RPCWriter<Peerbuild_V1_WatchResponse>,
             context: GRPCCore.ServerContext
         ) async throws
 
@@ -428,7 +428,7 @@ extension Peerbuild_V1_Builds.StreamingServiceProtocol {
         router.registerHandler(
             forMethod: Peerbuild_V1_Builds.Method.Watch.descriptor,
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WatchRequest>(),
-            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WatchNews>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WatchResponse>(),
             handler: { request, context in
                 try await self.watch(
                     request: request,
@@ -489,7 +489,7 @@ extension Peerbuild_V1_Builds.ServiceProtocol {
     package func watch(
         request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WatchRequest>,
         context: GRPCCore.ServerContext
-    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews> {
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchResponse> {
         let response = try await self.watch(
             request: GRPCCore.ServerRequest(stream: request),
             context: context
@@ -550,8 +550,8 @@ extension Peerbuild_V1_Builds.SimpleServiceProtocol {
     package func watch(
         request: GRPCCore.ServerRequest<Peerbuild_V1_WatchRequest>,
         context: GRPCCore.ServerContext
-    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews> {
-        return GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews>(
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchResponse> {
+        return GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchResponse>(
             metadata: [:],
             producer: { writer in
                 try await self.watch(
@@ -649,7 +649,7 @@ extension Peerbuild_V1_Builds {
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
         ///   - serializer: A serializer for `Peerbuild_V1_WatchRequest` messages.
-        ///   - deserializer: A deserializer for `Peerbuild_V1_WatchNews` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WatchResponse` messages.
         ///   - options: Options to apply to this RPC.
         ///   - handleResponse: A closure which handles the response and returns its result to
         ///       the caller. Returning from the closure will cancel the RPC if it hasn't
@@ -658,9 +658,9 @@ extension Peerbuild_V1_Builds {
         func watch<Result>(
             request: GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>,
             serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WatchRequest>,
-            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WatchNews>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WatchResponse>,
             options: GRPCCore.CallOptions,
-            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
         /// Call the "Attach" method.
@@ -792,7 +792,7 @@ extension Peerbuild_V1_Builds {
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
         ///   - serializer: A serializer for `Peerbuild_V1_WatchRequest` messages.
-        ///   - deserializer: A deserializer for `Peerbuild_V1_WatchNews` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WatchResponse` messages.
         ///   - options: Options to apply to this RPC.
         ///   - handleResponse: A closure which handles the response and returns its result to
         ///       the caller. Returning from the closure will cancel the RPC if it hasn't
@@ -801,9 +801,9 @@ extension Peerbuild_V1_Builds {
         package func watch<Result>(
             request: GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>,
             serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WatchRequest>,
-            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WatchNews>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WatchResponse>,
             options: GRPCCore.CallOptions = .defaults,
-            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable {
             try await self.client.serverStreaming(
                 request: request,
@@ -965,12 +965,12 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     package func watch<Result>(
         request: GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>,
         options: GRPCCore.CallOptions = .defaults,
-        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchResponse>) async throws -> Result
     ) async throws -> Result where Result: Sendable {
         try await self.watch(
             request: request,
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WatchRequest>(),
-            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WatchNews>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WatchResponse>(),
             options: options,
             onResponse: handleResponse
         )
@@ -1116,7 +1116,7 @@ extension Peerbuild_V1_Builds.ClientProtocol {
         _ message: Peerbuild_V1_WatchRequest,
         metadata: GRPCCore.Metadata = [:],
         options: GRPCCore.CallOptions = .defaults,
-        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchResponse>) async throws -> Result
     ) async throws -> Result where Result: Sendable {
         let request = GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>(
             message: message,

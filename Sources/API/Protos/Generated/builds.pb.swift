@@ -195,7 +195,7 @@ package nonisolated struct Peerbuild_V1_WatchRequest: Sendable {
   package init() {}
 }
 
-package nonisolated struct Peerbuild_V1_WatchNews: Sendable {
+package nonisolated struct Peerbuild_V1_WatchResponse: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
@@ -616,8 +616,8 @@ nonisolated extension Peerbuild_V1_WatchRequest: SwiftProtobuf.Message, SwiftPro
   }
 }
 
-nonisolated extension Peerbuild_V1_WatchNews: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".WatchNews"
+nonisolated extension Peerbuild_V1_WatchResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".WatchResponse"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}lines\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
@@ -639,7 +639,7 @@ nonisolated extension Peerbuild_V1_WatchNews: SwiftProtobuf.Message, SwiftProtob
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_V1_WatchNews, rhs: Peerbuild_V1_WatchNews) -> Bool {
+  package static func ==(lhs: Peerbuild_V1_WatchResponse, rhs: Peerbuild_V1_WatchResponse) -> Bool {
     if lhs.lines != rhs.lines {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true

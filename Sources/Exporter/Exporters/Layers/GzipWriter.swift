@@ -80,9 +80,9 @@ enum DeflateSection {
             throw .compression("libdeflate is out of memory")
         }
         defer { libdeflate_free_compressor(compressor) }
-        let room = libdeflate_deflate_compress_bound(compressor, plain.count)
-        var section = [UInt8](unsafeUninitializedCapacity: room + emptyBlock.count + 1) { buffer, count in
-            count = libdeflate_deflate_compress(compressor, plain, plain.count, buffer.baseAddress, room)
+        let outputBytesMax = libdeflate_deflate_compress_bound(compressor, plain.count)
+        var section = [UInt8](unsafeUninitializedCapacity: outputBytesMax + emptyBlock.count + 1) { buffer, count in
+            count = libdeflate_deflate_compress(compressor, plain, plain.count, buffer.baseAddress, outputBytesMax)
         }
         guard !section.isEmpty else { throw .compression("the output of libdeflate exceeds its stated bound") }
         guard !isLast else { return section }

@@ -19,13 +19,13 @@ package struct ClientTraits: Sendable, Hashable {
     package var crashes: [StepAttempt] = []
 
     /// Parses the header's values and ignores unknown ones.
-    package init(words: [String] = []) {
-        keepsReference = words.contains("keeps-reference")
-        hasOtherNodes = words.contains("has-other-nodes")
-        hasFailedOver = words.contains("has-moved")
-        isDetached = words.contains("detached")
+    package init(headerValues: [String] = []) {
+        keepsReference = headerValues.contains("keeps-reference")
+        hasOtherNodes = headerValues.contains("has-other-nodes")
+        hasFailedOver = headerValues.contains("has-moved")
+        isDetached = headerValues.contains("detached")
         func values(_ prefix: String) -> [Substring] {
-            words.filter { $0.hasPrefix(prefix) }.map { $0.dropFirst(prefix.count) }
+            headerValues.filter { $0.hasPrefix(prefix) }.map { $0.dropFirst(prefix.count) }
         }
         elapsed = .seconds(values("elapsed-seconds=").first.flatMap { UInt32($0) } ?? 0)
         crashes = values("crash=").compactMap { StepAttempt(text: $0) }

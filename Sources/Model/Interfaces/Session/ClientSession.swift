@@ -95,5 +95,5 @@ package enum PolicyDecision: Sendable {
     /// Replaces the source; the policy is then asked about the new one.
     case convert(Pb_SourceOp)
     /// The policy needs more metadata before it decides.
-    case ask(SourceQuery)
+    case needsMetadata(SourceQuery)
 }

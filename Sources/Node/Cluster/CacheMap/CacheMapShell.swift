@@ -205,7 +205,7 @@ package actor CacheMapShell {
     /// Asks `peer` whether it holds a key, in a datagram that is shared with other queries.
     ///
     /// Returns nil on timeout.
-    package func ask(_ key: CacheKey, at peer: PeerID) async -> KeyQueryBatcher.Answer? {
+    package func sendQuery(_ key: CacheKey, at peer: PeerID) async -> KeyQueryBatcher.Answer? {
         await withCheckedContinuation { continuation in
             guard queries.add(key, peer, continuation) else { return }
             // The solver queries many keys at once; yielding lets them be batched.

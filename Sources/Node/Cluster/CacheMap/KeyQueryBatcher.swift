@@ -44,7 +44,7 @@ package struct KeyQueryBatcher: Sendable {
                 return effects
             }
             rest = rest.dropFirst(some.count)
-            let (id, more) = exchange.ask(
+            let (id, more) = exchange.sendQuery(
                 some.map(\.key), peer, datagramBytesMax: datagramBytesMax - DigestMessage.tagBytes, at: now)
             waiting[id] = some.map(\.waiter)
             effects += more

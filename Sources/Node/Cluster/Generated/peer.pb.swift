@@ -1095,65 +1095,65 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
   /// Clears the value of `requester`. Subsequent reads from it will return its default value.
   package mutating func clearRequester() {self._requester = nil}
 
-  package var ask: Peerbuild_Peer_V1_SessionRequest.OneOf_Ask? = nil
+  package var kind: Peerbuild_Peer_V1_SessionRequest.OneOf_Kind? = nil
 
   package var secret: String {
     get {
-      if case .secret(let v)? = ask {return v}
+      if case .secret(let v)? = kind {return v}
       return String()
     }
-    set {ask = .secret(newValue)}
+    set {kind = .secret(newValue)}
   }
 
   package var credentialsHost: String {
     get {
-      if case .credentialsHost(let v)? = ask {return v}
+      if case .credentialsHost(let v)? = kind {return v}
       return String()
     }
-    set {ask = .credentialsHost(newValue)}
+    set {kind = .credentialsHost(newValue)}
   }
 
   /// The first checks for an SSH agent, the second connects to it.
   package var hasSshAgent_p: String {
     get {
-      if case .hasSshAgent_p(let v)? = ask {return v}
+      if case .hasSshAgent_p(let v)? = kind {return v}
       return String()
     }
-    set {ask = .hasSshAgent_p(newValue)}
+    set {kind = .hasSshAgent_p(newValue)}
   }
 
   package var sshAgent: String {
     get {
-      if case .sshAgent(let v)? = ask {return v}
+      if case .sshAgent(let v)? = kind {return v}
       return String()
     }
-    set {ask = .sshAgent(newValue)}
+    set {kind = .sshAgent(newValue)}
   }
 
   /// The index of one of the client's exporters. The stream then carries the bytes of a file, or fsutil packets in
   /// both directions, until a reply ends it.
   package var fileOutput: UInt32 {
     get {
-      if case .fileOutput(let v)? = ask {return v}
+      if case .fileOutput(let v)? = kind {return v}
       return 0
     }
-    set {ask = .fileOutput(newValue)}
+    set {kind = .fileOutput(newValue)}
   }
 
   package var directoryOutput: UInt32 {
     get {
-      if case .directoryOutput(let v)? = ask {return v}
+      if case .directoryOutput(let v)? = kind {return v}
       return 0
     }
-    set {ask = .directoryOutput(newValue)}
+    set {kind = .directoryOutput(newValue)}
   }
 
   package var registryToken: Peerbuild_Peer_V1_RegistryTokenRequest {
     get {
-      if case .registryToken(let v)? = ask {return v}
+      if case .registryToken(let v)? = kind {return v}
       return Peerbuild_Peer_V1_RegistryTokenRequest()
     }
-    set {ask = .registryToken(newValue)}
+    set {kind = .registryToken(newValue)}
   }
 
   /// Metadata that the exporter sends with its output.
@@ -1161,7 +1161,7 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
-  package nonisolated enum OneOf_Ask: Equatable, Sendable {
+  package nonisolated enum OneOf_Kind: Equatable, Sendable {
     case secret(String)
     case credentialsHost(String)
     /// The first checks for an SSH agent, the second connects to it.
@@ -4437,62 +4437,62 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
         var v: String?
         try decoder.decodeSingularStringField(value: &v)
         if let v = v {
-          if self.ask != nil {try decoder.handleConflictingOneOf()}
-          self.ask = .secret(v)
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .secret(v)
         }
       }()
       case 3: try {
         var v: String?
         try decoder.decodeSingularStringField(value: &v)
         if let v = v {
-          if self.ask != nil {try decoder.handleConflictingOneOf()}
-          self.ask = .credentialsHost(v)
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .credentialsHost(v)
         }
       }()
       case 4: try {
         var v: String?
         try decoder.decodeSingularStringField(value: &v)
         if let v = v {
-          if self.ask != nil {try decoder.handleConflictingOneOf()}
-          self.ask = .hasSshAgent_p(v)
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .hasSshAgent_p(v)
         }
       }()
       case 5: try {
         var v: String?
         try decoder.decodeSingularStringField(value: &v)
         if let v = v {
-          if self.ask != nil {try decoder.handleConflictingOneOf()}
-          self.ask = .sshAgent(v)
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .sshAgent(v)
         }
       }()
       case 6: try {
         var v: UInt32?
         try decoder.decodeSingularUInt32Field(value: &v)
         if let v = v {
-          if self.ask != nil {try decoder.handleConflictingOneOf()}
-          self.ask = .fileOutput(v)
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .fileOutput(v)
         }
       }()
       case 7: try {
         var v: UInt32?
         try decoder.decodeSingularUInt32Field(value: &v)
         if let v = v {
-          if self.ask != nil {try decoder.handleConflictingOneOf()}
-          self.ask = .directoryOutput(v)
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .directoryOutput(v)
         }
       }()
       case 8: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.metadata) }()
       case 85: try {
         var v: Peerbuild_Peer_V1_RegistryTokenRequest?
         var hadOneofValue = false
-        if let current = self.ask {
+        if let current = self.kind {
           hadOneofValue = true
           if case .registryToken(let m) = current {v = m}
         }
         try decoder.decodeSingularMessageField(value: &v)
         if let v = v {
           if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.ask = .registryToken(v)
+          self.kind = .registryToken(v)
         }
       }()
       default: break
@@ -4508,29 +4508,29 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
     try { if let v = self._requester {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
     } }()
-    switch self.ask {
+    switch self.kind {
     case .secret?: try {
-      guard case .secret(let v)? = self.ask else { preconditionFailure() }
+      guard case .secret(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularStringField(value: v, fieldNumber: 2)
     }()
     case .credentialsHost?: try {
-      guard case .credentialsHost(let v)? = self.ask else { preconditionFailure() }
+      guard case .credentialsHost(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularStringField(value: v, fieldNumber: 3)
     }()
     case .hasSshAgent_p?: try {
-      guard case .hasSshAgent_p(let v)? = self.ask else { preconditionFailure() }
+      guard case .hasSshAgent_p(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularStringField(value: v, fieldNumber: 4)
     }()
     case .sshAgent?: try {
-      guard case .sshAgent(let v)? = self.ask else { preconditionFailure() }
+      guard case .sshAgent(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularStringField(value: v, fieldNumber: 5)
     }()
     case .fileOutput?: try {
-      guard case .fileOutput(let v)? = self.ask else { preconditionFailure() }
+      guard case .fileOutput(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularUInt32Field(value: v, fieldNumber: 6)
     }()
     case .directoryOutput?: try {
-      guard case .directoryOutput(let v)? = self.ask else { preconditionFailure() }
+      guard case .directoryOutput(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularUInt32Field(value: v, fieldNumber: 7)
     }()
     default: break
@@ -4538,7 +4538,7 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
     if !self.metadata.isEmpty {
       try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.metadata, fieldNumber: 8)
     }
-    try { if case .registryToken(let v)? = self.ask {
+    try { if case .registryToken(let v)? = self.kind {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 85)
     } }()
     try unknownFields.traverse(visitor: &visitor)
@@ -4546,7 +4546,7 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
 
   package static func ==(lhs: Peerbuild_Peer_V1_SessionRequest, rhs: Peerbuild_Peer_V1_SessionRequest) -> Bool {
     if lhs._requester != rhs._requester {return false}
-    if lhs.ask != rhs.ask {return false}
+    if lhs.kind != rhs.kind {return false}
     if lhs.metadata != rhs.metadata {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true

@@ -12,7 +12,7 @@ package import Wire
 package actor StallMonitor {
     /// Consecutive retransmissions that start a diagnosis: 1.4 s at Linux's minimum retransmission timeout.
     private static let retransmissionsMin = 3
-    /// How long a peer may accept no connection while gossip finds it alive; the failure detector is faster than this.
+    /// The time for which a peer may accept no connection while gossip finds it alive; the failure detector is faster than this.
     private static let diagnosisTimeout = Duration.seconds(10)
     private static let connectTimeout = Duration.seconds(2)
     private static let pollInterval = Duration.milliseconds(300)

@@ -67,7 +67,7 @@ extension PeerService {
     /// Protects layers from GC until the caller has fetched them.
     package static let lease = Self("lease")
     /// Asks a node to reconcile the results that both sides produced during a partition.
-    package static let reunion = Self("reunion")
+    package static let reconcile = Self("reunion")
     /// Replicates the table of refreshed and revoked cache keys.
     package static let invalidations = Self("invalidations")
     /// Replicates results.

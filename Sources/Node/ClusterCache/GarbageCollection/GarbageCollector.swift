@@ -85,7 +85,7 @@ package actor GarbageCollector {
     private(set) var backend: Backend?
     private var tracker = DiskUsageTracker()
     /// Fulfilled when the current run ends; nil while none is in progress.
-    private var collection: Promise<Void>?
+    private var currentRun: Promise<Void>?
     /// The largest request since the last run started.
     private var pending = SpaceRequest()
     private var lastWarning: Int64?
@@ -168,7 +168,7 @@ package actor GarbageCollector {
         let bytes = isLast ? most : min(most, Self.retryGrowthFactor * max(before.free, Self.gainMin))
         _ = try? await withTimeout(Self.urgentReclaimTimeout) {
             // A run that is in progress started with a smaller request.
-            await self.collectionEnd()
+            await self.waitForCurrentRun()
             await self.collect(for: SpaceRequest(bytes: bytes, isUrgent: true))
         }
         return (disk()?.free ?? 0) >= before.free + max(Self.gainMin, before.free / 10)
@@ -179,24 +179,24 @@ package actor GarbageCollector {
         guard let backend, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
         tracker.record(layerBytes: backend.layerBytes())
         let hardLimit = limits.hardLimit(on: total, share: tracker.total(whenFree: free).map { $0 + free } ?? total)
-        return tracker.needsCollection(for: bytes, free: free, below: hardLimit, now: Self.now)
+        return tracker.needsGC(for: bytes, free: free, below: hardLimit, now: Self.now)
     }
 
     private func collect(for request: SpaceRequest) async {
         pending.bytes = max(pending.bytes, request.bytes)
         pending.isUrgent = pending.isUrgent || request.isUrgent
         begin()
-        await collectionEnd()
+        await waitForCurrentRun()
     }
 
-    private func collectionEnd() async { _ = try? await collection?.value }
+    private func waitForCurrentRun() async { _ = try? await currentRun?.value }
 
     // MARK: Runs
 
     /// Starts a run unless one is in progress.
     private func begin() {
-        guard collection == nil, let backend else { return }
-        collection = Promise()
+        guard currentRun == nil, let backend else { return }
+        currentRun = Promise()
         jobs.start { await self.collect(backend) }
     }
 
@@ -213,7 +213,7 @@ package actor GarbageCollector {
         meters.update { $0.gcDurations.add(.nanoseconds(Self.now - began)) }
         // Callers that requested space meanwhile check again whether it is available.
         pending = SpaceRequest()
-        collection.take()?.fulfil(())
+        currentRun.take()?.fulfil(())
     }
 
     private func reclaimSpace(_ request: SpaceRequest, _ backend: Backend) async throws -> Bool {

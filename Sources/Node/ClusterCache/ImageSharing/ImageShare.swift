@@ -275,8 +275,8 @@ package final class ImageShare: ImageSharing {
             case .credentialsRequest(let host):
                 requests += 1
                 guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many requests for credentials") }
-                let login = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
-                try await stream.send(ShareMessage.login(login).proto)
+                let registryCredentials = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
+                try await stream.send(ShareMessage.registryCredentials(registryCredentials).proto)
             case .tokenRequest(let request):
                 requests += 1
                 guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many requests for tokens") }
@@ -284,7 +284,7 @@ package final class ImageShare: ImageSharing {
                 try await stream.send(ShareMessage.token(token).proto)
             case .end: return
             case .refused(let reason): throw ShareError.refused(reason)
-            case .fetch, .login, .token, .resolve, .resolution: throw ShareError.malformed("an unexpected message")
+            case .fetch, .registryCredentials, .token, .resolve, .resolution: throw ShareError.malformed("an unexpected message")
             }
         }
     }
@@ -451,10 +451,10 @@ private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
-        guard case .login(let login) = try await reply(to: .credentialsRequest(host: host)) else {
+        guard case .registryCredentials(let registryCredentials) = try await reply(to: .credentialsRequest(host: host)) else {
             throw ShareError.malformed("an unexpected response to a request for credentials")
         }
-        return login
+        return registryCredentials
     }
 
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {

@@ -13,7 +13,7 @@ enum ShareMessage: Equatable {
     /// The server needs the requester's credentials for a registry host.
     case credentialsRequest(host: String)
     /// The response to `credentialsRequest`; nil means anonymous.
-    case login(RegistryCredentials?)
+    case registryCredentials(RegistryCredentials?)
     /// The server needs a token from the requester's client.
     case tokenRequest(RegistryTokenRequest)
     /// The response to `tokenRequest`; nil if the client provides none.
@@ -57,9 +57,9 @@ enum ShareMessage: Equatable {
         case .refused(let reason):
             message.refused = String(decoding: reason.utf8.filter { $0 >= 32 }.prefix(512), as: UTF8.self)
         case .credentialsRequest(let host): message.credentialsHost = host
-        case .login(nil): message.anonymous = true
-        case .login(let login?):
-            message.credentials = .with { ($0.username, $0.secret) = (login.username, login.secret) }
+        case .registryCredentials(nil): message.anonymous = true
+        case .registryCredentials(let registryCredentials?):
+            message.credentials = .with { ($0.username, $0.secret) = (registryCredentials.username, registryCredentials.secret) }
         case .tokenRequest(let request): message.tokenRequest = PeerMessage.tokenRequest(request)
         case .token(nil): message.noToken = true
         case .token(let token?):
@@ -87,8 +87,8 @@ enum ShareMessage: Equatable {
                     repository: try Self.text(fetch.repository)))
         case .refused(let reason): self = .refused(try Self.text(reason))
         case .credentialsHost(let host): self = .credentialsRequest(host: try Self.text(host))
-        case .anonymous: self = .login(nil)
-        case .credentials(let login): self = .login(RegistryCredentials(username: login.username, secret: login.secret))
+        case .anonymous: self = .registryCredentials(nil)
+        case .credentials(let registryCredentials): self = .registryCredentials(RegistryCredentials(username: registryCredentials.username, secret: registryCredentials.secret))
         case .tokenRequest(let request): self = .tokenRequest(PeerMessage.tokenRequest(request))
         case .noToken: self = .token(nil)
         case .token(let token):

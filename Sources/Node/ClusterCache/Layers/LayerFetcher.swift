@@ -128,7 +128,7 @@ package struct LayerFetcher: Sendable {
         } catch let error as PullFailure {
             try Task.checkCancellation()
             logger.debug("cannot pull a layer", metadata: ["layer": "\(layer)", "error": "\(error)"])
-            throw LayersUnavailable(layer: layer, holdersTried: error.asked)
+            throw LayersUnavailable(layer: layer, holdersTried: error.holdersTried)
         }
     }
 

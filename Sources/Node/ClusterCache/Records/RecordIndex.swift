@@ -225,7 +225,7 @@ package final class RecordIndex: RecordProvider {
         _ peers: [PeerID], for key: CacheKey, areHinted: Bool = true
     ) async -> [PeerID: RecordSearch.Answer] {
         let answers = await withTaskGroup(of: (peer: PeerID, answer: KeyQueryBatcher.Answer?).self) { group in
-            for peer in peers { group.addTask { (peer, await self.digests.ask(key, at: peer)) } }
+            for peer in peers { group.addTask { (peer, await self.digests.sendQuery(key, at: peer)) } }
             return await group.reduce(into: [PeerID: RecordSearch.Answer]()) { answers, next in
                 answers[next.peer] = Self.answer(next.answer)
             }

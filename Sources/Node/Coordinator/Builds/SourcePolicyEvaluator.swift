@@ -87,7 +87,7 @@ struct SourcePolicyEvaluator: Sendable {
             case .convert(let other):
                 source = try Self.apply(rules, to: other)
                 known = nil
-            case .ask(let question):
+            case .needsMetadata(let question):
                 guard question.source.identifier == source.identifier, question.source.attrs == source.attrs else {
                     throw BuildError(
                         "policy requested different source identifier: "

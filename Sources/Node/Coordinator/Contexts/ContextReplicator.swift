@@ -80,13 +80,13 @@ package final class ContextReplicator: Sendable {
     /// Asks another node to pull a replica of a context now.
     func replicate(_ layer: LayerDescriptor, of directory: Digest) async {
         let members = dialer.livePeers.map(\.id)
-        guard let keeper = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members) else { return }
+        guard let replicaNode = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members) else { return }
         do {
-            _ = try await call(keeper, about: directory, offering: layer)
+            _ = try await call(replicaNode, about: directory, offering: layer)
         } catch {
             logger.debug(
                 "cannot replicate a build context",
-                metadata: ["node": "\(dialer.name(of: keeper))", "error": "\(error)"])
+                metadata: ["node": "\(dialer.name(of: replicaNode))", "error": "\(error)"])
         }
     }
 
@@ -177,16 +177,16 @@ package final class ContextReplicator: Sendable {
     }
 
     private func pull(_ layer: LayerDescriptor, from coordinator: PeerID) async throws {
-        let room = FileSystem.freeBytes(at: snapshots.root).map { Int64(clamping: $0) / Self.freeSpaceDivisor }
-        guard snapshots.contains(layer.id) || layer.bytes <= room ?? .max else {
+        let bytesAllowed = FileSystem.freeBytes(at: snapshots.root).map { Int64(clamping: $0) / Self.freeSpaceDivisor }
+        guard snapshots.contains(layer.id) || layer.bytes <= bytesAllowed ?? .max else {
             throw VertexFailure("not enough disk space for a context replica of \(layer.bytes) bytes")
         }
-        let hasRoom = state.withLock { state in
+        let hasCapacity = state.withLock { state in
             guard state.pulls < Self.pullsMax else { return false }
             state.pulls += 1
             return true
         }
-        guard hasRoom else { throw VertexFailure("\(Self.pullsMax) other context replicas are being pulled") }
+        guard hasCapacity else { throw VertexFailure("\(Self.pullsMax) other context replicas are being pulled") }
         defer { state.withLock { $0.pulls -= 1 } }
         let held = LayerPins(snapshots)
         defer { held.release() }

@@ -22,14 +22,14 @@ struct Export: Sendable {
     /// Returns the exporter response for the client.
     func run(_ result: BuildResult) async throws -> [String: String] {
         var exporters = build.request.exporters
-        let asksSession = build.request.usesSessionExporter
+        let usesSession = build.request.usesSessionExporter
         var response = ExportInput.responseMetadata(of: result.metadata)
         try checkPlatforms(of: result)
-        guard !exporters.isEmpty || asksSession else {
+        guard !exporters.isEmpty || usesSession else {
             try await build.evaluateAll(result)
             return response
         }
-        if asksSession { exporters += try await exportersOfSession(for: result) }
+        if usesSession { exporters += try await exportersOfSession(for: result) }
         if case .none = result.references { exporters = [] }
         try checkCompatibility(of: exporters)
         var trees = exporters.isEmpty ? [] : try await build.trees(of: result)
@@ -45,7 +45,7 @@ struct Export: Sendable {
             build.recordExport(index, keys)
             response.merge(keys) { $1 }
         }
-        if asksSession { try await session().finishExport(response) }
+        if usesSession { try await session().finishExport(response) }
         return response
     }
 
@@ -107,7 +107,7 @@ struct Export: Sendable {
             } else {
                 trees.flatMap(\.tree.holders).filter { $0 != selfID }
             }
-        if !holders.isEmpty, isPush || !hasRoom(for: trees) {
+        if !holders.isEmpty, isPush || !hasDiskSpace(for: trees) {
             do {
                 if let response = try await export(request, of: trees, by: holders, progress) { return response }
             } catch let error as BuildError where isPush {
@@ -151,7 +151,7 @@ struct Export: Sendable {
         return nil
     }
 
-    private func hasRoom(for trees: [Build.Tree]) -> Bool {
+    private func hasDiskSpace(for trees: [Build.Tree]) -> Bool {
         var missing: [LayerDescriptor] = []
         for layer in trees.flatMap(\.tree.chain.layers) where !missing.contains(layer) {
             if !node.snapshots.contains(layer.id) { missing.append(layer) }

@@ -28,7 +28,7 @@ struct RemoteCacheExports: Sendable {
                 return nil
             }
         }
-        for remark in destinations.flatMap(\.target.warnings) { build.progress.warn("checking cache exports", remark) }
+        for warning in destinations.flatMap(\.target.warnings) { build.progress.warn("checking cache exports", warning) }
     }
 
     private var export: RemoteCacheExport { RemoteCacheExport(build: build, node: node, keys: keys) }

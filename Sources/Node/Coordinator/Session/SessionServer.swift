@@ -24,7 +24,7 @@ package struct SessionServer: Sendable {
             await stream.finish()
             return
         }
-        switch request.ask {
+        switch request.kind {
         // Steps that need them stay on the coordinator. A remote step that this client only shares gets an empty
         // response.
         case .secret where !hasClusterKey, .credentialsHost where !hasClusterKey, .hasSshAgent_p where !hasClusterKey,
@@ -38,7 +38,7 @@ package struct SessionServer: Sendable {
             throw PeerCallError.malformed("an export to a client without a cluster key")
         default: break
         }
-        switch (request.ask, session as? any ClientSession) {
+        switch (request.kind, session as? any ClientSession) {
         case (.sshAgent(let id), _): return try await forward(try await session.connectSSHAgent(id), stream)
         case (.fileOutput(let index), let client?):
             return await OutputRelay(session: client, stream: stream).file(exporter: index, metadata: request.metadata)
@@ -61,7 +61,7 @@ package struct SessionServer: Sendable {
         _ request: Peerbuild_Peer_V1_SessionRequest, _ session: any StepSession
     ) async throws -> Peerbuild_Peer_V1_SessionReply {
         var reply = Peerbuild_Peer_V1_SessionReply()
-        switch request.ask {
+        switch request.kind {
         case .secret(let id):
             guard let secret = try await session.secret(id) else { break }
             reply.found = true
@@ -71,8 +71,8 @@ package struct SessionServer: Sendable {
             reply.found = true
             reply.username = credentials.username
             reply.password = credentials.secret
-        case .registryToken(let asked):
-            guard let token = try await session.registryToken(for: PeerMessage.tokenRequest(asked)) else { break }
+        case .registryToken(let message):
+            guard let token = try await session.registryToken(for: PeerMessage.tokenRequest(message)) else { break }
             reply.found = true
             reply.token = token.text
             reply.tokenLifetimeSeconds = token.lifetimeSeconds

@@ -101,7 +101,7 @@ struct InputRecording: Sendable {
         let snapshots: SnapshotStore
         private(set) var listings: [ContentListing] = []
         private var indexes: [Part: Int] = [:]
-        private var room = BuildInputs.listingBytesMax
+        private var remainingBytes = BuildInputs.listingBytesMax
 
         init(snapshots: SnapshotStore) { self.snapshots = snapshots }
 
@@ -110,9 +110,9 @@ struct InputRecording: Sendable {
             if let position = indexes[part] { return position }
             // Leaves a quarter of the budget for later steps.
             guard let tree = try? snapshots.tree(of: chain),
-                let listing = ContentListing(of: tree, selections.map(ContentSelector.init), bytesMax: room / 4 * 3)
+                let listing = ContentListing(of: tree, selections.map(ContentSelector.init), bytesMax: remainingBytes / 4 * 3)
             else { return nil }
-            room -= listing.bytes.count
+            remainingBytes -= listing.bytes.count
             indexes[part] = listings.count
             listings.append(listing)
             return listings.count - 1

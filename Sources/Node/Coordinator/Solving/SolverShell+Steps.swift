@@ -42,8 +42,8 @@ extension SolverShell {
         let refreshes = vertex.metadata.ignoreCache
         let known = records.invalidations.table[assignment.key]
         // Only a revocation can be newer than the build and still apply to its own results.
-        let floor = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
-        work.generation = max(floor, refreshes ? client.generation : 0)
+        let generationMin = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
+        work.generation = max(generationMin, refreshes ? client.generation : 0)
         let outcome: Dispatcher.Outcome =
             if let record = await prepareForFailover(&work, client) {
                 .finished(record.result, .merged(with: record.result.holders.first ?? dialer.selfID))

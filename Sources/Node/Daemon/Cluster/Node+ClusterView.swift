@@ -92,7 +92,7 @@ extension Node: ClusterView {
         var view = GossipView()
         view.seeds = await peers.seeds.views
         view.keys = await keys.view
-        var shells = GossipReport.Shells()
+        var shells = GossipDiagnostics.Shells()
         shells.localHealth = await cluster.localHealth
         shells.keyExchanges = await (keys.exchanges, keys.exchangesFailed)
         shells.clockJumps = await cluster.clockJumps
@@ -100,7 +100,7 @@ extension Node: ClusterView {
         shells.seedsUnresolved = await peers.seeds.failures
         shells.digestsBehind = await digests.digestsBehind(await cluster.membersNow.0)
         shells.discoveriesMalformed = await peers.discovery?.malformed ?? 0
-        let gossip = GossipReport(
+        let gossip = GossipDiagnostics(
             gossip: await cluster.counters, links: await peers.links.counters(), map: await digests.counters,
             shells: shells)
         view.counters = gossip.counters

@@ -52,8 +52,8 @@ struct DrainService: Sendable {
         from member: Member, _ body: @escaping @Sendable () async throws -> Value
     ) async throws -> Value {
         do {
-            let silence = PeerCallError.timedOut(.drain, member.id)
-            return try await withTimeout(idleTimeout, orThrow: silence, body)
+            let timeoutError = PeerCallError.timedOut(.drain, member.id)
+            return try await withTimeout(idleTimeout, orThrow: timeoutError, body)
         } catch {
             try Task.checkCancellation()
             throw DrainError.unanswered(member.name, cause: "\(error)")

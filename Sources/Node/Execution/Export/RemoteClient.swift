@@ -68,17 +68,17 @@ final class RemoteClient: ClientSession {
     }
 
     private func output(
-        _ ask: Peerbuild_Peer_V1_SessionRequest.OneOf_Ask, _ metadata: [String: String],
+        _ kind: Peerbuild_Peer_V1_SessionRequest.OneOf_Kind, _ metadata: [String: String],
         _ body: @escaping @Sendable (RemoteOutput) async throws -> Void
     ) async throws {
         try await dialer.withStream(.session, to: coordinator) { stream in
             try await stream.send(
                 Peerbuild_Peer_V1_SessionRequest.with {
                     $0.requester = PeerMessage.requester(.build(BuildID(id)))
-                    $0.ask = ask
+                    $0.kind = kind
                     $0.metadata = metadata
                 })
-            let isDirectory = if case .directoryOutput = ask { true } else { false }
+            let isDirectory = if case .directoryOutput = kind { true } else { false }
             try await body(RemoteOutput(stream, isDirectory: isDirectory))
         }
     }

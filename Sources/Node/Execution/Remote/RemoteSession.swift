@@ -24,22 +24,22 @@ final class RemoteSession: StepSession {
     }
 
     func secret(_ id: String) async throws -> [UInt8]? {
-        let reply = try await ask { $0.secret = id }
+        let reply = try await roundTrip { $0.secret = id }
         return reply.found ? [UInt8](reply.secret) : nil
     }
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
-        let reply = try await ask { $0.credentialsHost = host }
+        let reply = try await roundTrip { $0.credentialsHost = host }
         return reply.found ? RegistryCredentials(username: reply.username, secret: reply.password) : nil
     }
 
     func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
-        let reply = try await ask { $0.registryToken = PeerMessage.tokenRequest(request) }
+        let reply = try await roundTrip { $0.registryToken = PeerMessage.tokenRequest(request) }
         return reply.found ? RegistryToken(text: reply.token, lifetimeSeconds: reply.tokenLifetimeSeconds) : nil
     }
 
     func hasSSHAgent(_ id: String) async throws -> Bool {
-        try await ask { $0.hasSshAgent_p = id }.found
+        try await roundTrip { $0.hasSshAgent_p = id }.found
     }
 
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex {
@@ -52,7 +52,7 @@ final class RemoteSession: StepSession {
         return StreamDuplex(stream)
     }
 
-    private func ask(
+    private func roundTrip(
         _ fill: (inout Peerbuild_Peer_V1_SessionRequest) -> Void
     ) async throws -> Peerbuild_Peer_V1_SessionReply {
         var request = Peerbuild_Peer_V1_SessionRequest()

@@ -34,8 +34,8 @@ struct HTTPSourceCache: Sendable {
     /// Hashes a request: the URL, the headers and the name of the auth secret, since the response may depend on each.
     static func requestKey(_ url: String, _ attributes: HTTPAttributes) -> Digest {
         let headers = attributes.headers.sorted { $0.key < $1.key }.map { "\n\($0.key): \($0.value)" }.joined()
-        let login = attributes.authHeaderSecret.map { "\n\n" + $0 } ?? ""
-        return Digest.of((url + headers + login).utf8)
+        let authSuffix = attributes.authHeaderSecret.map { "\n\n" + $0 } ?? ""
+        return Digest.of((url + headers + authSuffix).utf8)
     }
 
     /// Hashes a request together with the file's name, mode and owner.

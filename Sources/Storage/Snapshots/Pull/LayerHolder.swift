@@ -35,11 +35,11 @@ package struct PullObserver: Sendable {
 
 /// The error when no holder is left to send the rest of a layer.
 package struct PullFailure: Error, CustomStringConvertible {
-    package let asked: Int
+    package let holdersTried: Int
     /// The error of the last holder.
     package let reason: String
 
-    package var description: String { "no holder sent the whole layer (asked \(asked)); last error: \(reason)" }
+    package var description: String { "no holder sent the whole layer (asked \(holdersTried)); last error: \(reason)" }
 }
 
 /// Reads a holder's messages from a stream, and filters out its notices that it is busy.

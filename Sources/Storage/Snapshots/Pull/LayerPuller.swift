@@ -62,7 +62,7 @@ package final class LayerPuller: Sendable {
     ) async throws -> LayerManifest {
         if let known = manifestCache.withLock({ $0[id] }) { return known }
         var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
-        let answer = try await getManifest(of: id, from: &candidates, asked: holders.count, observer)
+        let answer = try await getManifest(of: id, from: &candidates, holdersTried: holders.count, observer)
         answer.stream.reset()
         manifestCache.withLock { $0.insert(answer.manifest) }
         return answer.manifest
@@ -103,7 +103,7 @@ package final class LayerPuller: Sendable {
             manifest = known
         } else {
             let answer = try await getManifest(
-                of: id, from: &candidates, asked: holders.count, observer)
+                of: id, from: &candidates, holdersTried: holders.count, observer)
             manifest = answer.manifest
             first = (answer.holder, answer.stream)
         }
@@ -219,7 +219,7 @@ package final class LayerPuller: Sendable {
     ///
     /// It waits for a busy holder only if no other known holder is left.
     private func getManifest(
-        of id: Digest, from candidates: inout [LayerHolder], asked: Int, _ observer: PullObserver
+        of id: Digest, from candidates: inout [LayerHolder], holdersTried: Int, _ observer: PullObserver
     ) async throws -> (manifest: LayerManifest, holder: LayerHolder, stream: any PeerStream) {
         var reason = "no known holder"
         var busy: Set<UInt64> = []
@@ -247,7 +247,7 @@ package final class LayerPuller: Sendable {
                 observer.failed(holder.id, reason)
             }
         }
-        throw PullFailure(asked: asked, reason: reason)
+        throw PullFailure(holdersTried: holdersTried, reason: reason)
     }
 
     private func getManifest(

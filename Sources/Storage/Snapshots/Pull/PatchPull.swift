@@ -30,15 +30,15 @@ struct PatchPull: ChangePull {
         try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress in
             var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy)
             var waiting = Array(batches.indices)[...]
-            var asked: [Int] = []
+            var requested: [Int] = []
             while true {
-                while asked.count < Self.requestsMax, let next = waiting.popFirst() {
+                while requested.count < Self.requestsMax, let next = waiting.popFirst() {
                     let want = TransferMessage.wantPatch(request: next, batches[next].ranges(part), batches[next].base)
                     try await stream.send(want.encoded())
-                    asked.append(next)
+                    requested.append(next)
                 }
-                guard !asked.isEmpty else { return }
-                let number = asked.removeFirst()
+                guard !requested.isEmpty else { return }
+                let number = requested.removeFirst()
                 let batch = batches[number]
                 guard let pack = try await pack(number, &messages, reportProgress) else {
                     waiting.removeAll { batches[$0].base.layer == batch.base.layer }
@@ -108,8 +108,8 @@ extension SnapshotStore {
             var reader = try ChunkReader(manifest, at: contentPath(of: base.layer))
             var start = 0
             for stretch in base.extents {
-                let room = UnsafeMutableRawBufferPointer(rebasing: buffer[start..<start + stretch.length])
-                try reader.read(into: room, from: stretch.location)
+                let destination = UnsafeMutableRawBufferPointer(rebasing: buffer[start..<start + stretch.length])
+                try reader.read(into: destination, from: stretch.location)
                 start += stretch.length
             }
         } catch { return false }

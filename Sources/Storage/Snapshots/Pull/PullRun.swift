@@ -92,7 +92,7 @@ final class PullRun: Sendable {
         let (failure, isFinished, reason) = state.withLock { ($0.failure, $0.plan.isFinished, $0.reason) }
         if let failure { throw failure }
         try Task.checkCancellation()
-        guard isFinished else { throw PullFailure(asked: others.count + (first == nil ? 0 : 1), reason: reason) }
+        guard isFinished else { throw PullFailure(holdersTried: others.count + (first == nil ? 0 : 1), reason: reason) }
     }
 
     private var isOver: Bool { state.withLock { $0.isOver } }

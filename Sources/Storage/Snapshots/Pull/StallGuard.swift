@@ -29,7 +29,7 @@ func withStallGuard<Value: Sendable>(
     }
 }
 
-/// A thread-safe `ProgressWatch` on the process's clock.
+/// A thread-safe `StallDetector` on the process's clock.
 private final class ProgressMonitor: Sendable {
     /// More frequent checks would only cost CPU time.
     private static let checkIntervalMin = Duration.milliseconds(1)

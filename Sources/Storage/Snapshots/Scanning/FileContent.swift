@@ -25,10 +25,10 @@ enum FileContent {
             cutter.update(zeros: data.lowerBound - position)
             position = data.lowerBound
             while position < data.upperBound {
-                let room = cutter.freeSpace
-                let wanted = Int(min(Int64(room.count), data.upperBound - position))
+                let destination = cutter.freeSpace
+                let wanted = Int(min(Int64(destination.count), data.upperBound - position))
                 let count = try file.read(
-                    into: UnsafeMutableRawBufferPointer(rebasing: room[..<wanted]), at: position, display(path))
+                    into: UnsafeMutableRawBufferPointer(rebasing: destination[..<wanted]), at: position, display(path))
                 guard count > 0 else { throw .unsupported(path: display(path), "it became shorter while being read") }
                 cutter.advance(by: count)
                 position += Int64(count)

@@ -83,23 +83,23 @@ package final class ZstdCoder: @unchecked Sendable {
     /// At most `count` bytes are allocated, whatever the frame declares.
     static func decompress(_ encoded: ArraySlice<UInt8>, count: Int) -> [UInt8]? {
         let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
-            let room = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count)
-            filled = decompress(encoded, into: room, after: UnsafeRawBufferPointer(start: nil, count: 0)) ? count : 0
+            let destination = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count)
+            filled = decompress(encoded, into: destination, after: UnsafeRawBufferPointer(start: nil, count: 0)) ? count : 0
         }
         return bytes.count == count ? bytes : nil
     }
 
     /// Returns whether the frame filled `room` exactly.
     private static func decompress(
-        _ frame: ArraySlice<UInt8>, into room: UnsafeMutableRawBufferPointer, after prefix: UnsafeRawBufferPointer
+        _ frame: ArraySlice<UInt8>, into destination: UnsafeMutableRawBufferPointer, after prefix: UnsafeRawBufferPointer
     ) -> Bool {
         guard let context = ZSTD_createDCtx() else { return false }
         defer { ZSTD_freeDCtx(context) }
         if !prefix.isEmpty { ZSTD_DCtx_refPrefix(context, prefix.baseAddress, prefix.count) }
         let size = frame.withUnsafeBytes {
-            ZSTD_decompressDCtx(context, room.baseAddress, room.count, $0.baseAddress, $0.count)
+            ZSTD_decompressDCtx(context, destination.baseAddress, destination.count, $0.baseAddress, $0.count)
         }
-        return ZSTD_isError(size) == 0 && size == room.count
+        return ZSTD_isError(size) == 0 && size == destination.count
     }
 }
 

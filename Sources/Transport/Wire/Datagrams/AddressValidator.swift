@@ -31,7 +31,7 @@ package struct AddressValidator: Sendable {
     package var count: Int { entries.count }
 
     /// Records a packet of `bytes` bytes from `address`.
-    package mutating func heard(
+    package mutating func recordReceived(
         _ sender: DatagramCipher.Receiver, at address: PeerAddress, bytes: Int, isBound: Bool,
         now: ContinuousClock.Instant
     ) {
@@ -56,7 +56,7 @@ package struct AddressValidator: Sendable {
         if let known = entries[address] {
             guard known.receiver == sender else { return false }
         }
-        heard(sender, at: address, bytes: bytes, isBound: false, now: now)
+        recordReceived(sender, at: address, bytes: bytes, isBound: false, now: now)
         return entries[address] != nil
     }
 

@@ -16,7 +16,7 @@ final class DatagramPort {
     private var seal: DatagramCipher
     private var replays = ReplayGuard()
     /// The node and the send credit of each address.
-    private var heard = AddressValidator()
+    private var validator = AddressValidator()
     private var addresses = AddressCache()
     private var staleAnsweredAt: ContinuousClock.Instant?
     /// Nil before the node starts and after it stops.
@@ -49,7 +49,7 @@ final class DatagramPort {
 
     /// Records that the member table has this node and boot ID at `address`.
     func know(_ peer: PeerID, bootID: UInt64, at address: PeerAddress) {
-        heard.know(DatagramCipher.Receiver(node: peer.rawValue, bootID: bootID), at: address, now: now)
+        validator.know(DatagramCipher.Receiver(node: peer.rawValue, bootID: bootID), at: address, now: now)
     }
 
     /// Encrypts and sends `bytes`; returns false if the kernel refuses them.
@@ -62,7 +62,7 @@ final class DatagramPort {
         guard socket != nil else { throw WireError.stopped }
         let receiver: DatagramCipher.Receiver?
         var padded = 0
-        switch heard.permit(bytes.count + DatagramCipher.overhead, to: address, now: now) {
+        switch validator.permit(bytes.count + DatagramCipher.overhead, to: address, now: now) {
         case .withheld:
             telemetry.drop(.unvalidated, address.host)
             return true
@@ -107,7 +107,7 @@ final class DatagramPort {
         telemetry.counted.datagramsIn += 1
         telemetry.counted.datagramBytesIn += UInt64(packet.count)
         if opened.isRetired { telemetry.counted.datagramsUnderRetiredKey += 1 }
-        heard.heard(
+        validator.recordReceived(
             DatagramCipher.Receiver(node: opened.node, bootID: opened.bootID), at: address, bytes: packet.count,
             isBound: opened.isBound, now: now)
         let peer = PeerID(rawValue: opened.node)
@@ -125,7 +125,7 @@ final class DatagramPort {
     ) {
         if let last = staleAnsweredAt, last.duration(to: now) < WireLimits.staleReplyInterval { return }
         let sender = DatagramCipher.Receiver(node: opened.node, bootID: opened.bootID)
-        guard let handler, heard.recordStale(sender, at: address, bytes: packetBytes, now: now) else { return }
+        guard let handler, validator.recordStale(sender, at: address, bytes: packetBytes, now: now) else { return }
         staleAnsweredAt = now
         handler(
             ReceivedDatagram(

@@ -167,13 +167,13 @@ package struct MDNSResponder: Sendable {
 
     private func needsResponse(_ query: DNSMessage) -> Bool {
         let kinds: Set<UInt16> = [DNSMessage.Kind.ptr.rawValue, 255]
-        let isAsked = query.questions.contains {
+        let isQueried = query.questions.contains {
             $0.name == Self.service && kinds.contains($0.kind) || $0.name == instance
         }
         let isKnown = query.records.contains {
             $0.content == .pointer(instance) && $0.lifetime >= Self.lifetime / 2
         }
-        return isAsked && !isKnown
+        return isQueried && !isKnown
     }
 
     /// Records the service's instances.

@@ -16,7 +16,7 @@ struct InboundBytes {
     var isFull: Bool { block.map { end == $0.capacity && start == 0 } ?? false }
 
     /// Returns memory for the next read, which is not empty unless `isFull`.
-    mutating func room() -> ReadBuffer {
+    mutating func readBuffer() -> ReadBuffer {
         guard let block else {
             let fresh = pool.take()
             block = fresh
@@ -31,7 +31,7 @@ struct InboundBytes {
         return ReadBuffer(block, from: end)
     }
 
-    /// Records that `count` bytes were read into the last `room`.
+    /// Records that `count` bytes were read into the last `readBuffer`.
     mutating func filled(_ count: Int) {
         end += count
         dropIfEmpty()
@@ -89,7 +89,7 @@ struct InboundBytes {
 
     private mutating func dropIfEmpty() {
         guard start == end, let block else { return }
-        pool.give(block)
+        pool.recycle(block)
         self.block = nil
         start = 0
         end = 0
@@ -111,7 +111,7 @@ package final class BlockPool {
 
     func take() -> ByteBlock { free.popLast() ?? ByteBlock(capacity: blockBytes) }
 
-    func give(_ block: ByteBlock) {
+    func recycle(_ block: ByteBlock) {
         guard free.count < keptMax else { return }
         free.append(block)
     }

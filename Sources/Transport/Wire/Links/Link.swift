@@ -94,7 +94,7 @@ extension Link {
         do {
             try connection?.startReading(into: { [weak links] in
                 // A closed link does not read, so the fallback buffer is never filled.
-                links?.assumeIsolated { $0.room(of: number) } ?? ReadBuffer(ByteBlock(capacity: 1), from: 0)
+                links?.assumeIsolated { $0.readBuffer(of: number) } ?? ReadBuffer(ByteBlock(capacity: 1), from: 0)
             }) { [weak links] event in
                 links?.assumeIsolated { $0.table[number]?.read(event, in: $0) }
             }
@@ -131,7 +131,7 @@ extension Link {
             }
             pump(in: links)
         } catch {
-            links.close(self, fault: error)
+            links.close(self, failure: error)
         }
         applyBackpressure(in: links)
     }
@@ -140,7 +140,7 @@ extension Link {
         do {
             handle(try machine.opened(batch), in: links)
         } catch {
-            return links.close(self, fault: error)
+            return links.close(self, failure: error)
         }
         advance(in: links)
     }
@@ -191,7 +191,7 @@ extension Link {
                 try sealAndWrite(batch, in: links)
             }
         } catch {
-            links.close(self, fault: error)
+            links.close(self, failure: error)
         }
     }
 
@@ -221,7 +221,7 @@ extension Link {
             try sealAndWrite(next, in: links)
             pump(in: links)
         } catch {
-            links.close(self, fault: error)
+            links.close(self, failure: error)
         }
     }
 
@@ -230,11 +230,11 @@ extension Link {
         let block = batch.block
         let isWritten = try connection?.write(block, count: batch.end) { [weak links] error in
             links?.assumeIsolated { links in
-                links.pool.give(block)
+                links.pool.recycle(block)
                 links.table[number]?.written(error, in: links)
             }
         }
-        if isWritten == true { links.pool.give(block) }
+        if isWritten == true { links.pool.recycle(block) }
     }
 
     private func writeHandshake(in links: isolated PeerLinks) throws(UVError) {

@@ -30,17 +30,17 @@ final class LinkKeepalive {
         let times = links.configuration.times
         for link in links.table.all {
             guard link.peer != nil else {
-                if link.started.duration(to: now) >= times.handshake {
+                if link.started.duration(to: now) >= times.handshakeTimeout {
                     links.telemetry.counted.handshakesTimedOut += 1
-                    links.close(link, "\(WireError.handshakeTimedOut) \(times.handshake)")
+                    links.close(link, "\(WireError.handshakeTimedOut) \(times.handshakeTimeout)")
                 }
                 continue
             }
-            let silence = link.lastReceived.duration(to: now)
-            if link.isPingPending, silence >= times.silence {
+            let idleTime = link.lastReceived.duration(to: now)
+            if link.isPingPending, idleTime >= times.pingTimeout {
                 links.telemetry.counted.linksSilent += 1
-                links.close(link, "no answer for \(times.silence)")
-            } else if silence >= times.ping, !link.isPingPending {
+                links.close(link, "no answer for \(times.pingTimeout)")
+            } else if idleTime >= times.pingInterval, !link.isPingPending {
                 link.isPingPending = true
                 link.machine.streams.ping(link.number)
                 link.pump(in: links)
@@ -56,15 +56,15 @@ final class LinkKeepalive {
         let now = links.now
         let times = links.configuration.times
         // A deadline that arises in the meantime is noticed within one ping interval.
-        var wait = times.ping
+        var wait = times.pingInterval
         for link in links.table.all {
             guard link.peer != nil else {
-                wait = min(wait, times.handshake - link.started.duration(to: now))
+                wait = min(wait, times.handshakeTimeout - link.started.duration(to: now))
                 continue
             }
-            let limit = link.isPingPending ? times.silence : times.ping
+            let limit = link.isPingPending ? times.pingTimeout : times.pingInterval
             wait = min(wait, limit - link.lastReceived.duration(to: now))
-            if let since = link.idleSince { wait = min(wait, times.idle - since.duration(to: now)) }
+            if let since = link.idleSince { wait = min(wait, times.idleTimeout - since.duration(to: now)) }
         }
         return max(wait, times.tick)
     }
@@ -72,7 +72,7 @@ final class LinkKeepalive {
     private func closeIfIdle(_ link: Link, _ now: ContinuousClock.Instant, in links: isolated PeerLinks) {
         guard link.failure == nil, let peer = link.peer, let since = link.idleSince else { return }
         let limit =
-            links.table.isChosen(link) ? links.configuration.times.idle : links.configuration.times.silence
+            links.table.isChosen(link) ? links.configuration.times.idleTimeout : links.configuration.times.pingTimeout
         guard since.duration(to: now) >= limit else { return }
         if !link.isLeaving {
             link.isLeaving = true

@@ -59,9 +59,9 @@ package struct LinkMachine {
     /// Returns memory for the socket's next bytes.
     ///
     /// Do not call it while `isInboundFull`.
-    mutating func room() -> ReadBuffer { inbound.room() }
+    mutating func readBuffer() -> ReadBuffer { inbound.readBuffer() }
 
-    /// Records that `count` bytes were read into the last `room`.
+    /// Records that `count` bytes were read into the last `readBuffer`.
     mutating func filled(_ count: Int) { inbound.filled(count) }
 
     /// Processes the next part of the buffered input.
@@ -85,7 +85,7 @@ package struct LinkMachine {
         try batch.forEachText { text throws(LinkProtocolError) in
             events += try streams.receive(text).map { .stream($0) }
         }
-        pool.give(batch.block)
+        pool.recycle(batch.block)
         return events
     }
 
@@ -133,7 +133,7 @@ package struct LinkMachine {
             end = start + writer.count + RecordCipher.overhead - RecordCipher.lengthBytes
         }
         guard !texts.isEmpty else {
-            pool.give(block)
+            pool.recycle(block)
             return (nil, events)
         }
         sealing = nil
@@ -158,10 +158,10 @@ extension LinkMachine {
         var rest = bytes[...]
         repeat {
             if !isInboundFull, !rest.isEmpty {
-                let room = room()
-                let count = min(room.count, rest.count)
+                let buffer = readBuffer()
+                let count = min(buffer.count, rest.count)
                 rest.prefix(count).withUnsafeBufferPointer { source in
-                    if let start = source.baseAddress { room.start.update(from: start, count: count) }
+                    if let start = source.baseAddress { buffer.start.update(from: start, count: count) }
                 }
                 filled(count)
                 rest = rest.dropFirst(count)

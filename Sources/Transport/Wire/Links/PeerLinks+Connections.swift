@@ -95,10 +95,10 @@ extension PeerLinks {
     }
 
     /// Closes a link because of invalid input from the peer, and counts the cause.
-    func close(_ link: Link, fault: any Error) {
-        switch fault {
-        case let fault as Handshake.Failure:
-            if fault == .wrongKey {
+    func close(_ link: Link, failure: any Error) {
+        switch failure {
+        case let failure as Handshake.Failure:
+            if failure == .wrongKey {
                 telemetry.counted.handshakesWithWrongKey += 1
                 if !link.isDialer {
                     telemetry.warn(
@@ -107,20 +107,20 @@ extension PeerLinks {
                             + "give all nodes of a cluster the same --cluster-key-file and --cluster-name",
                         link.address.host)
                 }
-            } else if fault == .otherVersion {
+            } else if failure == .otherVersion {
                 telemetry.warn(
-                    .incompatibleVersion, "\(link.address.host) is refused: \(fault); run the same release on both nodes",
+                    .incompatibleVersion, "\(link.address.host) is refused: \(failure); run the same release on both nodes",
                     link.address.host)
             }
-            fail(link, .handshakeFailed(address: link.address, reason: fault.description))
-        case let fault as LinkProtocolError:
-            if fault == .damaged { telemetry.counted.linksDamaged += 1 } else { telemetry.counted.linksViolated += 1 }
+            fail(link, .handshakeFailed(address: link.address, reason: failure.description))
+        case let failure as LinkProtocolError:
+            if failure == .damaged { telemetry.counted.linksDamaged += 1 } else { telemetry.counted.linksViolated += 1 }
             // The rate limit is by kind, not by text, so that a peer cannot flood the log with varying frames.
             telemetry.warn(
-                fault == .damaged ? .damagedLinks : .violatedLinks, "peer link closed: \(fault)",
+                failure == .damaged ? .damagedLinks : .violatedLinks, "peer link closed: \(failure)",
                 "\(link.address), peer \(link.peer.map { "\($0)" } ?? "?")")
-            close(link, fault.description)
-        default: close(link, "\(fault)")
+            close(link, failure.description)
+        default: close(link, "\(failure)")
         }
     }
 
@@ -223,7 +223,7 @@ extension PeerLinks {
 /// The buffers and the rate limit that all links share.
 extension PeerLinks {
     /// Returns the buffer for a link's next read.
-    func room(of number: UInt64) -> ReadBuffer { table[number]?.machine.room() ?? ReadBuffer(pool.take(), from: 0) }
+    func readBuffer(of number: UInt64) -> ReadBuffer { table[number]?.machine.readBuffer() ?? ReadBuffer(pool.take(), from: 0) }
 
     /// Returns the link's next records, unless the socket's send queue is full or a batch is outstanding.
     func fill(_ link: Link) -> RecordBatch? {

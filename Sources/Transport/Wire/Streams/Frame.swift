@@ -39,7 +39,7 @@ package struct FrameWriter {
         self.capacity = capacity
     }
 
-    var room: Int { capacity - count }
+    var remainingBytes: Int { capacity - count }
 
     /// Appends a frame; there must be room for it.
     mutating func append(_ type: FrameType, stream: UInt32, data: UnsafeRawBufferPointer) {
@@ -60,7 +60,7 @@ package struct FrameWriter {
     }
 
     private mutating func header(_ type: FrameType, _ stream: UInt32, _ bytes: Int) {
-        precondition(Self.headerBytes + bytes <= room, "a frame of \(bytes) bytes with room for \(room)")
+        precondition(Self.headerBytes + bytes <= remainingBytes, "a frame of \(bytes) bytes with room for \(remainingBytes)")
         number(UInt32(type.rawValue), bytes: 1)
         number(stream, bytes: 4)
         number(UInt32(bytes), bytes: 3)

@@ -66,16 +66,16 @@ final class LinkStream: PeerStream {
             guard let entry = links.streams[handle] else { throw WireError.stopped }
             try Task.checkCancellation()
             if entry.link.failure != nil { throw entry.ended }
-            if entry.link.machine.streams.hasRoom(entry.id) {
+            if entry.link.machine.streams.hasCapacity(entry.id) {
                 guard entry.link.machine.streams.send(message, on: entry.id) else { throw entry.ended }
                 links.telemetry.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
                 return entry.link.pump(in: links)
             }
-            try await waitForRoom(in: links)
+            try await waitForCapacity(in: links)
         }
     }
 
-    private func waitForRoom(in links: isolated PeerLinks) async throws {
+    private func waitForCapacity(in links: isolated PeerLinks) async throws {
         let ticket = links.nextNumber()
         try await withTaskCancellationHandler {
             try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in

@@ -13,7 +13,7 @@ extension StreamMultiplexer {
     package mutating func fill(_ record: inout FrameWriter, bulkAllowance: inout Int) -> [Event] {
         fillControl(&record)
         var events: [Event] = []
-        while record.room >= Self.roomForData, let (id, priority) = turns.next(allowsBulk: bulkAllowance > 0) {
+        while record.remainingBytes >= Self.dataFrameSpaceMin, let (id, priority) = turns.next(allowsBulk: bulkAllowance > 0) {
             guard var stream = streams.removeValue(forKey: id) else { continue }
             stream.isScheduled = false
             let queued = stream.queuedBytes
@@ -31,19 +31,19 @@ extension StreamMultiplexer {
     }
 
     /// The minimum room for a data frame; shorter frames would cost more than they carry.
-    private static let roomForData = FrameWriter.headerBytes + FrameWriter.restBytes + WireLimits.shortFrameBytes
+    private static let dataFrameSpaceMin = FrameWriter.headerBytes + FrameWriter.restBytes + WireLimits.shortFrameBytes
 
     private mutating func fillControl(_ record: inout FrameWriter) {
         if let pong = owedPong {
             record.append(.pong, stream: 0, data: pong)
             owedPong = nil
         }
-        while let frame = control.first, record.room >= FrameWriter.headerBytes + frame.data.count {
+        while let frame = control.first, record.remainingBytes >= FrameWriter.headerBytes + frame.data.count {
             if frame.type == .reset { owedResets -= 1 }
             record.append(frame.type, stream: frame.stream, data: frame.data)
             _ = control.popFirst()
         }
-        while record.room >= FrameWriter.headerBytes + 4, let id = owedCredits.popFirst() {
+        while record.remainingBytes >= FrameWriter.headerBytes + 4, let id = owedCredits.popFirst() {
             guard let owed = streams[id]?.owedCredit else { continue }
             streams[id]?.owedCredit = 0
             streams[id]?.isCreditPending = false
@@ -54,9 +54,9 @@ extension StreamMultiplexer {
 
     private func appendFrame(of stream: inout MuxStream, _ id: UInt32, to record: inout FrameWriter) {
         if let unframed = stream.unframed, let message = stream.queue.first {
-            let room = record.room - FrameWriter.headerBytes - FrameWriter.restBytes
+            let remainingBytes = record.remainingBytes - FrameWriter.headerBytes - FrameWriter.restBytes
             let bytes = min(
-                unframed, WireLimits.frameDataBytesMax, room, stream.sendCredit - WireLimits.frameCost)
+                unframed, WireLimits.frameDataBytesMax, remainingBytes, stream.sendCredit - WireLimits.frameCost)
             let end = stream.framed + bytes
             message.withUnsafeBytes {
                 record.append(

@@ -84,7 +84,7 @@ package struct StreamMultiplexer {
     /// Whether `send` may be called now.
     ///
     /// It is true for an ended stream, whose `send` then fails.
-    func hasRoom(_ id: UInt32) -> Bool {
+    func hasCapacity(_ id: UInt32) -> Bool {
         guard let stream = streams[id], !stream.isReset else { return true }
         return stream.queuedBytes < WireLimits.sendBufferBytes
     }

@@ -71,7 +71,7 @@ final class StreamServer {
     /// Queues a keepalive on the stream; the caller must pump the link.
     private func sendKeepalive(_ handle: UInt64, in links: isolated PeerLinks) {
         guard let entry = links.streams[handle], entry.link.failure == nil,
-            let message = queuedMessage?(entry.service), entry.link.machine.streams.hasRoom(entry.id),
+            let message = queuedMessage?(entry.service), entry.link.machine.streams.hasCapacity(entry.id),
             entry.link.machine.streams.send(message, on: entry.id)
         else { return }
         links.telemetry.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }

@@ -1,3 +1,4 @@
+internal import Archive
 internal import Synchronization
 
 /// An in-memory byte source.

@@ -5,7 +5,7 @@ import Synchronization
 import Testing
 
 /// A registry, token server or mirror that accepts connections and then hangs.
-@Suite struct SilenceTests {
+@Suite struct IdleTimeoutTests {
     private static let blob = RegistryFixture.blob(Array("layer".utf8))
 
     private static func client(_ hosts: [String: RegistryHostConfiguration] = [:]) -> RegistryClient {

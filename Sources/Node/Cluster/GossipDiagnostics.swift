@@ -5,7 +5,7 @@ package import Interfaces
 package import Wire
 
 /// The gossip counters by name, as `status --format json` shows them under `gossip`.
-package struct GossipReport {
+package struct GossipDiagnostics {
     package private(set) var counters: [String: UInt64] = [:]
 
     /// The counters that the shells keep, as opposed to the protocols.
