@@ -6,13 +6,15 @@ internal import Sodium
 internal import UVLoop
 internal import Wire
 
-/// One member on a real socket: the shell of a node's membership, and nothing of the rest of a node.
+/// A cluster member on a real socket.
+///
+/// It runs only the membership shell, without the rest of a node.
 struct BenchNode {
 
     let links: PeerLinks
     let shell: MembershipShell
 
-    /// What one member needs to know to join the others.
+    /// The settings that all members of the benchmark share.
     struct Setup {
         var keys: ClusterKeyRing
         var loop: LoopThread
@@ -21,7 +23,7 @@ struct BenchNode {
         var packetLimit: Int
     }
 
-    /// The address and the node.
+    /// Starts a member that joins through `seeds`, and returns its address and the member.
     static func start(_ number: Int, seeds: [PeerAddress], _ setup: Setup) async throws -> (PeerAddress, BenchNode) {
         var configuration = PeerLinkConfiguration(
             bind: PeerAddress(host: "127.0.0.1", port: 0), identity: try .generate(),

@@ -5,8 +5,10 @@ internal import Sodium
 internal import UVLoop
 internal import Wire
 
-/// `peerbuild-gossip-bench [--nodes N] [--seconds S] [--period-ms T] [--packet BYTES]`: what membership costs on real
-/// sockets of loopback, N members in this process, one thread.
+/// Measures the CPU time and traffic of the membership protocol.
+///
+/// Runs N members in this process, on one thread and on loopback sockets. Usage: `peerbuild-gossip-bench [--nodes N]
+/// [--seconds S] [--period-ms T] [--packet BYTES]`.
 struct Bench {
     var nodes = 64
     var seconds = 30
@@ -53,7 +55,7 @@ struct Bench {
             guard joined.duration(to: .now) < .seconds(60) else { throw BenchFailure.notJoined }
         }
         print("joined: all \(nodes) know all after \(joined.duration(to: .now))")
-        // News of the joins has gone round by then, and the links that the joins made are closed as idle.
+        // Wait until the joins have been gossiped and their connections have been closed as idle.
         try await Task.sleep(for: .milliseconds(periodMilliseconds * 12))
         while await linkCount(members) > 0 {
             try await Task.sleep(for: .milliseconds(200))

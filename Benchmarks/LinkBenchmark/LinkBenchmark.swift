@@ -4,10 +4,11 @@ internal import Logging
 internal import Sodium
 internal import Wire
 
-/// Moves messages between two peer planes of this process over loopback and prints what that costs.
+/// Measures throughput, CPU time and latency of a peer link over loopback, with both ends in this process.
 ///
-/// `LinkBenchmark [MIB [ROUNDS]] [inline|threads] [chacha]`: one line a round. MB are 10^6 bytes; processor time is that of both ends together,
-/// reader and writer included. Small requests of 8 bytes go one after the other beside the bulk, on the same link.
+/// Usage: `LinkBenchmark [MIB [ROUNDS]] [inline|threads] [chacha]`. Prints one line per round. 1 MB is 10^6 bytes. CPU
+/// time covers both ends, including the reader and the writer. During the bulk transfer, 8-byte requests are sent one
+/// at a time on the same link.
 @main struct LinkBenchmark {
     static func main() async throws {
         let numbers = CommandLine.arguments.dropFirst().compactMap { Int($0) }
@@ -89,7 +90,7 @@ internal import Wire
     }
 }
 
-/// Says when to stop.
+/// A stop condition that is met after `count` requests or a call of `end()`.
 actor Flag {
     private var left: Int
 
@@ -103,7 +104,7 @@ actor Flag {
     func end() { left = 0 }
 }
 
-/// Small requests, one after the other.
+/// Measures the round-trip times of small sequential requests.
 enum Requests {
     static func run(from near: LinkBenchmark.Plane, to far: PeerAddress, while flag: Flag) async throws -> Figures {
         let stream = try await near.links.open("echo", to: far, expecting: nil)
@@ -121,9 +122,9 @@ enum Requests {
 }
 
 struct Figures {
-    /// Round trips in milliseconds, ascending.
+    /// Round-trip times in milliseconds, in ascending order.
     var requests: [Double]
-    /// MB/s and processor seconds per GB.
+    /// Throughput in MB/s, and CPU seconds per GB.
     var bulk: (rate: Double, cost: Double)?
 
     func text(_ name: String) -> String {

@@ -7,11 +7,13 @@ internal import OCI
 internal import CacheRecords
 internal import Snapshots
 
-/// Fills the root directory of a node that does not run with results of builds that never were: layers of one small file,
-/// in chains of twenty as of a Dockerfile, each with its record.
+/// Fills the root directory of a stopped node with synthetic build results.
+///
+/// Each layer contains one small file and has a cache record. The layers form chains of 20, like the steps of a
+/// Dockerfile.
 struct StoreFill {
     private static let chainLength = 20
-    /// Records in one transaction.
+    /// The number of records per transaction.
     private static let recordsAtOnce = 1_000
 
     private let root: String
@@ -21,7 +23,7 @@ struct StoreFill {
     init(root: String) throws {
         self.root = root
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
-        // Nothing of it is worth a power cut: one sync at the end does.
+        // The data need not survive a power failure, so one sync at the end is enough.
         var disk = DiskCalls.system
         disk.sync = { _ in 0 }
         disk.syncFileSystem = { _ in 0 }
@@ -39,7 +41,7 @@ struct StoreFill {
         var waiting: [(record: CacheRecord, aliases: [CacheKey])] = []
         for number in 0..<count {
             if number % Self.chainLength == 0 { chain = .scratch }
-            // A directory each: files are linked into the layer.
+            // Each layer needs its own directory, because importing links the files into the layer.
             let directory = "\(source)/\(number)"
             try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
             try write("\(run) \(number)\n", to: directory + "/file-\(number)")
@@ -61,7 +63,7 @@ struct StoreFill {
         sync()
     }
 
-    /// Not by `Data.write`, which waits for the disk each time.
+    /// Writes a file without syncing it; `Data.write` would wait for the disk each time.
     private func write(_ text: String, to path: String) throws {
         guard let file = fopen(path, "w") else { throw CocoaError(.fileWriteUnknown) }
         defer { fclose(file) }

@@ -9,14 +9,14 @@ internal import Synchronization
 internal import Transfer
 internal import Wire
 
-/// Moves a directory as a layer between stores over the sealed peer link, for `scripts/bench transfer`.
+/// Measures layer transfers between stores over an encrypted peer link, for `scripts/bench transfer`.
 ///
 /// ```
-/// transfer-bench commit STORE DIRECTORY          makes a layer, prints its id, bytes and seconds
-/// transfer-bench serve STORE KEY HOST            serves until it is killed, prints its port
-/// transfer-bench pull STORE KEY LAYER HOST:PORT… pulls, prints what it took
-/// transfer-bench small STORE KEY LAYER HOST:PORT the same, with small requests on the same link all the time
-/// transfer-bench fill ROOT LAYERS                fills a node's root with layers and their records
+/// transfer-bench commit STORE DIRECTORY          Create a layer; print its ID, size and the time taken
+/// transfer-bench serve STORE KEY HOST            Print the port and serve layers until killed
+/// transfer-bench pull STORE KEY LAYER HOST:PORT… Pull a layer; print time, bytes, CPU time and RSS
+/// transfer-bench small STORE KEY LAYER HOST:PORT Like pull, while timing small requests on the same link
+/// transfer-bench fill ROOT LAYERS                Fill a node's root directory with layers and records
 /// ```
 @main
 enum TransferBench {
@@ -122,7 +122,7 @@ enum TransferBench {
         await links.stop()
     }
 
-    /// Asks one small question after the other; the seconds of each.
+    /// Sends small requests one at a time until cancelled, and returns their round-trip times in seconds.
     private static func smallRequests(_ links: PeerLinks, to address: PeerAddress) async throws -> [Double] {
         let stream = try await links.open("echo", to: address, expecting: nil)
         var times: [Double] = []
@@ -137,7 +137,7 @@ enum TransferBench {
         return times
     }
 
-    /// Processor seconds of this process and the most that was resident, in MB.
+    /// Returns the CPU seconds of this process and its peak RSS in MB.
     private static func usage() -> String {
         var usage = rusage()
         getrusage(Int32(RUSAGE_SELF.rawValue), &usage)
@@ -146,7 +146,7 @@ enum TransferBench {
     }
 }
 
-/// Sums of a pull.
+/// The byte counters of a pull.
 private final class Tally: Sendable {
     struct Values: Sendable {
         var content: Int64 = 0

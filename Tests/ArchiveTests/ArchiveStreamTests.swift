@@ -27,7 +27,7 @@ internal import Testing
         #expect(throws: ArchiveError.truncated(atByte: 3)) { try stream.bytes(1) }
     }
 
-    @Test func `corruption after the peeked bytes is reported only when it is read`() throws {
+    @Test func `a truncated compressed stream fails when it is read to its end`() throws {
         var archive = ArchiveSamples.all()[2]
         archive.removeLast(8)
         let stream = ArchiveStream(ArchiveBytes(archive))

@@ -58,7 +58,7 @@ internal import Transfer
     }
 
     /// As in lchown(2), -1 keeps the current owner, which is root.
-    @Test func `negative ids wrap to high ids, and -1 means no owner`() throws {
+    @Test func `negative uids wrap around, except that -1 becomes root`() throws {
         for (text, id) in [("-1", UInt32(0)), ("-2", 4_294_967_294), ("4294967294", 4_294_967_294)] {
             let member = try #require(try members(pax("uid", text) + file([1])).first)
             #expect(member.uid == id, "\(text)")
@@ -79,7 +79,7 @@ internal import Transfer
         }
     }
 
-    @Test func `a file whose size differs from its data requires an extent list`() throws {
+    @Test func `a sparse file whose real size differs from its data size needs an extent list`() throws {
         for size in ["1", "599", "601", "100000"] {
             for key in ["GNU.sparse.realsize", "GNU.sparse.size"] {
                 #expect(throws: ArchiveError.self, "\(key)=\(size)") {

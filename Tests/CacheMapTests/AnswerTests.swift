@@ -5,7 +5,7 @@ import Testing
 
 /// The responses of a digest's owner: deltas, changed pages, or all pages.
 struct AnswerTests {
-    @Test func `an up-to-date reader gets nothing, and one that is ahead or in another epoch gets all`() throws {
+    @Test func `a current reader gets no pages, and one that is ahead or in another epoch gets all pages`() throws {
         var owner = try digest(keys: 0..<2_000)
         owner.add(entry(5_000))
         _ = owner.flush(at: start)
@@ -196,7 +196,7 @@ struct AnswerTests {
         #expect(answer.flatMap(\.deltas) == next)
         if epoch == 2 {
             #expect(answer[0].position == MapPosition(epoch: 2, sequence: 1, root: owner.root))
-            // Half is computed from the keys that were announced at that point.
+            // Further changes are announced as a delta again.
             for number in 0..<40 { owner.add(entry(20_000 + number)) }
             #expect(owner.flush(at: start).count == 1)
         }

@@ -21,7 +21,7 @@ struct BudgetTests {
         keys.filter { owner.isPublished(mapKey($0)) }
     }
 
-    @Test func `all keys within the budget are published, and with one more only the best nine tenths`() throws {
+    @Test func `exceeding the budget reduces the published keys to the best nine tenths of the budget`() throws {
         var owner = try digest(keys: 0..<100)
         #expect(!owner.isPartial && owner.publishedCount == 100)
         owner.add(costly(100))

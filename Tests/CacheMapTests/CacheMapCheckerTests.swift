@@ -27,7 +27,7 @@ struct CacheMapCheckerTests {
         return simulation
     }
 
-    @Test func `a replica that still shows removed keys after 3 periods is late until it is updated`() throws {
+    @Test func `the checker reports a replica that still shows removed keys after 3 periods`() throws {
         var simulation = try formed(seed: 11)
         simulation.network.datagramBlocked = [4]
         simulation.remove(Array(100..<120), at: 2)

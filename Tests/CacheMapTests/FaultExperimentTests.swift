@@ -22,7 +22,7 @@ struct FaultExperimentTests {
         #expect(report.healedAfter != nil)
     }
 
-    @Test func `keys that are not known everywhere after a partition heals are a violation`() throws {
+    @Test func `the experiment reports a violation if keys do not spread after a partition heals`() throws {
         var experiment = CacheMapExperiment()
         experiment.nodes = 4
         experiment.cutPeriods = 4

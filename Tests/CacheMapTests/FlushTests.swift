@@ -69,12 +69,12 @@ struct FlushTests {
         #expect(due.published.count == 1 && due.wakes.isEmpty)
     }
 
-    @Test func `a wake is requested once, and never in the past`() throws {
+    @Test func `a timer is requested once per batch, and never for a time in the past`() throws {
         var exchange = try exchange()
         let first = exchange.handle(.added([entry(1)]), at: start)
         let second = exchange.handle(.added([entry(2)]), at: start + .milliseconds(10))
         #expect(first.wakes.count == 1 && second.wakes.isEmpty)
-        // The timer fired late, and something else is still due.
+        // The batch is overdue when the next event arrives.
         let late = exchange.handle(.rootDiffers(other), at: start + .seconds(9))
         #expect(late.wakes.allSatisfy { $0 >= start + .seconds(9) })
     }
@@ -178,7 +178,7 @@ struct FlushTests {
         #expect(exchange.own.root == same.root)
     }
 
-    @Test func `a size that fits again cancels the rebuild, and the next change waits in full`() throws {
+    @Test func `a page rebuild is cancelled if the cluster size fits again, and the next one waits in full`() throws {
         var exchange = try exchange(keys: 0..<50) { _ in }
         func size(_ size: Int, _ boot: UInt64, _ seconds: Int64) -> [MonotonicInstant] {
             exchange.handle(

@@ -11,7 +11,7 @@ struct HaveTests {
         HaveResponse(number: number, sizes: sizes, running: 0, queued: 0)
     }
 
-    @Test func `a release ends only the leases of its owners`() {
+    @Test func `releasing a lease owner unpins only the layers that no other owner has leased`() {
         var leases = LeaseTable()
         let layers = (0..<3).map { Digest.of([$0]) }
         let granted = [

@@ -5,14 +5,14 @@ import Testing
 
 /// A violated internal invariant ends the process, because it would otherwise spread as wrong digests and lost layers.
 struct InvariantTests {
-    @Test func `a delta is never applied to the digest of another epoch`() async {
+    @Test func `applying a delta to a digest of another epoch traps`() async {
         await #expect(processExitsWith: .failure) {
             var view = PeerView(epoch: 1)
             _ = view.apply(MapDelta(epoch: 2, sequence: 1, root: 0, isPartial: false, adds: [], removes: []))
         }
     }
 
-    @Test func `an eviction can only finish after it has started`() async {
+    @Test func `finishing an eviction that never started traps`() async {
         await #expect(processExitsWith: .failure) {
             var leases = LeaseTable()
             leases.finish([Digest.of([1])])

@@ -61,7 +61,7 @@ struct MessageTests {
         let bytes = deltas.map { DigestMessage.delta($0).encoded() }
         #expect(bytes.allSatisfy { $0.count <= 1_000 })
         #expect(deltas.reduce(0) { $0 + $1.removes.count } == 4_000)
-        // 2^32 / 4,000 is the mean gap: 20 bits and 1.5.
+        // The mean gap is 2^32 / 4,000, so a hash takes 20 bits plus 1.5 bits of coding overhead.
         #expect(Double(bytes.reduce(0) { $0 + $1.count } * 8) / 4_000 < 22.5)
         for (delta, bytes) in zip(deltas, bytes) {
             #expect(try DigestMessage(decoding: bytes) == .delta(delta))

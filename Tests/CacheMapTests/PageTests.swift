@@ -114,7 +114,7 @@ struct PageTests {
         }
     }
 
-    @Test func `a page that declares four gigabytes is refused before memory is allocated`() {
+    @Test func `a page that declares a length of four gigabytes is refused`() {
         let length: [UInt8] = [0xFF, 0xFF, 0xFF, 0xFF, 0x0F]
         #expect(throws: CodecError.self) { try DigestPage(decoding: [0, 1, 1, 4] + length) }
         #expect(throws: CodecError.self) { try DigestPage(decoding: [0, 1, 2] + length + length + [3] + length) }

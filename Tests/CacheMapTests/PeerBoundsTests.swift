@@ -166,7 +166,7 @@ struct PeerBoundsTests {
         #expect(outcomes == [.applied, .applied, .unusable(.full)])
     }
 
-    @Test func `a reported position is compared with the replica`() throws {
+    @Test func `a reported position shows whether the replica is current, behind or corrupt`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         let position = MapPosition(epoch: 5, sequence: 2, root: 9)
         func observe(_ epoch: UInt32, _ sequence: UInt32, _ root: UInt64) -> PeerDigests.Outcome {
@@ -254,7 +254,7 @@ struct PeerBoundsTests {
     }
 
     @Test(arguments: [(195, 5, true), (196, 4, false), (194, 5, false), (976, 24, false), (975, 25, true)])
-    func `every 200 responses are checked, tolerating three times the rate plus 2 percent`(
+    func `a peer is unreliable if its denials exceed three times the false hit rate plus 2 percent`(
         confirmed: Int, denied: Int, isTooMuch: Bool
     ) throws {
         var owner = try digest(keys: 0..<5)

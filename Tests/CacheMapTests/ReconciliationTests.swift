@@ -30,7 +30,7 @@ extension PeerID {
         #expect(ResultRank([nil]) != ResultRank([.scratch]))
     }
 
-    @Test func `a returning member is compared from before its absence until the comparison succeeds`() {
+    @Test func `results since before a member's absence are compared when it returns, with retries`() {
         var reunion = Reconciliation(started: 1_000)
         let peer = PeerID.member(7)
         #expect(reunion.handle(.suspected(peer, at: 5_000)) == [])

@@ -143,7 +143,7 @@ struct RepairTests {
         let fetch = try #require(due.fetches.first)
         #expect(fetch.bytes == DigestMessage.request(DigestRequest(epoch: 1, sequence: 2)).encoded())
         #expect(exchange.counters.deltasReceived == 3 && exchange.counters.gaps == 2)
-        // The response is older than the buffered delta, so one more is missing and is fetched later.
+        // The response closes the gap, so no further fetch is scheduled.
         for bytes in try answer(&owner, fetch.bytes) { _ = exchange.handle(.fetched(fetch.id, bytes), at: now) }
         let ended = exchange.handle(.fetchEnded(fetch.id), at: now + .seconds(2))
         #expect(ended.wakes.isEmpty && exchange.digests.position(of: one) == owner.position)
@@ -251,7 +251,7 @@ struct RepairTests {
         #expect(exchange.digests.position(of: one) == nil && exchange.digests.promise(of: ownID) == nil)
     }
 
-    @Test func `a stale member event changes nothing, and a new boot suspends its digest`() throws {
+    @Test func `a restarted member's digest is unused until fetched again, and older boots are ignored`() throws {
         var owner = try digest(keys: 0..<100)
         var exchange = try settled(&owner)
         let now = start + .seconds(5)

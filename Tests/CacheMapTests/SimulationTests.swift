@@ -32,7 +32,7 @@ struct SimulationTests {
         #expect(try experiment.run().traceHash == experiment.run().traceHash)
     }
 
-    @Test func `a dead node's keys are not offered, and the checker detects violations`() throws {
+    @Test func `the checker finds an unannounced key, and a dead node's keys are no longer offered`() throws {
         var simulation = try #require(
             CacheMapSimulation(seed: 5, configuration: GossipConfiguration(), digest: CacheMapDigest.Settings()))
         for node in 0..<6 {

@@ -204,7 +204,7 @@ struct KeyExchangeTests {
             let number = numbers(effects)[0]
             _ = node.handle(.exchangeAnswered(number: number, node.ring), at: Self.moment(1_001))
             if isLearnt { _ = node.handle(.exchangeRequested(token: 1, .of(9)), at: Self.moment(1_002)) }
-            // Without a change the next step begins, which member 1 has not agreed to.
+            // If the ring is unchanged, the rotation advances one step and waits for member 1 again.
             let after = node.handle(.timer(peers(1...1)), at: Self.moment(1_100))
             #expect((node.ring.sealing == 2) == !isLearnt && finished(after).isEmpty)
             #expect(finished(node.handle(.timer(peers(1...1)), at: Self.moment(1_200))).isEmpty)

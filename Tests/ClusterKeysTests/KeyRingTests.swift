@@ -73,7 +73,7 @@ struct KeyRingTests {
         var contrary = older
         try contrary.use(KeyFingerprint(rawValue: 3))
         #expect(newer.merged(with: contrary).sealing == 2 && contrary.merged(with: newer).sealing == 2)
-        // A node that got the primary key from its file knows no earlier changes; its next command is still newer.
+        // A node that has only the primary key from its key file adopts the newer ring and its map key.
         var fresh = Ring(entries: [.init(key: .init(2), generation: 1)], mapKey: [9])
         #expect(fresh.setHash != newer.setHash)
         fresh.merge(newer, at: 1, graceSeconds: 9)
@@ -95,7 +95,7 @@ struct KeyRingTests {
         #expect(left.entries.count == 1)
         merged = left.merged(with: right, at: 102)
         #expect(merged.serving == [2] && merged.agrees(with: right.merged(with: left, at: 102)))
-        // The next rotation ends it.
+        // The next rotation resolves the conflict.
         try merged.rotate(to: 5, now: 110)
         #expect(merged.serving == [5] && right.merged(with: merged).serving == [5])
     }

@@ -143,7 +143,7 @@ struct KeyRotationTests {
             }
         }
         #expect(node.ring.serving == [2] && Set(asked) == Set(1...9))
-        // Two keys more than the first try: 2 and 1, and the first again.
+        // Each dial makes three attempts: the first one, and a retry with each of the two keys.
         #expect(failures == asked.count * 3)
         #expect(exchanges(node.handle(.timer(down), at: moment(200))).isEmpty, "the old key is gone")
     }

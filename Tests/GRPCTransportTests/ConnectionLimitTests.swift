@@ -43,7 +43,7 @@ import Testing
             let idle = try await FrameClient(server)
             #expect(await idle.farewell() == 0)
             try await busy.send(.message([7], stream: 1))
-            // Nil after a GOAWAY.
+            // `readLikeGo` returns nil if the server has sent GOAWAY.
             #expect(try await busy.readLikeGo { $0.kind == Frame.Kind.data.rawValue } != nil)
         }
     }

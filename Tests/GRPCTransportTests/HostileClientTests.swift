@@ -72,7 +72,7 @@ struct HostileClientTests {
     }
 
     @Test
-    func `a connection may break at any byte`() async throws {
+    func `the server keeps serving after connections that close in the middle of a request`() async throws {
         try await EchoServer.run { server, _ in
             let whole =
                 FrameClient.preface + Frame(.settings).bytes + Frame.call("Echo", stream: 1).bytes

@@ -96,7 +96,7 @@ struct ValueTests {
     }
 
     @Test
-    func `frames without content are allowed in proportion and at a rate`() {
+    func `the flood guard allows 10,000 idle frames, plus 8 per useful frame and 100 per second`() {
         let start = ContinuousClock.now
         var floodGuard = FloodGuard(now: start)
         func allowed(at now: ContinuousClock.Instant) -> Int {
@@ -111,7 +111,7 @@ struct ValueTests {
     }
 
     @Test
-    func `only resets of unanswered calls are counted`() {
+    func `the flood guard allows 1,000 resets of unanswered calls, plus one per answered call`() {
         let start = ContinuousClock.now
         var floodGuard = FloodGuard(now: start)
         func allowed() -> Int {

@@ -26,7 +26,7 @@ struct AnnouncementTests {
 
     // MARK: Load
 
-    @Test func `a load class change is pushed once per period, draining always, and no change never`()
+    @Test func `a load class change is pushed at most once per period, but draining is always pushed`()
         throws
     {
         var bench = try Bench(peers: [2, 3])
@@ -223,8 +223,8 @@ struct AnnouncementTests {
         #expect(!bench.node.local.isFromClone(Self.alive(boot: 11, incarnation: 4)))
     }
 
-    /// The age in periods, whether the boot ID is shared, whether the identity was in use, and whether the address is
-    /// lower.
+    /// The age in periods, whether the boot ID is shared, whether peers knew this identity at the other address,
+    /// whether this node's address is lower, and the expected decision.
     @Test(
         arguments: [
             (59, true, false, true, .giveUp), (60, true, false, true, .defend), (59, false, true, true, .giveUp),
@@ -272,7 +272,7 @@ struct AnnouncementTests {
         }
     }
 
-    @Test func `the address that peers had for this identity identifies the original`() throws {
+    @Test func `a new process yields to one at the address where peers already knew this identity`() throws {
         for (before, isNewcomer) in [(UInt64(9), true), (8, false)] {
             var bench = try Bench(peers: [2])
             _ = bench.receive([.alive(Self.alive(boot: 9, at: before))], from: 2)

@@ -79,7 +79,7 @@ struct AnswerTests {
     // MARK: Requests
 
     @Test(arguments: [(2, 8), (99, 1)] as [(UInt64, Int)])
-    func `the number of answered requests per datagram depends on its source address`(source: UInt64, count: Int) throws {
+    func `a datagram gets 8 replies if its source address is advertised, and otherwise 1`(source: UInt64, count: Int) throws {
         var bench = try Bench(peers: [2, 3])
         let flood = Array(repeating: Self.ping(bench), count: 20)
         let effects = bench.receive(flood, from: 2, source: Bench.address(source))
@@ -278,7 +278,7 @@ struct AnswerTests {
         load.flags = [.stalled, .udpBlocked]
         _ = bench.handle(.loadChanged(load))
         #expect(bench.node.own.load.flags == .addressMismatch)
-        // Requests are padded to leave room for replies.
+        // Pings are padded with a refutation to leave room for a full ack.
         bench.node.local.outbox.effects.removeAll()
         bench.node.local.sendPing(to: try #require(bench.node.local.table[Self.two]), number: 5)
         #expect(

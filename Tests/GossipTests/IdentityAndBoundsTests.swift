@@ -79,7 +79,7 @@ struct IdentityAndBoundsTests {
         #expect(peers.node.counters.dropped.oldBoot == 1)
     }
 
-    @Test func `an accusation of this node's earlier boot only causes an alive announcement`() throws {
+    @Test func `an accusation of another boot of this node does not raise its incarnation`() throws {
         var peers = try Peers([2, 3])
         _ = peers.receive([Self.claim(.dead, 1, boot: 9, incarnation: 4)], from: 2)
         #expect(peers.node.own.incarnation == 0 && peers.node.counters.ownRefutations == 0)
@@ -200,7 +200,7 @@ struct IdentityAndBoundsTests {
         #expect(try accusedAfter(doubting: 3) == .milliseconds(1_800))
     }
 
-    @Test func `the accuser notifies the accused before all other members`() throws {
+    @Test func `the accuser notifies the accused as soon as the accusation is confirmed`() throws {
         var peers = try Peers([2, 3, 4])
         _ = peers.node.handle(.timer, at: peers.now)
         var subject: UInt64?
@@ -241,7 +241,7 @@ struct IdentityAndBoundsTests {
         #expect(saved && !more)
     }
 
-    @Test func `a batched record is sent four times and then left to repair`() throws {
+    @Test func `a non-urgent user record is sent four times, and an urgent one more than eight times`() throws {
         var peers = try Peers([2, 3, 4, 5])
         for _ in 0..<40 { _ = peers.wake() }
         func copies(isUrgent: Bool) throws -> Int {

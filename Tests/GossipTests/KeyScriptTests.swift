@@ -31,7 +31,7 @@ struct KeyScriptTests {
         "40 rotate 1; 60 clone 3 for 200; 100 rotate 3",
     ])
     func `a cluster that rotates its keys under faults ends with one ring`(text: String) throws {
-        // More seeds and scripts: the random runs in release.
+        // The random simulations of the release build cover more seeds and scripts.
         var run = ScriptRun()
         run.seed = 1
         let outcome = try run.run(try #require(FaultScript(text, nodes: run.nodes)))
@@ -50,7 +50,7 @@ struct KeyScriptTests {
         Set(cluster.running.compactMap { cluster.sealingKey(of: $0) })
     }
 
-    @Test func `a healthy cluster rotates within a period, and the old key expires after its grace period`() throws {
+    @Test func `a healthy cluster rotates within 3 seconds, and the old key expires after its grace period`() throws {
         var cluster = try formed(16)
         let before = sealing(cluster)
         cluster.rotateKeys(of: 7)

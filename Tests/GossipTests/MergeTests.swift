@@ -115,7 +115,7 @@ struct MergeTests {
         }
     }
 
-    @Test func `a locally dead member that a peer has alive is pinged, unless the peer's boot is older`() throws {
+    @Test func `a dead member that a peer lists as alive is pinged only if the boot IDs match`() throws {
         for (boot, incarnation, isAsked) in [(9, 0, false), (9, 7, false), (10, 0, true), (11, 0, false)]
             as [(UInt64, UInt32, Bool)]
         {

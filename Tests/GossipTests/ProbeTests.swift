@@ -103,7 +103,7 @@ struct ProbeTests {
         #expect(probe(bench) == nil && bench.node.local.table.suspicions[Self.two]?.evidence == .refused)
     }
 
-    @Test func `poor local health stretches scheduled probes but not confirmation probes`() throws {
+    @Test func `poor local health lengthens the timeouts of scheduled probes but not of challenges`() throws {
         for (purpose, factor) in [(Probe.Purpose.scheduled, Int64(3)), (.challenge, 1)] {
             var bench = try Bench(peers: Array(2...8))
             for _ in 0..<2 { bench.node.detector.prober.health.wasAccused() }
@@ -114,7 +114,7 @@ struct ProbeTests {
         }
     }
 
-    @Test func `poor local health reduces the number of rounds`() throws {
+    @Test func `poor local health delays the next probe round`() throws {
         var bench = try Bench(peers: Array(2...8))
         let first = try #require(bench.node.nextRoundAt)
         for _ in 0..<3 { bench.node.detector.prober.health.wasAccused() }

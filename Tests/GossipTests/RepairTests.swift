@@ -27,7 +27,7 @@ struct RepairTests {
             incarnation: 0, ProbePayload(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()), seenAt: nil)
     }
 
-    /// A bench whose table has not changed for a second.
+    /// Returns a bench whose table has not changed for a quarter period.
     private func quiet(_ peers: [UInt64], configuration: GossipConfiguration = GossipConfiguration()) throws -> Bench {
         var bench = try Bench(configuration: configuration, peers: peers)
         bench.now = bench.now + .milliseconds(250)
@@ -61,7 +61,6 @@ struct RepairTests {
         ] {
             var bench = try quiet([2, 3, 4])
             let record = isPing ? Self.ping(1, up: up) : Self.ack(1, up: up)
-            // An ack from an unknown sender does not add it.
             let effects = bench.receive([record], from: sender, boot: boot)
             let hashes = try records(effects).contains { if case .buckets = $0 { true } else { false } }
             #expect(hashes != isByStream && exchanges(effects).isEmpty != isByStream, "\(up) \(sender) \(boot)")
@@ -118,7 +117,7 @@ struct RepairTests {
         #expect(try answered() == 3)
     }
 
-    @Test func `only a running node answers bucket hashes, and only 16 to 256 from a known boot`() throws {
+    @Test func `a running node answers a power of two from 16 to 256 bucket hashes, sent by a known boot`() throws {
         for (count, boot, leaves, isAnswered) in [
             (8, UInt64(10), false, false), (16, 10, false, true), (24, 10, false, false), (256, 10, false, true),
             (512, 10, false, false), (16, 11, false, false), (16, 10, true, false),
@@ -174,7 +173,7 @@ struct RepairTests {
     {
         var bench = try quiet([2, 3, 4])
         try down(&bench, 4)
-        // 1 and 3 are not listed.
+        // Members 3 and 4 are not listed.
         let unknown = (UInt64(50)...70).map { status($0) }
         let own = status(1)
         let said = try records(bench.receive([bucket([status(2, incarnation: 1), own] + unknown)], from: 2))

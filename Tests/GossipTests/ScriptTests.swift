@@ -117,7 +117,7 @@ struct ScriptTests {
         }
     }
 
-    @Test func `of two clones that meet late one remains, and both report the conflict`() throws {
+    @Test func `of two clones that meet after a long partition, exactly one keeps running`() throws {
         var cluster = ClusterSimulation(seed: 8)
         for index in 0..<8 {
             _ = try cluster.start(seeds: index == 0 ? [] : [0])
@@ -235,7 +235,7 @@ struct CheckerTests {
         ("0 split 0 for 10", false), ("0 stall 1 host for 10", false), ("0 stall 1 for 300", false),
         ("0 crash 1 for 10", false), ("0 loss 45 1 for 10", false), ("0 oneway 0 1 for 10", false),
     ])
-    func `the checker reports a healthy member that is declared dead during others' faults`(text: String, isInnocent: Bool) throws {
+    func `the checker reports a declared death that the script's faults do not justify`(text: String, isInnocent: Bool) throws {
         var cluster = try formed(4, seed: 7)
         var checker = InnocentChecker(
             try #require(FaultScript(text, nodes: 4)), period: cluster.configuration.period)

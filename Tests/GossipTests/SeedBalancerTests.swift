@@ -24,7 +24,7 @@ struct SeedBalancerTests {
                 effects += bench.handle(
                     answerer.map { .exchangeAnswered(id, Self.state(of: $0)) } ?? .exchangeFailed(id))
             case .send(let bytes, _):
-                // The member stays alive.
+                // Answer pings so that the member stays alive.
                 for case .ping(let payload) in try GossipCodec.decode(bytes) {
                     effects += bench.receive([.ack(incarnation: 0, payload, seenAt: nil)], from: answerer ?? 0)
                 }

@@ -180,7 +180,7 @@ struct SimulationTests {
     }
 
     /// A leaving node gives no verdicts, so a wake for one would repeat forever.
-    @Test func `a node that leaves while it suspects others sleeps until it has left`() throws {
+    @Test func `nodes that leave while they suspect others finish leaving without a busy loop`() throws {
         var cluster = try cluster(of: 8, seed: 72)
         cluster.crash(3, isHostDown: true)
         cluster.crash(4, isHostDown: true)
@@ -194,7 +194,7 @@ struct SimulationTests {
         #expect(cluster.running.isEmpty)
     }
 
-    @Test func `the second to last member can leave`() throws {
+    @Test func `a member can leave a two-node cluster`() throws {
         var cluster = try cluster(of: 2, seed: 71)
         cluster.tell(1, .leave)
         cluster.run(for: .seconds(3))
@@ -254,7 +254,7 @@ struct SimulationTests {
         #expect(known)
     }
 
-    @Test func `user records reach all members once and do not starve membership updates`() throws {
+    @Test func `a burst of user records is delivered at most once and does not delay failure detection`() throws {
         var cluster = try cluster(of: 16, seed: 110)
         cluster.run(for: .seconds(10))
         // 200 records of 900 B at once, then a crash in the middle of them.
@@ -268,7 +268,7 @@ struct SimulationTests {
         }
         #expect(known && cluster.now - began < .seconds(6))
         cluster.run(for: .seconds(20))
-        // Best effort: with 6 pushed copies per holder, a node is missed with probability e^-6.
+        // Delivery is best effort, so up to 1 % may be missing.
         #expect(cluster.deliveries.count >= 14 * 200 * 99 / 100, "\(cluster.deliveries.count)")
         struct Copy: Hashable { var node: Int, number: UInt8 }
         let copies = cluster.deliveries.map { Copy(node: $0.node, number: $0.bytes[0]) }

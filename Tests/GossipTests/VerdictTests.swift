@@ -90,7 +90,7 @@ struct VerdictTests {
         #expect(bench.state(of: 2) == .dead)
     }
 
-    @Test func `one lost TCP probe does not get a paused process declared dead early`() throws {
+    @Test func `a restarted suspicion drops its confirmations and gets a new timeout`() throws {
         var suspicion = Suspicion(
             incarnation: 0, bootID: 10, accuser: Bench.id, evidence: .accepted, isOwn: true, membersUp: 8, damping: 1,
             at: .zero)
@@ -98,7 +98,7 @@ struct VerdictTests {
         suspicion.evidence = .silence
         suspicion.restart(by: Bench.id, at: .zero + .seconds(9))
         #expect(suspicion.accusers == [Bench.id])
-        // There is only one accuser.
+        // With a single accuser, the timeout is 10 periods.
         #expect(suspicion.deadline(GossipConfiguration(), membersUp: 8) == .zero + .seconds(9 + 10))
     }
 
@@ -116,7 +116,7 @@ struct VerdictTests {
         #expect(
             try records(bench.handle(.datagram(short, from: Bench.address(9), sender: Self.two, bootID: 10)), to: 9)
                 == [])
-        // The receiving side.
+        // The displaced process reacts to such a notice.
         let asks = bench.receive([.clear(subject: Bench.id, bootID: 11, incarnation: 0)], from: 3)
         #expect(asks.contains { if case .exchange(_, Bench.address(3), _, _) = $0 { true } else { false } })
     }

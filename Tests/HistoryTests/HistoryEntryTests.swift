@@ -53,7 +53,7 @@ struct HistoryEntryTests {
         #expect(limits.expired(of: entries, at: 100 * second) == ["2"])
     }
 
-    @Test func `a burst of builds evicts the oldest records regardless of their age`() {
+    @Test func `the oldest records are evicted when their blobs exceed the size limit, regardless of age`() {
         let limits = HistoryLimits(age: .seconds(1_000), count: 50)
         var entries = (1...3).map { Self.entry("\($0)", created: Int64($0), completed: Int64($0)) }
         for index in entries.indices {

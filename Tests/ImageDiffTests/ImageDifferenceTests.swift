@@ -158,7 +158,7 @@ import Transfer
         }
     }
 
-    @Test func `a corrupt archive or a missing platform is reported by name`() async throws {
+    @Test func `a missing platform, a corrupt layer and an archive without an image are errors`() async throws {
         let scratch = try Scratch()
         let path = try Self.archive([[Member(name: "a", text: "content of a")]], in: scratch)
         let store = try LayoutStore(archive: path, into: scratch.path + "/x")

@@ -170,7 +170,7 @@ import Testing
             ])
     }
 
-    @Test func `the source locations of commands round-trip through a request, within limits`() {
+    @Test func `the nodes that ran each command round-trip through request options, within limits`() {
         var placements = StepAntiAffinity()
         placements.add(command: ["make"], node: "a")
         placements.add(command: ["make"], node: "b")

@@ -78,7 +78,7 @@ import Testing
         }
     }
 
-    @Test func `very long chains of layers or records do not crash the parser`() throws {
+    @Test func `an overlong layer chain is rejected, and a chain of 10,000 records is sorted without a crash`() throws {
         var config = CacheConfig()
         config.layers = (0...CacheConfig.chainMax).map { .init(blob: Self.one, parent: $0 == 0 ? nil : $0 - 1) }
         #expect(throws: CacheConfigError.longChain) { try config.check() }

@@ -68,7 +68,7 @@ internal import Transfer
         let holes = layers.flatMap(\.entries).filter { $0.path == Array("holes".utf8) }
         let sizes = holes.map { entry -> Int64 in if case .file(let size, _) = entry.kind { size } else { -1 } }
         #expect(sizes == [140_005, 140_002, 140_002])
-        // The data and its offsets are identical.
+        // The last two sparse files have identical content.
         #expect(Set(holes.suffix(2).map(\.kind)).count == 1)
         let extended = try #require(layers.flatMap(\.entries).first(where: { $0.gid == .max }))
         #expect(extended.modified == FileTime(seconds: -2, nanoseconds: 750_000_000))

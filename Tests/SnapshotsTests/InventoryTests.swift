@@ -53,7 +53,7 @@ internal import Testing
         #expect(store.snapshots.contains(fixed.id))
     }
 
-    @Test func `pulls search the most recently used layers, each once`() {
+    @Test func `the inventory lists a bounded number of layers, most recently used first and each once`() {
         var inventory = LayerInventory()
         let layers = (0..<3_000).map { Digest.of("\($0)".utf8) }
         inventory.found(Array(layers[..<10]))

@@ -52,7 +52,7 @@ internal import Transfer
         }
     }
 
-    @Test func `the largest pack finds even the shortest matches in the largest base`() throws {
+    @Test func `a patch finds minimum-length matches at the maximum pack and base sizes`() throws {
         var random = SplitMix64(seed: 1)
         let base = noise(PatchBase.bytesMax, &random)
         var pack = Array(base[12_345...].prefix(TransferMessage.packBytesMax))

@@ -233,7 +233,7 @@ internal import Transfer
     private static let partPaths =
         ". ./0 ./a ./a/b ./a/b/wanted ./a/b/wanted/link ./a/b/wanted/x ./a/b/wanted/y ./way ./way2"
 
-    @Test func `a 10 GB manifest and a zstd bomb are rejected without allocating memory`() async throws {
+    @Test func `a 10 GB manifest and a zstd bomb are rejected without a large allocation`() async throws {
         let puller = try TestStore()
         // 1 GiB of zeros in 33 KB: one frame without a declared length, and one with it.
         shell("cd \(puller.root); truncate -s 1G zeros; zstd -q < zeros > silent; zstd -q zeros -o honest; rm zeros")

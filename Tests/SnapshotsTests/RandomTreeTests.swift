@@ -8,7 +8,7 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Random changes through real overlays, compared with the model and after each kind of transfer.
+/// Random changes in real overlay mounts, compared with `MergedTree` and after each kind of transfer.
 @Suite struct RandomTreeTests {
     /// Changes a mounted tree at random, using few names so that they often collide.
     private func scramble(_ path: String, _ random: inout SplitMix64, steps: Int) {
@@ -52,7 +52,7 @@ internal import Transfer
     }
 
     @Test(arguments: UInt64(0)..<24)
-    func `the model equals what overlayfs shows`(seed: UInt64) throws {
+    func `MergedTree lists the same entries as the mounted overlay`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         let store = try TestStore()
         let chain = try chain(store, &random, over: .scratch, layers: 4)
@@ -100,7 +100,7 @@ internal import Transfer
         let left = try chain(store, &random, over: base, layers: 2)
         let right = try chain(store, &random, over: base, layers: 1)
         let merged = try store.trees.merge([left, right])
-        // The shared layer appears twice, which the model allows but overlayfs does not.
+        // The shared layer appears twice, which `MergedTree` allows but overlayfs does not.
         let twice = LayerChain(left.layers + right.layers)
         #expect(try store.scanned(merged) == store.merged(twice))
         #expect(try store.scanned(twice) == store.merged(twice))

@@ -5,7 +5,7 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Repair of damage outside of chunks, which must not be published again.
+/// Repair of damage that chunk digests do not cover, such as data in holes, attributes and file types.
 @Suite struct RepairTests {
     /// Damages a pulled layer, and expects it to be intact after quarantine and another pull.
     private func expectRepair(

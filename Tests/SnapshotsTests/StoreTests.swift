@@ -64,12 +64,12 @@ internal import Transfer
         #expect(output("cat \(store.snapshots.contentPath(of: first.layer.id))/f2") == "2\n")
         #expect(output("cat \(store.snapshots.contentPath(of: changed.layer.id))/f2") == "new\n")
         let some = try store.snapshots.importDirectory(context, including: { path, _ in path != Array("sub".utf8) })
-        // The root is one of them.
+        // Five files, the symbolic link and the root directory.
         #expect(try store.snapshots.manifest(of: some.layer.id).entries.count == 7)
         #expect(throws: SnapshotError.self) { try store.snapshots.importDirectory(context + "/none") }
     }
 
-    @Test func `two concurrent pulls of a layer transfer it once`() async throws {
+    @Test func `concurrent pulls of a layer transfer it once`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try holder.layer("head -c 3000000 /dev/urandom > big; echo 1 > small; cp big copy")
         let layer = chain.layers[0]
@@ -108,7 +108,7 @@ internal import Transfer
         #expect(puller.snapshots.contains(layer.id))
     }
 
-    @Test func `a holder reports that it lacks a layer`() async throws {
+    @Test func `a pull fails if the holder lacks the layer`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         await #expect(throws: PullFailure.self) {
             _ = try await transfer(Digest.of([1]), from: holder.snapshots, to: puller.puller)

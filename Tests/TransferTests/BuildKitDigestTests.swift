@@ -22,7 +22,7 @@ internal import Transfer
         }.digest(of: [selector])
     }
 
-    @Test func `a pattern that selects one file gives the digest of that file`() throws {
+    @Test func `a wildcard's digest covers the name of the matched file, but not the pattern`() throws {
         let entries = [directory("d"), file("d/a.c", 1), file("d/b.h", 2)]
         let plain = try digest(entries, ContentSelector(path: "/d/a.c"))
         // The name of the selected file is hashed unless it equals the pattern.

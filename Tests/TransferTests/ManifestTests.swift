@@ -129,7 +129,7 @@ func sampleEntries() -> [LayerEntry] {
         }
     }
 
-    @Test func `a large entry count without entries allocates nothing`() {
+    @Test func `a manifest that declares millions of entries but contains none is rejected`() {
         #expect(throws: ManifestError.self) {
             try LayerManifest(decoding: Array("PBLM".utf8) + [2, 0xFF, 0xFF, 0xC0, 0x01])
         }

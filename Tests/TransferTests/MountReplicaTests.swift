@@ -123,7 +123,7 @@ import Transfer
         #expect(throws: CodecError.self) { try MountReplica(Self.tree(["b": "1"]), index: index) }
     }
 
-    @Test func `only a changed source that is not newer than the last run of its command is reported`() throws {
+    @Test func `a changed source file is reported if its time is not after the command's last run`() throws {
         func sources(_ files: [String: String], modified: Int64, command: String = "make") throws -> StepSources {
             var sources = StepSources(command: [command])
             sources.add(try Self.tree(files, modified: modified), selector: ["app"], at: ["src"])

@@ -42,7 +42,7 @@ internal import Transfer
         }
     }
 
-    @Test func `an outline of the wrong length is rejected, and incomplete data yields no chunk`() throws {
+    @Test func `an outline of the wrong length is rejected, and incomplete data yields a short chunk`() throws {
         let piece = ChunkOutline.Piece(length: 600, key: 1)
         let known = KnownPieces()
         for (pieces, lengths) in [

@@ -76,7 +76,7 @@ struct TestNode {
     }
 }
 
-/// Two nodes of one cluster; stopped when `body` is over.
+/// Runs `body` with two nodes of one cluster, and stops them afterwards.
 func withPair(
     host: String = "127.0.0.1", times: LinkTimeouts = LinkTimeouts(),
     change: (inout PeerLinkConfiguration) -> Void = { _ in },

@@ -5,7 +5,7 @@ import Testing
 @testable import Wire
 
 /// The exact limits of flow control.
-@Suite struct `The bounds of streams` {
+@Suite struct `Flow control limits` {
     private static let window = 2 << 20
     private static let cost = 32
 

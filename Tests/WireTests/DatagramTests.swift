@@ -77,7 +77,7 @@ actor RawSocket {
         await right.stop()
     }
 
-    @Test func `a replay, a corrupt packet and a packet bound to another node are dropped`() async throws {
+    @Test func `replayed, corrupt and truncated packets are dropped`() async throws {
         let keys = ClusterKeyRing(primary: try .generate())
         let left = try await TestNode.start(keys: keys)
         let right = try await TestNode.start(keys: keys)
@@ -104,7 +104,7 @@ actor RawSocket {
         await right.stop()
     }
 
-    @Test func `packets to a long-silent member get little padding, and those to an unknown address full`() async throws {
+    @Test func `packets get short padding for a silent member and full padding for an unknown address`() async throws {
         let node = try await TestNode.start(keys: ClusterKeyRing(primary: try .generate()))
         let (tap, other) = (try RawSocket(), try RawSocket())
         let (silent, stranger) = (try await tap.bind(), try await other.bind())

@@ -6,7 +6,7 @@ import Testing
 @testable import Wire
 
 /// The exact limits of the envelope and of replay windows.
-@Suite struct `Bounds of the envelope` {
+@Suite struct `Datagram envelope limits` {
     private static func seal(_ ring: ClusterKeyRing, node: UInt64 = 1, boot: UInt64 = 10) throws -> DatagramCipher {
         try DatagramCipher(keys: ring, clusterName: "c", node: node, bootID: boot)
     }
@@ -217,7 +217,7 @@ import Testing
     }
 }
 
-@Suite struct `Bounds of addresses` {
+@Suite struct `Address validation limits` {
     private let now = ContinuousClock.now
     private let address = PeerAddress(host: "10.0.0.9", port: 7_946)
     private let peer = DatagramCipher.Receiver(node: 4, bootID: 2)

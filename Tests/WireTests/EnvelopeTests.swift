@@ -18,7 +18,7 @@ private struct Ends {
     }
 }
 
-@Suite struct `The envelope` {
+@Suite struct `Datagram envelope` {
     private static func opened(_ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0) -> [UInt8]? {
         var bytes = packet
         guard case .opened = seal.open(&bytes, now: now) else { return nil }
@@ -123,7 +123,7 @@ private struct Ends {
         #expect(ring.keys.count == 1)
         try ends.receiver.replaceKeys(ring)
         do { let found = Self.cause(&ends.receiver, packets[2], now: 1_100); #expect(found == .retiredKey) }
-        // The new key encrypts.
+        // Outgoing packets use the new key, so a node with only the old key cannot decrypt them.
         var away = try DatagramCipher(keys: ClusterKeyRing(primary: old), clusterName: "c", node: 9, bootID: 1)
         do { let found = Self.cause(&away, ends.receiver.seal([1], for: nil)); #expect(found == .foreign) }
     }

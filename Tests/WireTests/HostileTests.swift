@@ -46,7 +46,7 @@ import UVLoop
         #expect(events.isEmpty)
     }
 
-    @Test(arguments: UInt64(0)..<300) func `invalid frames from a holder of the key only close the link`(
+    @Test(arguments: UInt64(0)..<300) func `random frames from an authenticated peer never crash the multiplexer`(
         _ seed: UInt64
     ) throws {
         var random = SplitMix64(seed: seed)
@@ -148,7 +148,7 @@ actor RawClient {
     }
 }
 
-@Suite(.serialized) struct `Strangers at the listener` {
+@Suite(.serialized) struct `Unauthenticated connections` {
     @Test(arguments: UInt64(0)..<8) func `garbage closes only its own connection`(_ seed: UInt64) async throws {
         var times = LinkTimeouts()
         times.handshake = .seconds(1)

@@ -57,7 +57,7 @@ private struct Insider {
     }
 }
 
-@Suite struct `An insider at the handshake` {
+@Suite struct `Identity proof in the handshake` {
     private enum Lie: CaseIterable { case none, otherSigner, listenersRole, otherExchange, otherBoot, garbage }
 
     @Test func `a holder of the cluster key must still prove its identity for this exchange, role and boot`()

@@ -148,7 +148,7 @@ import Testing
     }
 }
 
-@Suite struct `Limits of serving` {
+@Suite struct `Rate and concurrency limits` {
     @Test func `the token bucket passes its rate plus a short burst`() {
         var now = ContinuousClock.now
         var bucket = TokenBucket(rate: 10_000_000, now: now)
@@ -166,7 +166,7 @@ import Testing
         #expect(bucket.pause > .milliseconds(50) && bucket.pause < .milliseconds(200))
     }
 
-    @Test func `queued bulk streams are served with blocking pulls first`() {
+    @Test func `queued pulls are served before queued prefetches, and control streams are never queued`() {
         var slots = ServingSlots(bulkMax: 2)
         let admitted = [
             slots.admit(1, .prefetch), slots.admit(2, .pull), slots.admit(3, .prefetch), slots.admit(4, .pull),

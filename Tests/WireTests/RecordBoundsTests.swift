@@ -5,7 +5,7 @@ import Testing
 @testable import UVLoop
 @testable import Wire
 
-@Suite struct `The bounds of records` {
+@Suite struct `Record limits` {
     /// Encrypts `count` records of 300 bytes.
     private static func passed(bytes: Int, records: UInt64, count: Int) throws -> LinkReport.Direction {
         let key = try RecordKey(try .random(count: 32), algorithm: .chacha20Poly1305)

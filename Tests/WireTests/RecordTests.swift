@@ -6,7 +6,7 @@ import Testing
 @testable import Wire
 
 @Suite struct `Records of a link` {
-    /// Encrypts or decrypts one record by hand.
+    /// Encrypts one record.
     private static func sealed(_ text: [UInt8], _ cipher: inout RecordCipher) throws -> ByteBlock {
         let block = ByteBlock(capacity: text.count + RecordCipher.overhead)
         for (index, byte) in text.enumerated() { block.start[RecordCipher.lengthBytes + index] = byte }
@@ -15,7 +15,7 @@ import Testing
     }
 
     @Test(arguments: RecordAlgorithm.available)
-    func `both directions rekey in step, by bytes and by records`(_ algorithm: RecordAlgorithm) throws {
+    func `sender and receiver rekey in step, by byte count and by record count`(_ algorithm: RecordAlgorithm) throws {
         let key = try RecordKey(try .random(count: 32), algorithm: algorithm)
         for (bytes, records) in [(1_000, UInt64(1_000)), (1 << 30, UInt64(3))] {
             var sealing = RecordCipher(key: key, rekeyBytes: bytes, rekeyRecords: records)
@@ -85,7 +85,7 @@ import Testing
         }
     }
 
-    @Test func `an idle link holds no buffer block`() throws {
+    @Test func `the inbound buffer reuses the same block once it is empty`() throws {
         let pool = BlockPool(blockBytes: WireLimits.blockBytes, keptMax: 1)
         var inbound = InboundBytes(pool: pool)
         let first = inbound.room()

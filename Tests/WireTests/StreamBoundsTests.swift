@@ -4,7 +4,7 @@ import Testing
 @testable import Wire
 
 /// The exact limits of stream counts, stream endings and link buffers.
-@Suite struct `The life of streams` {
+@Suite struct `Stream lifecycle` {
     private static let cost = 32
 
     @Test func `the lowest priority gets one frame after every sixteen, repeatedly`() {

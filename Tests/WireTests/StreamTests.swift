@@ -60,7 +60,7 @@ import Testing
                         await sent.advance()
                     }
                 }
-                // The peer reads one message and then waits, so its window fills and sending stops.
+                // The peer never reads, so the window fills and sending stops.
                 await eventually("one is on its way") { await sent.count >= 1 }
                 let end = ContinuousClock.now + .milliseconds(400)
                 await eventually("a moment has passed") { ContinuousClock.now > end }
@@ -70,7 +70,7 @@ import Testing
         }
     }
 
-    @Test func `a broken link throws on both sides`() async throws {
+    @Test func `a broken link fails a pending receive and a later send`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("mute", to: right.address, expecting: nil)
             try await stream.send([1])

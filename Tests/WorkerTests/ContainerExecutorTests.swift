@@ -6,7 +6,7 @@ internal import Testing
 internal import Worker
 
 @Suite(.serialized) struct ContainerExecutorTests {
-    @Test func `A step's output and files are captured without mount stubs`() async throws {
+    @Test func `a step's output and files are captured without mount stubs`() async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run("echo out; echo err >&2; echo x > /made; cat /etc/hosts") {
                 $0.meta.extraHosts = [
@@ -22,7 +22,7 @@ internal import Worker
         }
     }
 
-    @Test func `A failing step reports BuildKit's message and its exit code`() async throws {
+    @Test func `a failing step reports BuildKit's message and its exit code`() async throws {
         try await StepFixture.with { fixture in
             let error = await #expect(throws: OperationError.self) { _ = try await fixture.run("exit 7") }
             #expect(error?.exitCode == 7)
@@ -38,7 +38,7 @@ internal import Worker
         }
     }
 
-    @Test func `A step's user, groups, directory and environment come from the op and the image`() async throws {
+    @Test func `a step's user, groups, directory and environment come from the op and the image`() async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run("id -u; id -g; id -G; pwd; env; hostname") {
                 $0.meta.user = "builder"
@@ -67,7 +67,7 @@ internal import Worker
         }
     }
 
-    @Test func `A step has Docker's capabilities and a seccomp filter unless it is insecure`() async throws {
+    @Test func `a step has Docker's capabilities and a seccomp filter unless it is insecure`() async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run(
                 "cat /proc/self/status; umount /proc || echo no-umount; mount -t tmpfs x /tmp || echo no-mount; touch /proc/sys/x || echo read-only"
@@ -90,7 +90,7 @@ internal import Worker
         }
     }
 
-    @Test func `A step has its own cgroup and can open only harmless devices`() async throws {
+    @Test func `a step has its own cgroup and can open only harmless devices`() async throws {
         let script = """
             procs=/sys/fs/cgroup/cgroup.procs
             [ -e $procs ] || procs=/sys/fs/cgroup/pids/cgroup.procs
@@ -115,14 +115,14 @@ internal import Worker
         }
     }
 
-    @Test func `A node can set no_new_privs for its steps`() async throws {
+    @Test func `a node can set no_new_privs for its steps`() async throws {
         try await StepFixture.with(forbidsNewPrivileges: true) { fixture in
             let run = try await fixture.run("cat /proc/self/status")
             #expect(run.output.contains("NoNewPrivs:\t1"))
         }
     }
 
-    @Test func `Network mode none has only loopback, and host requires an entitlement`() async throws {
+    @Test func `network mode none has only loopback, and host requires an entitlement`() async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run("ls /sys/class/net; ifconfig lo; readlink /proc/self/ns/net") {
                 $0.network = .none
@@ -137,7 +137,7 @@ internal import Worker
         }
     }
 
-    @Test func `Bind mounts honour their selector, read-only flag and output`() async throws {
+    @Test func `bind mounts honour their selector, read-only flag and output`() async throws {
         try await StepFixture.with { fixture in
             let input = try fixture.files(["dir/a": "one", "file": "two", "link": "x"])
             let run = try await fixture.run(
@@ -168,7 +168,7 @@ internal import Worker
         }
     }
 
-    @Test func `Secret files and variables are not part of the result`() async throws {
+    @Test func `secret files and variables are not part of the result`() async throws {
         try await StepFixture.with { fixture in
             let session = SecretSession(["key": "s3cret"])
             let run = try await fixture.run(
@@ -199,7 +199,7 @@ internal import Worker
         }
     }
 
-    @Test func `A cache mount persists between steps, and a tmpfs does not`() async throws {
+    @Test func `a cache mount persists between steps, and a tmpfs does not`() async throws {
         try await StepFixture.with { fixture in
             let mounts: (inout Pb_ExecOp) -> Void = {
                 var cache = StepFixture.mount("/cache", .cache)
@@ -217,7 +217,7 @@ internal import Worker
         }
     }
 
-    @Test func `The tail of a clipped log is shown`() async throws {
+    @Test func `the tail of a clipped log is shown`() async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run("yes | head -c 3000000; echo why it failed")
             #expect(run.output.contains("\n[output clipped, log limit 200KiB/s reached]\n"))
@@ -226,7 +226,7 @@ internal import Worker
         }
     }
 
-    @Test func `A cancelled step leaves no process, mount or cgroup behind`() async throws {
+    @Test func `a cancelled step leaves no process, mount or cgroup behind`() async throws {
         try await StepFixture.with { fixture in
             let started = OutputCollector()
             await withThrowingTaskGroup(of: Void.self) { group in
@@ -253,7 +253,7 @@ internal import Worker
         }
     }
 
-    @Test func `A failed step for a foreign architecture gets a hint about emulators`() async throws {
+    @Test func `a failed step for a foreign architecture gets a hint about emulators`() async throws {
         try await StepFixture.with { fixture in
             let output = OutputCollector()
             func run(_ script: String, os: String) async throws {
@@ -273,7 +273,7 @@ internal import Worker
         }
     }
 
-    @Test func `A relative secret mount is below the working directory and can be executable`() async throws {
+    @Test func `a relative secret mount is below the working directory and can be executable`() async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run(
                 "ls -d /root/sub/volume; sub/tool", session: SecretSession(["tool": "#!/bin/sh\necho ran"])

@@ -11,7 +11,7 @@ struct CopyModeTests {
             ("=", 0o4755, false, 0), ("u=rwx", 0o4755, false, 0o755), ("+t,g+s", 0o755, true, 0o3755),
             ("o+t", 0o755, true, 0o755),
         ] as [(String, UInt32, Bool, UInt32)])
-    func `Symbolic modes behave as in chmod`(mode: String, from: UInt32, isDirectory: Bool, expected: UInt32) throws {
+    func `symbolic modes behave as in chmod`(mode: String, from: UInt32, isDirectory: Bool, expected: UInt32) throws {
         #expect(try CopyMode(symbolic: mode).apply(to: from, isDirectory: isDirectory) == expected)
     }
 }

@@ -5,7 +5,7 @@ internal import Testing
 
 extension FileOperationsTests {
     /// GNU gzip 1.12 rejects a file with a second hard link; files that BuildKit v0.33 copies have one link.
-    @Test func `Files copied from a build context are complete and have one hard link`() async throws {
+    @Test func `files copied from a build context are complete and have one hard link`() async throws {
         let files = try Files()
         defer { files.close() }
         let made = try files.tree("for n in $(seq 300); do seq $n 9000 > f$n; done; ln f1 f300b")
@@ -26,7 +26,7 @@ extension FileOperationsTests {
         """
 
     @Test(arguments: ["one copy", "through links", "copy over copy", "archive over copy", "file over copy"])
-    func `The manifest of a copy matches the files on disk`(kind: String) async throws {
+    func `the manifest of a copy matches the files on disk`(kind: String) async throws {
         let files = try Files()
         defer { files.close() }
         let written = made(Pb_FileAction()) {
@@ -48,7 +48,7 @@ extension FileOperationsTests {
         #expect(try LayerInspector(of: files.snapshots).verify(result.layers[1].id).isEmpty)
     }
 
-    @Test func `A copy keeps the digests of its source, so corruption remains detectable`()
+    @Test func `a copy keeps the digests of its source, so corruption remains detectable`()
         async throws
     {
         let files = try Files()
@@ -59,7 +59,7 @@ extension FileOperationsTests {
         #expect(try LayerInspector(of: files.snapshots).verify(result.layers[0].id).count == 1)
     }
 
-    @Test func `Directory metadata is preserved in a copy of many files`() async throws {
+    @Test func `directory metadata is preserved in a copy of many files`() async throws {
         let files = try Files()
         defer { files.close() }
         let source = try files.tree(

@@ -91,7 +91,7 @@ internal import Worker
         ("/d", "/x", "x/a"), ("/d", "/there", "there/a"), ("/d/", "/x/", "x/sub/b"), ("/link", "/x", "x"),
         ("/?", "/x/", "x/f"), ("/d/s*", "/x/", "x/b"), ("/f", "/to-there", "there/f"), ("/d/rel", "/x", "x/b"),
     ])
-    func `Copy destinations follow the rules of Dockerfile COPY`(source: String, target: String, path: String) async throws {
+    func `copy destinations follow the rules of Dockerfile COPY`(source: String, target: String, path: String) async throws {
         let files = try Files()
         defer { files.close() }
         let base = try files.tree("mkdir there; ln -s there to-there")
@@ -99,7 +99,7 @@ internal import Worker
         #expect(try files.look(result, "test -f \(path) && echo yes") == "yes\n")
     }
 
-    @Test func `A copy preserves metadata, links, holes and FIFOs unless the op overrides them`() async throws {
+    @Test func `a copy preserves metadata, links, holes and FIFOs unless the op overrides them`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(Self.source)
@@ -126,7 +126,7 @@ internal import Worker
         #expect(try await files.run([fixed], [.scratch, input]) == files.run([fixed], [.scratch, input]))
     }
 
-    @Test func `Copying and unpacking preserve setuid bits and file capabilities`() async throws {
+    @Test func `copying and unpacking preserve setuid bits and file capabilities`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(
@@ -159,7 +159,7 @@ internal import Worker
         }
     }
 
-    @Test func `Include and exclude patterns select the copied files`() async throws {
+    @Test func `include and exclude patterns select the copied files`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree("mkdir -p a/b c; touch a/1.go a/2.txt a/b/3.go c/4.txt")
@@ -171,7 +171,7 @@ internal import Worker
         #expect(try files.look(excluded, "find . | sort") == ".\n./a\n./a/1.go\n./c\n")
     }
 
-    @Test func `A missing source fails with its path`() async throws {
+    @Test func `a missing source fails with its path`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(Self.source)
@@ -184,7 +184,7 @@ internal import Worker
         }
     }
 
-    @Test func `Symbolic links cannot escape the source or the destination`() async throws {
+    @Test func `symbolic links cannot escape the source or the destination`() async throws {
         let files = try Files()
         defer { files.close() }
         let name = "peerbuild-escape-\(UUID().uuidString)"
@@ -202,7 +202,7 @@ internal import Worker
         }
     }
 
-    @Test func `An unknown user or group name falls back to root`() async throws {
+    @Test func `an unknown user or group name falls back to root`() async throws {
         let files = try Files()
         defer { files.close() }
         let base = try files.tree(
@@ -223,7 +223,7 @@ internal import Worker
         }
     }
 
-    @Test func `An archive cannot escape its destination, and a device is not read as passwd`() async throws
+    @Test func `an archive cannot escape its destination, and a device is not read as passwd`() async throws
     {
         let files = try Files()
         defer { files.close() }
@@ -251,7 +251,7 @@ internal import Worker
         #expect(error?.description == "/etc/passwd is not a regular file")
     }
 
-    @Test func `Chained actions produce a single layer`() async throws {
+    @Test func `chained actions produce a single layer`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree("mkdir etc; echo 'app:x:5:6::/:' > etc/passwd; echo y > f")
@@ -302,7 +302,7 @@ internal import Worker
     }
 
     @Test(arguments: ["", "z", "j", "J", "--zstd"])
-    func `Archives are unpacked and other files are copied`(compression: String) async throws {
+    func `archives are unpacked and other files are copied`(compression: String) async throws {
         let files = try Files()
         defer { files.close() }
         let option = compression.hasPrefix("--") ? compression : compression.isEmpty ? "" : "-\(compression)"
@@ -320,7 +320,7 @@ internal import Worker
     @Test(arguments: [
         "gnu", "pax --sparse-version=0.0", "pax --sparse-version=0.1", "pax --sparse-version=1.0",
     ])
-    func `Sparse files in archives are unpacked`(form: String) async throws {
+    func `sparse files in archives are unpacked`(form: String) async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(
@@ -338,7 +338,7 @@ internal import Worker
                 == "\(numbers) 4194304\n50next\n")
     }
 
-    @Test func `A pzstd archive is unpacked, skipping user attributes of symbolic links`() async throws {
+    @Test func `a pzstd archive is unpacked, skipping user attributes of symbolic links`() async throws {
         let files = try Files()
         defer { files.close() }
         // pzstd starts with a skippable frame, here with the 4 bytes "skip". GNU tar accepts any pax record for a link.
@@ -353,7 +353,7 @@ internal import Worker
     }
 
     @Test(arguments: ["cat", "gzip", "zstd -q -c", "bzip2", "xz"])
-    func `Unpacking keeps owners and whiteout names, and stops at the end-of-archive marker`(program: String) async throws {
+    func `unpacking keeps owners and whiteout names, and stops at the end-of-archive marker`(program: String) async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(
@@ -366,7 +366,7 @@ internal import Worker
         #expect(try files.look(result, "cat to/d/.wh.f to/d/f; stat -c %u:%g to/d/f; ls to") == "t\nu\n7:70000\nd\n")
     }
 
-    @Test func `Files that only look like archives are copied`() async throws {
+    @Test func `files that only look like archives are copied`() async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(
@@ -382,7 +382,7 @@ internal import Worker
     }
 
     @Test(arguments: ["cat", "gzip", "zstd -q -c", "xz"])
-    func `A truncated archive fails with its path`(program: String) async throws {
+    func `a truncated archive fails with its path`(program: String) async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(

@@ -45,7 +45,7 @@ internal import Worker
         return String(decoding: bytes, as: UTF8.self)
     }
 
-    @Test func `A process receives its input and returns its output and exit code`() async throws {
+    @Test func `a process receives its input and returns its output and exit code`() async throws {
         try await Self.with { _, container in
             let process = try await Self.start("cat; exit 3", in: container)
             let text = String(repeating: "0123456789abcdef", count: 64 << 10)
@@ -59,7 +59,7 @@ internal import Worker
         }
     }
 
-    @Test func `Additional processes share the container and are killed when the first exits`() async throws {
+    @Test func `additional processes share the container and are killed when the first exits`() async throws {
         try await Self.with { _, container in
             let first = try await Self.start("cat", in: container)
             let writer = try await Self.start("echo hello > /tmp/file; grep Seccomp: /proc/self/status", in: container)
@@ -78,7 +78,7 @@ internal import Worker
         }
     }
 
-    @Test(arguments: [true, false]) func `A terminal has the size that the client sets`(isFirst: Bool) async throws {
+    @Test(arguments: [true, false]) func `a terminal has the size that the client sets`(isFirst: Bool) async throws {
         try await Self.with { _, container in
             if !isFirst { _ = try await Self.start("cat", in: container) }
             let process = try await Self.start(
@@ -92,7 +92,7 @@ internal import Worker
         }
     }
 
-    @Test func `A signal reaches the process, and releasing the container kills the rest`() async throws {
+    @Test func `a signal reaches the process, and releasing the container kills the rest`() async throws {
         try await Self.with { _, container in
             let first = try await Self.start("echo ready; sleep 100", in: container)
             _ = await Self.output(of: first, until: "ready")
@@ -106,7 +106,7 @@ internal import Worker
         }
     }
 
-    @Test func `A process without its program or its entitlement fails to start`() async throws {
+    @Test func `a process without its program or its entitlement fails to start`() async throws {
         try await Self.with { _, container in
             await #expect(throws: OperationError.entitlementMissing("security.insecure")) {
                 var meta = Pb_Meta()
@@ -122,7 +122,7 @@ internal import Worker
         }
     }
 
-    @Test func `Mounts can be read before a process starts, and paths cannot escape them`() async throws {
+    @Test func `mounts can be read before a process starts, and missing paths and mounts are errors`() async throws {
         let mounts = [StepFixture.mount("/"), StepFixture.mount("/tmp/memory", .tmpfs)]
         try await Self.with(mounts: mounts) { _, container in
             #expect(try await container.stat("/bin/sh", ofMount: 0).mode & S_IFMT == S_IFREG)

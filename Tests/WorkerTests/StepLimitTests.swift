@@ -52,7 +52,7 @@ internal import Testing
         #expect(limits(isUnified: true, pod, off) == [nil, nil, nil])
     }
 
-    @Test func `only the largest step reaches its memory limit before all steps reach theirs`() {
+    @Test func `a step may use the memory that others leave free, or at least grow beyond the largest step`() {
         let set = made(StepLimits()) { $0.totalMemoryBytes = 1_600 }
         let limits = CgroupLimits(set, parent: Cgroup(path: "/steps"), isUnified: true) { _ in nil }
         #expect([[], [100, 200], [1_200, 200], [1_600]].map(limits.memoryBytes) == [1_600, 1_200, 1_300, 1_600])
@@ -88,7 +88,7 @@ internal import Testing
         }
     }
 
-    @Test func `only new files of a cache mount count, and only the excess is evicted`() async throws {
+    @Test func `a cache mount's old files do not count towards the disk limit, and only the excess is evicted`() async throws {
         try await StepFixture.with { fixture in
             let mounts = [Self.cacheMount]
             _ = try await fixture.run("head -c 20000000 /dev/zero >/c/old") { $0.mounts += mounts }

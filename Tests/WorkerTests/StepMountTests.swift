@@ -17,7 +17,7 @@ internal import Worker
     }
 
     @Test(.timeLimit(.minutes(1)), arguments: [Pb_CacheSharingOpt.locked, .private, .shared])
-    func `A step that mounts one cache twice sees one directory`(_ sharing: Pb_CacheSharingOpt) async throws {
+    func `a step that mounts one cache twice sees one directory`(_ sharing: Pb_CacheSharingOpt) async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run("echo one > /m1/f; cat /m2/f") {
                 $0.mounts += [Self.cache("/m1", "a", sharing), Self.cache("/m2", "a")]
@@ -27,7 +27,7 @@ internal import Worker
     }
 
     @Test(.timeLimit(.minutes(1)))
-    func `Steps that lock the same cache mounts in different orders do not deadlock`() async throws {
+    func `steps that lock the same cache mounts in different orders do not deadlock`() async throws {
         try await StepFixture.with { fixture in
             let image = try fixture.files(["seed": "x"])
             // The same ID with different initial content is a different cache mount.
@@ -46,7 +46,7 @@ internal import Worker
         }
     }
 
-    @Test func `A no-cache build resets a cache mount once, and later builds keep the new one`() async throws {
+    @Test func `a no-cache build resets a cache mount once, and later builds keep the new one`() async throws {
         try await StepFixture.with { fixture in
             func touch(_ file: String, withoutCacheIn build: String? = nil) async throws -> String {
                 try await fixture.run("touch /m/\(file); ls /m", buildWithoutCache: build) {
@@ -61,7 +61,7 @@ internal import Worker
         }
     }
 
-    @Test func `Resetting a cache mount does not affect a step that is using it`() async throws {
+    @Test func `resetting a cache mount does not affect a step that is using it`() async throws {
         try await StepFixture.with { fixture in
             let started = OutputCollector()
             try await withThrowingTaskGroup(of: Void.self) { group in
@@ -94,7 +94,7 @@ internal import Worker
         while !condition() { try await Task.sleep(for: .milliseconds(20)) }
     }
 
-    @Test func `Concurrent steps populate a new shared cache mount once`() async throws {
+    @Test func `concurrent steps populate a new shared cache mount once`() async throws {
         try await StepFixture.with { fixture in
             let names = (0..<200).map { "dir\($0)/file" }
             let image = try fixture.files(Dictionary(uniqueKeysWithValues: names.map { ($0, "x") }))
@@ -113,7 +113,7 @@ internal import Worker
     }
 
     @Test(arguments: [(UInt32(0o700), true), (0o555, true), (0o400, false)])
-    func `A secret is executable if its mode allows it`(_ mode: UInt32, runs: Bool) async throws {
+    func `a secret is executable if its mode allows it`(_ mode: UInt32, runs: Bool) async throws {
         try await StepFixture.with { fixture in
             let session = SecretSession(["tool": "#!/bin/sh\necho ran\n"])
             let run = try await fixture.run("/run/tool || true", session: session) {
@@ -127,7 +127,7 @@ internal import Worker
     }
 
     @Test(arguments: ["rel", "./rel/", "../root/rel", "/root/rel", "/root/x/../rel"])
-    func `A relative mount is below the working directory`(_ target: String) async throws {
+    func `a relative mount is below the working directory`(_ target: String) async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run("echo made > /root/rel/file") {
                 $0.meta.cwd = "/root"
@@ -137,7 +137,7 @@ internal import Worker
         }
     }
 
-    @Test func `Only a privileged step has the host's devices`() async throws {
+    @Test func `only a privileged step has the host's devices`() async throws {
         let script = "ls /dev/fuse /dev/loop-control /dev/null; echo x > /dev/null && echo written"
         try await StepFixture.with { fixture in
             let privileged = try await fixture.run(script, entitlements: ["security.insecure"]) {
@@ -151,7 +151,7 @@ internal import Worker
         }
     }
 
-    @Test func `A step with an unknown mode or device is rejected`() async throws {
+    @Test func `a step with an unknown mode or device is rejected`() async throws {
         let refusals: [(text: String, change: (inout Pb_ExecOp) -> Void)] = [
             ("invalid security mode 2", { $0.security = .UNRECOGNIZED(2) }),
             ("invalid network mode 7", { $0.network = .UNRECOGNIZED(7) }),

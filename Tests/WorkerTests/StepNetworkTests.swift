@@ -16,13 +16,13 @@ internal import Testing
         ("10.112.0.0/20", 4_096), ("10.0.0.0/8", 1 << 24), ("192.0.2.7/32", 1), ("0.0.0.0/0", 1 << 32),
         ("10.112.1.0/20", nil), ("10.112.0.0", nil), ("10.112.0.0/33", nil), ("fd00::/64", nil), ("10.1/16", nil),
     ])
-    func `A subnet is parsed only from valid IPv4 CIDR text without host bits`(_ text: String, count: Int?) {
+    func `a subnet is parsed only from valid IPv4 CIDR text without host bits`(_ text: String, count: Int?) {
         let block = IPv4Subnet(text)
         #expect(block?.count == count)
         #expect(block == nil || block?.description == text)
     }
 
-    @Test func `A subnet is free if it overlaps no route except the default route`() throws {
+    @Test func `a subnet is free if it overlaps no route except the default route`() throws {
         let machine = HostNetwork(
             routes: """
                 Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT
@@ -37,11 +37,11 @@ internal import Testing
         #expect(ranges.map { range in machine.routed.contains(where: range.overlaps) } == [false, true, true, false])
     }
 
-    @Test func `A node's ports are blocked at its addresses, and at all local ones if it is local`() {
+    @Test func `a node's ports are blocked at its addresses, and at all local ones if it is on this host`() {
         let ports = BlockedPorts([
             .init(hosts: ["192.0.2.1", "2001:db8::1", "no address; drop table"], ports: [7946, 1234]),
             .init(hosts: ["10.0.0.1"], ports: [7947]), .init(hosts: [], ports: [80], isHere: true),
-            // This node's host has a container bridge with the same address as the local one.
+            // A remote node whose container bridge has the same address as this host's.
             .init(hosts: ["192.0.2.2"], elsewhere: ["198.51.100.2", "172.17.0.1"], ports: [7948]),
         ])
         let (v4, v6) = ports.pairs(localAddresses: ["10.0.0.1", "172.17.0.1", "fd00::1"])
@@ -54,7 +54,7 @@ internal import Testing
             v6.map(\.description) == ["[2001:db8::1]:1234", "[2001:db8::1]:7946", "[fd00::1]:80", "[fd00::1]:7947"])
     }
 
-    @Test func `Only host-local name servers are replaced`() {
+    @Test func `only host-local name servers are replaced`() {
         let file = ResolvConf(
             "# by hand\nnameserver 127.0.0.53\nnameserver 192.0.2.53\nnameserver\t::1\nsearch corp.example\noptions edns0\n"
         )
@@ -74,7 +74,7 @@ internal import Testing
                 == "options edns0\nnameserver 10.112.0.3\nsearch a.example b.example\n")
     }
 
-    @Test func `A network namespace that sent traffic is not reused`() {
+    @Test func `a network namespace that sent traffic is not reused`() {
         let silent = """
             Icmp: InMsgs OutMsgs
             Icmp: 0 0

@@ -1,4 +1,4 @@
-"""Drives Debian's headless Chromium by the DevTools protocol, over a pipe."""
+"""Drives Debian's headless Chromium through the DevTools protocol over a pipe."""
 
 import base64
 import fcntl
@@ -12,12 +12,12 @@ import sys
 import tempfile
 import time
 
-# Seconds for one answer, and for one condition: a loaded machine is slow.
+# The timeout in seconds for one response or one condition. It is long because the machine may be overloaded.
 PATIENCE = 90
 
 
 class Browser:
-    """One tab. `faults` are the page's exceptions, and the things that its content security policy has refused."""
+    """A browser with one tab. `faults` collects the page's exceptions and Content Security Policy violations."""
 
     def __init__(self):
         self.directory = tempfile.mkdtemp(prefix="peerbuild-browser-")
@@ -28,7 +28,7 @@ class Browser:
             for number, pipe in enumerate([fcntl.fcntl(end, fcntl.F_DUPFD, 10) for end in (theirs_in, theirs_out)], 3):
                 os.dup2(pipe, number)
 
-        # The sandbox does not work for root. No name resolves, so that the browser talks to loopback only.
+        # Chromium's sandbox does not work as root. DNS is disabled so that the browser only connects to loopback.
         self.process = subprocess.Popen(
             ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--no-first-run",
              "--disable-background-networking", "--disable-component-update", "--disable-dev-shm-usage", "--no-proxy-server",
@@ -88,8 +88,8 @@ class Browser:
         return message["result"]
 
     def open(self, url):
-        """Loads the page anew."""
-        # Chromium drops its requests, also to loopback, whenever an interface of the machine comes or goes.
+        """Loads the page from scratch, with up to ten attempts."""
+        # Chromium aborts its requests, even those to loopback, whenever a network interface is added or removed.
         for _ in range(10):
             self.call("Page.navigate", url="about:blank")
             self.call("Page.navigate", url=url)
@@ -99,7 +99,7 @@ class Browser:
             print(f"loading anew after {self.failed_request}", file=sys.stderr)
 
     def value(self, expression):
-        """The value of JavaScript; None when it throws, or the page is just loading."""
+        """Evaluates a JavaScript expression. Returns None if it throws or the page is still loading."""
         try:
             answer = self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
         except RuntimeError:
@@ -120,7 +120,7 @@ class Browser:
                 f".find(e => e.checkVisibility() && e.textContent.includes({json.dumps(text)}))")
 
     def see(self, selector, text=""):
-        """Waits for a visible element with that text."""
+        """Waits for a visible element that matches `selector` and contains `text`."""
         self.until(lambda: self.value(f"Boolean({self.element(selector, text)})"), f"{selector} with {text!r}")
 
     def click(self, selector, text=""):
@@ -138,7 +138,7 @@ class Browser:
             file.write(base64.b64decode(self.call("Page.captureScreenshot")["data"]))
 
     def trace(self, seconds):
-        """The events of a trace of the next seconds."""
+        """Records a performance trace for `seconds` and returns its events."""
         self.traced = []
         self.call("Tracing.start", traceConfig={"includedCategories": ["devtools.timeline", "v8.execute", "toplevel"]})
         time.sleep(seconds)

@@ -1,6 +1,6 @@
-"""The browser's part of DashboardTests: watch_step.py LINK MARK
+"""Runs the browser checks of DashboardTests. Usage: watch_step.py LINK MARK
 
-The build of LINK has a step that waits for the slot of `sleep MARK1`, and then runs `sleep MARK2`.
+LINK is the dashboard URL of a build. One of its steps is queued behind `sleep MARK1` and then runs `sleep MARK2`.
 """
 
 import glob
