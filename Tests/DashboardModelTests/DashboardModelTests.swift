@@ -44,7 +44,7 @@ internal import Testing
         #expect(table.changes(since: nil)?.lines.count == ItemTable.linesMax)
     }
 
-    @Test func `any text is encoded within one line of JSON`() throws {
+    @Test func `control characters and long text in an item are encoded as one bounded line of JSON`() throws {
         var line = ItemLine("k")
         line.add("name", "\"\\\n\r\t\u{0}</script>" + String(repeating: "ü", count: 1_000))
         line.add("time", seconds: .nan)

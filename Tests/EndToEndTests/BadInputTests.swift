@@ -3,7 +3,9 @@ internal import Glibc
 internal import RegistryFixtures
 internal import Testing
 
-/// Errors of users and their machines: each gives one clear message and the right exit code, and leaves nothing behind.
+/// Invalid input and broken environments.
+///
+/// Each gives one clear message and the right exit code, and leaves nothing behind.
 extension EndToEnd {
     @Suite struct BadInput {
         private static let failed: Int32 = 1
@@ -99,7 +101,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a node that cannot start reports the cause and leaves the root directory unchanged`() async throws {
+        @Test func `a node that cannot start reports the cause and leaves nothing behind`() async throws {
             try await withWorkspace { workspace in
                 let key = try await TestCluster.writeKey(in: workspace)
                 let open = try workspace.write(try workspace.text(of: key), to: "open-key", mode: 0o644)

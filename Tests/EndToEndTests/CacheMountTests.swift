@@ -4,7 +4,7 @@ internal import Testing
 /// Cache mounts across builds and restarts of node processes.
 extension EndToEnd {
     @Suite struct CacheMounts {
-        @Test func `a result that survives its coordinator keeps its writes to the cache mount`() async throws {
+        @Test func `after a failover, a step sees the cache mount writes of a step that is not rerun`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
                 let (a, b) = (try cluster["a"], try cluster["b"])

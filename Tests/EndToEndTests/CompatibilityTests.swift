@@ -5,7 +5,7 @@ internal import Testing
 /// Configuration files and command lines that were written for buildkitd and buildx.
 extension EndToEnd {
     @Suite struct Compatibility {
-        @Test func `a node reads its configuration from /etc and honours buildkitd's keys`() async throws {
+        @Test func `a node reads /etc/peerbuild/peerbuild.toml and honours buildkitd's keys`() async throws {
             try await withWorkspace { workspace in
                 try workspace.write(
                     """
@@ -53,7 +53,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `TLS without a CA admits any client, unless the node has a cluster key`() async throws {
+        @Test func `TLS without a CA admits any client, and is refused on a public address with a cluster key`() async throws {
             try await withWorkspace { workspace in
                 let files = try await TestCertificates.make("tls", in: workspace).directory + "/node/"
                 let port = try DockerRegistry.freePort()
@@ -79,7 +79,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `the flags of buildx behave as in buildx`() async throws {
+        @Test func `peerbuild build accepts buildx's output, tag, SSH, --call and --check flags`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
                 let (node, base, out) = (cluster.nodes[0], cluster.base, workspace.path + "/out")
@@ -134,7 +134,7 @@ extension EndToEnd {
             try await server.stop()
         }
 
-        @Test func `a build policy is never ignored silently`() async throws {
+        @Test func `a build with a Dockerfile.rego policy fails unless the policy is disabled`() async throws {
             try await withWorkspace { workspace in
                 let node = try TestNode("a", in: workspace, keyFile: nil)
                 try await node.start()

@@ -10,7 +10,7 @@ extension EndToEnd {
         /// The time for which a converged cluster is observed for further changes: several probes of each member.
         private static let watched = Duration.seconds(6)
 
-        @Test func `a clone of a running node yields, and the original continues with a new boot ID`() async throws {
+        @Test func `a clone of a running node stops gossiping, and the original continues with a new boot ID`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
                 let (a, b, c) = (try cluster["a"], try cluster["b"], try cluster["c"])

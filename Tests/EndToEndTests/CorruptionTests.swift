@@ -11,7 +11,7 @@ extension EndToEnd {
             CorruptibleCluster.dockerfile(name) + "RUN cat /\(name) > /read\nFROM scratch\nCOPY --from=0 /read /\n"
         }
 
-        @Test func `every exporter reruns the step of a corrupt layer`() async throws {
+        @Test func `an export of any type detects a corrupt layer and reruns its step`() async throws {
             try await CorruptibleCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let cases: [(String, CorruptibleCluster.Damage)] = [
@@ -31,7 +31,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a remote cache export contains the result of the rerun step`() async throws {
+        @Test func `a cache export reruns the step of a corrupt layer and exports the new result`() async throws {
             try await CorruptibleCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]
                 let context = try await test.make("f", at: a)
@@ -162,7 +162,7 @@ extension EndToEnd {
                     try "\(restarts)".write(toFile: context + "/other", atomically: true, encoding: .utf8)
                     #expect(try await test.export("out", of: context, at: a) == content, "\(restarts)")
                 }
-                // The frontend reads this one.
+                // Corrupt the cached Dockerfile, which the frontend reads.
                 try test.damage(test.stored("Dockerfile", at: a, in: "contexts"), at: 0)
                 #expect(try await test.export("out", of: context, at: a) == content)
             }
@@ -199,7 +199,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a node with truncated state files starts and builds, unless its keys are lost`() async throws {
+        @Test func `a node with truncated state files starts and builds, but refuses a truncated keyring`() async throws {
             try await CorruptibleCluster.with(["a", "b"]) { test in
                 let (a, b) = (try test.cluster["a"], try test.cluster["b"])
                 let context = try await test.make("f", at: b)

@@ -6,10 +6,12 @@ extension EndToEnd {
     ///
     /// Each message says what happened and what to do.
     @Suite struct ErrorMessage {
-        /// A command line for the shell, its exit status, what happened and what to do.
+        /// A shell command line, its exit status, and the expected cause and remedy in its message.
         private typealias Case = (line: String, status: Int32, happened: String, remedy: String)
 
-        /// `$NODE` has flags for a node of its own, `$A` is the address of a running one and `$PORT` its port for peers.
+        /// `$P` is the executable, and `$NODE` the arguments that start a separate node.
+        ///
+        /// `$A` is the address of a running node, and `$PORT` its peer port.
         private static let cases: [Case] = [
             ("$P", 0, "Get started:", "peerbuild build -o out ."),
             ("$P biuld .", 64, "`biuld` is not a command", "`peerbuild build`?"),

@@ -38,7 +38,7 @@ extension EndToEnd {
                     network.command(on: "a", ["python3", "-c", Self.flood, "1234:400", "7980:96", "7946:40"]))
                 try await eventually("the connections are open", state: { flood.errors }) { flood.output == "open\n" }
 
-                // Each of the three listeners keeps 64 under this hard limit.
+                // Each of the three listeners keeps 64 connections under this descriptor limit.
                 try await eventually("the node keeps few of them") { try Self.descriptors(of: node) < 300 }
                 try await workspace.check(network.command(on: "a", certificates.curl("/livez")))
                 let context = try workspace.context("FROM base\nRUN echo $(ulimit -Sn) $(ulimit -Hn) >/limits")
@@ -81,7 +81,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `both ports use renewed certificates and authorities, and keep the old ones if those are invalid`()
+        @Test func `the API and HTTP ports reload renewed certificates, and keep the old ones if invalid`()
             async throws
         {
             try await withWorkspace { workspace in
@@ -130,7 +130,7 @@ extension EndToEnd {
                 let buildctl = workspace.path + "/buildctl"
                 try FileManager.default.createSymbolicLink(atPath: buildctl, withDestinationPath: try TestNode.binary())
                 let dial = try workspace.start([buildctl, "dial-stdio", "--addr", node.address])
-                // Its first attempt has failed once it has a thread for sockets.
+                // Its first attempt to connect has failed once its socket thread exists.
                 try await eventually("dial-stdio has started") {
                     (try? FileManager.default.contentsOfDirectory(atPath: "/proc/\(dial.pid)/task").count) ?? 9 > 2
                 }

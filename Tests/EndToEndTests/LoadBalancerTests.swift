@@ -84,7 +84,7 @@ extension EndToEnd {
         @Test func `a build survives a restart of the load balancer`() async throws {
             try await withWorkspace { workspace in
                 let deployment = try await Deployment(in: workspace)
-                // The client comes back to the same coordinator.
+                // Make the client reconnect to the same coordinator.
                 let first = ["balance leastconn": "balance first"]
                 let haproxy = try await deployment.startHAProxy(replacing: first)
                 try await deployment.buildThrough("restart") { _ in

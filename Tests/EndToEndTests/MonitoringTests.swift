@@ -40,7 +40,7 @@ extension EndToEnd {
                     stride(from: 0, to: trace.count, by: 2).compactMap {
                         UInt8(String(decoding: trace[$0...$0 + 1], as: UTF8.self), radix: 16)
                     })
-                // Only the executor has a span of that name, and only the client has the other.
+                // The first span exists only on the executor, and the second only on the client.
                 for name in ["wait for a slot", "peerbuild build"] {
                     try await eventually("the collector has the span \(name)") {
                         collector.requests.map { Data($0.body) }.contains {

@@ -185,7 +185,7 @@ extension EndToEnd {
                     ("other:100000:65536", ":", "sudo usermod --add-subuids 165536-231071"),
                     (usual, "mount --bind /dev/null /usr/bin/newuidmap", "sudo apt install uidmap"),
                     (usual, "chmod 600 /dev/net/tun", "sudo chmod 666 /dev/net/tun"),
-                    // The previous build has left its layers.
+                    // The layers of the previous build were written with the other ID ranges.
                     ("builder:300000:65536", ":", "restore the ranges in /etc/subuid"),
                 ]
                 for (ranges, setUp, remedy) in cases {

@@ -80,7 +80,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `steps behind hung builds show who holds the slots, and time out or pass with high priority`() async throws {
+        @Test func `a step behind hung builds names the slot holders and can time out, and high priority runs`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["a", "b"], in: workspace, slots: 1, more: ["--spare-slots", "0"])

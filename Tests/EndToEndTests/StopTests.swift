@@ -5,7 +5,7 @@ internal import Testing
 /// Node shutdown: every waiting client gets a response.
 extension EndToEnd {
     @Suite struct Stops {
-        @Test func `leave always succeeds and stops the node`() async throws {
+        @Test func `the leave command succeeds and stops the node, for four nodes in a row`() async throws {
             try await withWorkspace { workspace in
                 let names = ["b", "c", "d", "e"]
                 let cluster = try await TestCluster.start(["a"] + names, in: workspace)
@@ -51,7 +51,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a node adopts the root of a dead one under another name`() async throws {
+        @Test func `a node that starts on a dead node's root under another name serves its results`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
                 let (a, b) = (try cluster["a"], try cluster["b"])
@@ -71,7 +71,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a running build learns that its node is stopping, at once after a second signal`() async throws {
+        @Test func `a second SIGTERM ends the drain and fails the running build with the reason`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a"], in: workspace, more: ["--drain-timeout", "1h"])
                 let node = try cluster["a"]

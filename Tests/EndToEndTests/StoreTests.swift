@@ -8,7 +8,7 @@ extension EndToEnd {
         private static let largeBytes = 20_000_000
         private static let sum = "RUN sha256sum /large > /sum"
 
-        @Test func `corruption is found while the node runs, and only the corrupt part is fetched from a peer`() async throws {
+        @Test func `store verify finds a corrupt layer, and after --repair only the bad chunk is fetched`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace, namespaces: true)
                 let (a, b) = (try cluster["a"], try cluster["b"])

@@ -10,7 +10,7 @@ extension EndToEnd {
         private static let entries = isFullSize ? 100_000 : 2_000
         private static let sparseBytes = isFullSize ? 5_000_000_000 : 20_000_000
 
-        @Test func `a torture tree is the same on two nodes, mounted, and after an export and import`() async throws {
+        @Test func `a tree with every file feature is unchanged by a peer transfer, an export and an import`() async throws {
             try await withWorkspace { workspace in
                 let image = try await Self.makeImage(in: workspace)
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace, namespaces: true)

@@ -55,7 +55,7 @@ struct DiskLimitsTests {
     }
 
     @Test func `other programs that fill the disk do not cause the whole cache to be evicted`() throws {
-        // A third of what they leave is freed, plus headroom so that the next step need not wait.
+        // A third of the space that they leave is freed, plus headroom so that the next step need not wait.
         let hardLimit = try Self.removed { $0.collects = false }
         #expect(hardLimit.names == ["0", "1", "2", "3", "4"] && hardLimit.hasSpace)
         // The default policies keep the reserved space; one with an unreachable free space target keeps half.
@@ -65,7 +65,7 @@ struct DiskLimitsTests {
         #expect(try Self.removed { $0.minimumFree = .bytes(90) }.names.count == 9)
     }
 
-    @Test func `slightly more free space does not cause most of the cache to be evicted`() {
+    @Test func `the default free space target is at most half of the space that other programs leave`() {
         let usual = GCPolicy(freeBytesMin: 200)
         for share in [Int64(198), 202, 398] {
             #expect(usual.within(share, isConfigured: false).freeBytesMin == share / 2)
@@ -101,7 +101,7 @@ struct DiskLimitsTests {
         #expect(kept.names == [] && !kept.hasSpace)
     }
 
-    @Test func `an unsatisfiable request evicts nothing unless work has failed on a full disk`() throws {
+    @Test func `an unsatisfiable request causes no extra evictions unless work has failed on a full disk`() throws {
         let impossible = try Self.removed(for: 500) { $0.collects = false }
         #expect(impossible.names.count == 5 && !impossible.hasSpace)
         let urgent = try Self.removed(for: 500, isUrgent: true) { $0.collects = false }
@@ -111,7 +111,7 @@ struct DiskLimitsTests {
     }
 
     @Test(arguments: [(0, 900, 100, true), (1, 900, 100, false), (0, 901, 200, false), (50, 850, 150, true)])
-    func `work is admitted if the node and the disk stay within the hard limit with it`(
+    func `work is admitted only if the cache size and free space stay within the hard limit`(
         space: Int64, total: Int64, free: Int64, isAdmitted: Bool
     ) {
         let hardLimit = DiskHardLimit(bytesMax: 900, freeBytesMin: 100)

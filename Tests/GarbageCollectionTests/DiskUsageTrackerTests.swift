@@ -11,7 +11,7 @@ struct DiskUsageTrackerTests {
         return gauge
     }
 
-    @Test func `new layers count when other programs free more space than they take`() {
+    @Test func `the usage estimate includes new layers even if other programs free more space`() {
         var gauge = DiskUsageTracker()
         gauge.record(layerBytes: 10)
         gauge.record(layerBytes: 30)
@@ -39,7 +39,7 @@ struct DiskUsageTrackerTests {
         #expect(gauge.total(whenFree: 0) == nil)
     }
 
-    @Test func `a run that frees too little is retried with backoff until new work starts`() {
+    @Test func `a GC run that frees too little is retried with a backoff that new work resets`() {
         var gauge = Self.gauge(total: 950, free: 50)
         var now: Int64 = 5
         func pause(at now: Int64) -> Int64? {

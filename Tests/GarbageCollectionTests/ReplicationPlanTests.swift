@@ -31,7 +31,7 @@ struct ReplicationPlanTests {
         }
     }
 
-    @Test func `the top holders, as many as the required replicas, rely on no other node`() {
+    @Test func `of a layer's holders, only as many as the required replicas rely on no other node`() {
         let nodes = Set((UInt64(1)...5).map(PeerID.init(rawValue:)))
         for copies in 1...5 {
             let keeping = nodes.count {

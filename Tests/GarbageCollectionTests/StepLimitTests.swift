@@ -21,7 +21,7 @@ struct StepLimitTests {
         #expect(try collected(before, written: limit.bytes) * 2 >= before && !limit.isReducedByFullDisk)
     }
 
-    @Test func `a configured limit is fixed, and the default reports when other programs have reduced it`() {
+    @Test func `a configured step disk limit is fixed, and the default one shrinks on a full disk`() {
         var limits = DiskLimits()
         #expect(limits.stepLimit(on: 1_000, share: 100) == StepDiskLimit(bytes: 30, isReducedByFullDisk: true))
         limits.step = .percent(50)

@@ -57,7 +57,7 @@ import Testing
         #expect(Set(others + [plain]).count == others.count + 1)
     }
 
-    @Test func `only the coordinator can set the resolved object of a source`() throws {
+    @Test func `storing a resolved revision in the attributes replaces any that a client has set`() throws {
         var attributes = ["peerbuild.git.ref": "x", "peerbuild.git.object": Self.hashes[0], "git.mtime": "commit"]
         GitRevision.store(nil, in: &attributes)
         #expect(attributes == ["git.mtime": "commit"])

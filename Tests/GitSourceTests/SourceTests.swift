@@ -176,7 +176,7 @@ import Testing
         }
     }
 
-    @Test func `symbolic links cannot escape the repository, and hooks and filters do not run`() async throws {
+    @Test func `a symbolic link cannot escape the repository, and a submodule's update command does not run`() async throws {
         try await Self.with { node, repository in
             try FileManager.default.createSymbolicLink(
                 atPath: repository.directory + "/out", withDestinationPath: "/etc")

@@ -36,7 +36,7 @@ import Testing
                 == #"{"name":"_","digest":{"sha256":"a","sha512":"b"}}"#)
     }
 
-    @Test func `an attestation manifest is an OCI artifact with a subject, or a plain image`() throws {
+    @Test func `an attestation manifest is an OCI artifact with a subject, or a plain image manifest`() throws {
         struct Manifest: Decodable {
             struct Config: Decodable { var mediaType: String, digest: Digest, data: String? }
             var artifactType: String?
@@ -100,7 +100,7 @@ import Testing
         ("", "null"), (" [ 1, -0.5e+3 ,\"a b\" ] ", "[1,-0.5e+3,\"a b\"]"), ("01", nil), ("nul", nil), ("1 2", nil),
         ("[1,]", nil), ("{\"a\":}", nil), ("- 1", nil), ("1.", nil), ("\"", nil),
     ])
-    func `a predicate may be any JSON value`(text: String, compact: String?) {
+    func `a predicate may be any valid JSON value, and is compacted`(text: String, compact: String?) {
         let read = try? InTotoStatement.predicate(Array(text.utf8), path: "a")
         #expect(read.map { String(decoding: $0, as: UTF8.self) } == compact)
     }

@@ -40,7 +40,7 @@ import Testing
         try DockerRegistry.output("/bin/sh", ["-c", "tail -c +\(offset + 1) \(path) | gzip -dc | \(command)"])
     }
 
-    @Test func `every chunk can be read and verified independently`() async throws {
+    @Test func `every estargz chunk can be read and verified independently`() async throws {
         try await ImageFixture.with { node in
             let large = Data(repeating: 7, count: 4 << 20) + Data("tail".utf8)
             let work = try node.snapshots.prepare(over: .scratch)

@@ -222,7 +222,7 @@ import ContentStore
     }
 
     @Test(arguments: [("compression", "nydus"), ("compression-level", "99"), ("compression-level", "x")])
-    func `an unknown compression is rejected with the valid choices`(name: String, value: String) {
+    func `an unknown compression or an invalid level is rejected`(name: String, value: String) {
         #expect(throws: ExportError.self) { try LayerCompression(attributes: [name: value]) }
     }
 }

@@ -48,7 +48,7 @@ import ContentStore
         }
     }
 
-    @Test func `only a limited number of HTTP URLs is kept`() {
+    @Test func `only well-formed HTTP URLs of limited length are kept for a foreign layer`() {
         let long = "https://vendor.example/" + String(repeating: "a", count: 4096)
         var blob = Self.blob(
             MediaType.dockerForeignLayer, urls: ["file:///etc/passwd", "https://a/b c", long, "http://a/b"])

@@ -117,7 +117,7 @@ import Testing
             let attributes = try HTTPAttributes(attributes: [:])
             let url = "http://\(server.host)/file"
             let (first, second) = (LoginSession(), LoginSession())
-            // Shared work is presented as a new session each time.
+            // Shared work has a new session in its context each time.
             for sessions in [[first], [second, first], [second]] {
                 _ = try await source.resolve(
                     url, attributes: attributes, context: OperationContext(session: LoginSession()), sessions: sessions)
@@ -162,7 +162,7 @@ import Testing
         }
     }
 
-    @Test func `a preview with a checksum returns it without a request`() async throws {
+    @Test func `previewing a URL with a checksum returns that digest without a request`() async throws {
         try await Self.withSource { _ in
             Self.file
         } _: { server, _, source in

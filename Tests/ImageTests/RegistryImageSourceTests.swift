@@ -58,7 +58,7 @@ import Testing
         }
     }
 
-    @Test func `a blob or manifest that is damaged on disk is fetched again`() async throws {
+    @Test func `a blob or manifest that is corrupt on disk is fetched again`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         try await ImageFixture.with { node in

@@ -95,7 +95,7 @@ internal import Testing
         ["--build-context", "x", "/tmp"], ["--cache-to", "type=local,dest=/dev/null", "/tmp"],
         ["--build-context", "x=oci-layout:///no/layout", "/tmp"], ["-o", "-", "-o", "type=oci,dest=-", "/tmp"],
     ])
-    func `invalid flags are rejected with the flag's name`(arguments: [String]) {
+    func `invalid flags, missing files and conflicting outputs are rejected`(arguments: [String]) {
         #expect(throws: BuildPlanError.self) { try Self.plan(arguments) }
     }
 
@@ -193,7 +193,7 @@ internal import Testing
         #expect(request.attributes["force-network-mode"] == "host")
     }
 
-    @Test func `standard input is a Dockerfile or an archive`() throws {
+    @Test func `standard input is accepted as a Dockerfile or as a context archive`() throws {
         let dockerfile = try Self.plan(["-"], input: Array("FROM scratch\n".utf8)).request
         #expect(Set(dockerfile.directories.keys) == ["context", "dockerfile"])
         let archive = try Self.plan(["-"], input: [0x1F, 0x8B, 8, 0]).request
@@ -223,7 +223,7 @@ internal import Testing
         #expect(secrets == ["a": .environment("X"), "b": .file("/etc/hostname"), "V": .environment("V")])
     }
 
-    @Test func `metadata shows encoded descriptors as objects`() throws {
+    @Test func `the metadata file has Base64-encoded descriptors as JSON objects`() throws {
         let descriptor = Data(#"{"size":3}"#.utf8).base64EncodedString()
         let data = try BuildMetadata.json(of: ["containerimage.descriptor": descriptor, "image.name": "a"])
         let object = try #require(JSONSerialization.jsonObject(with: data) as? [String: Any])

@@ -98,7 +98,7 @@ import Testing
     }
 
     @Test(arguments: [true, nil] as [Bool?])
-    func `http with insecure, or insecure on loopback, works with and without TLS`(http: Bool?) async throws {
+    func `an insecure loopback registry works with and without TLS, whether or not http is set`(http: Bool?) async throws {
         let files = try DockerRegistry.certificates()
         defer { try? FileManager.default.removeItem(atPath: files) }
         let pair = RegistryHostConfiguration.KeyPair(key: files + "/client.key", certificate: files + "/client.pem")
@@ -255,7 +255,7 @@ import Testing
         }
     }
 
-    @Test func `a blob with the wrong digest is rejected`() async throws {
+    @Test func `a blob or manifest with the wrong digest is rejected`() async throws {
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(200, body: Array("evil".utf8))
         }

@@ -132,7 +132,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a layer is uploaded when the token server refuses the scope of a mount`() async throws {
+    @Test func `a layer is uploaded when the token server refuses the scope of a cross-repository mount`() async throws {
         let server = try await LoopbackHTTPServer.start { request in
             if request.target.hasPrefix("/token") {
                 return request.target.contains("base") ? Response(403) : Self.token("good")

@@ -52,9 +52,9 @@ struct BuildEvaluation {
     }
 }
 
-/// An instruction and all that it is made from, as written in a build's Dockerfile and context.
+/// An instruction with all its dependencies, as written in a build's Dockerfile and context.
 ///
-/// A builder can find a result by this without executing anything.
+/// A builder can look up a result by its definition without executing anything.
 struct Definition: Hashable {
     let instruction: Int
     /// The revisions of the instruction and of all instructions that it depends on.

@@ -1,7 +1,7 @@
 /// The model of one builder: checks outputs, failures and execution counts of a trace, round by round.
 ///
 /// A builder has some freedom: it may keep several results of a step, and a prune may leave some. The model therefore
-/// tracks two bounds, the results that a cache may hold and those that it must hold.
+/// tracks two bounds: the results that a cache may hold, and those that it must hold.
 struct BuilderModel {
     private struct Cache {
         /// Executions whose results may be used.
@@ -176,7 +176,7 @@ struct BuilderModel {
         return Dictionary(grouping: all, by: \.action).values.contains { Set($0.map(\.output)).count > 1 }
     }
 
-    // MARK: What the builder has afterwards
+    // MARK: Cache state after a round
 
     /// New results of these instructions may invalidate what was built on the earlier ones.
     private mutating func forget(resultsOnTopOf instructions: Set<Int>) {

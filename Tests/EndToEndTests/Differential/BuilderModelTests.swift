@@ -65,7 +65,7 @@ struct BuilderModelTests {
     }
 
     @Test(arguments: [false, true])
-    func `an edit executes only the steps from the edit on`(executesAll: Bool) {
+    func `the model rejects a rerun of the steps before an edit`(executesAll: Bool) {
         var scenario = Scenario()
         scenario.build()
         let (cached, _) = scenario.executeAll()
@@ -77,7 +77,7 @@ struct BuilderModelTests {
     }
 
     @Test(arguments: History.Build.RemoteCacheExport.allCases, [false, true])
-    func `an imported cache gives the steps before an edit`(export: History.Build.RemoteCacheExport, executesAll: Bool) {
+    func `the model rejects a rerun of the steps that an imported cache has`(export: History.Build.RemoteCacheExport, executesAll: Bool) {
         var scenario = Scenario()
         scenario.build { $0.cacheTo = export }
         let (cached, _) = scenario.executeAll()
@@ -89,7 +89,7 @@ struct BuilderModelTests {
     }
 
     @Test(arguments: [false, true])
-    func `a build after --no-cache uses the new results`(usesOld: Bool) {
+    func `the model rejects the old results in a build after --no-cache`(usesOld: Bool) {
         var scenario = Scenario()
         scenario.build()
         let old = scenario.executeAll()
@@ -101,7 +101,7 @@ struct BuilderModelTests {
         #expect(scenario.verdict == (usesOld ? .refresh : nil))
     }
 
-    @Test func `an output must not mix two results of a step`() {
+    @Test func `the model rejects an output that mixes two results of a step`() {
         var scenario = Scenario()
         scenario.build()
         let (_, second) = scenario.executeAll()
@@ -113,7 +113,7 @@ struct BuilderModelTests {
         #expect(scenario.verdict == .consistency)
     }
 
-    @Test func `a step executes once in a round, and a build fails only with a step`() {
+    @Test func `the model rejects a duplicate execution, and a build that fails without a failed step`() {
         var scenario = Scenario()
         scenario.build()
         scenario.execute()
@@ -127,7 +127,7 @@ struct BuilderModelTests {
         arguments: [
             ([0, 1], nil), ([0], .mounts), ([1], .mounts), ([1, 0], .mounts),
         ] as [([Int], Violation.Requirement?)])
-    func `a mount keeps the latest files of earlier steps, also of failed ones`(
+    func `the model requires a mount to have the latest files of earlier steps, also of failed ones`(
         seen: [Int], verdict: Violation.Requirement?
     ) {
         var scenario = Scenario(mount: .shared)
@@ -140,7 +140,7 @@ struct BuilderModelTests {
         #expect(scenario.verdict == verdict)
     }
 
-    @Test func `a locked mount has one user at a time`() {
+    @Test func `the model rejects concurrent users of a locked mount`() {
         var scenario = Scenario(mount: .locked)
         scenario.build()
         scenario.executeAll(hasMount: true)
@@ -150,7 +150,7 @@ struct BuilderModelTests {
     }
 
     @Test(arguments: UInt64(1)...20)
-    func `a seed always gives the same history, which shrinks to what a failure needs`(seed: UInt64) async {
+    func `a seed always gives the same history, which shrinks to a minimal failing one`(seed: UInt64) async {
         let history = HistoryGenerator.history(seed: seed, features: [.mounts, .concurrency])
         #expect(history == HistoryGenerator.history(seed: seed, features: [.mounts, .concurrency]))
         func buildsRun(_ history: History) -> Bool {

@@ -1,7 +1,7 @@
 internal import Foundation
 internal import Testing
 
-/// Guarantee G1: for any history of builds, a cluster behaves like one builder.
+/// Checks that a cluster behaves like one builder for any history of builds.
 ///
 /// See docs/dev/differential-testing.md.
 ///

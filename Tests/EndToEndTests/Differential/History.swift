@@ -33,7 +33,7 @@ struct History: Hashable, Sendable {
         var operation: Operation
     }
 
-    /// What the output of a `RUN` depends on, besides its command.
+    /// The dependence of a `RUN`'s output on anything besides its command.
     enum Output: Hashable, Sendable, CaseIterable {
         case constant
         case functionOfInput

@@ -8,7 +8,7 @@ internal import Synchronization
 ///
 /// A step posts the files that it sees, receives its output and exit code, and reports when it has written.
 final class StepServer: Sendable {
-    /// How long a step keeps its cache mount, so that steps which can overlap often do.
+    /// The time for which a step holds its cache mount, so that steps which can overlap often do.
     private static let mountHoldTime = DispatchTimeInterval.milliseconds(40)
 
     private final class Log: Sendable {

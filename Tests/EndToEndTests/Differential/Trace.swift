@@ -21,11 +21,11 @@ struct Execution: Hashable, Sendable {
     /// The content of its output file.
     var output: String
     var fails = false
-    /// What its cache mount contained when it began.
+    /// The contents of its cache mount when it began.
     ///
     /// Each file holds the id of the execution that wrote it.
     var mount: [String: Int] = [:]
-    /// How many executions had begun when it finished its writes; nil if it was cancelled before that.
+    /// The number of executions that had begun when it finished its writes; nil if it was cancelled before that.
     var end: Int?
 
     var hasSucceeded: Bool { end != nil && !fails }
@@ -36,7 +36,7 @@ struct Execution: Hashable, Sendable {
     func ended(before other: Execution) -> Bool { end.map { $0 <= other.id } ?? false }
 }
 
-/// What happened when a history ran.
+/// The observed executions and outcomes of one run of a history.
 struct Trace: Sendable {
     enum Outcome: Hashable, Sendable {
         case succeeded(Files)
