@@ -10,7 +10,7 @@ internal import Testing
         (table.changes(since: cursor)?.lines ?? []).map { String(decoding: $0, as: UTF8.self) }.sorted()
     }
 
-    @Test(arguments: UInt64(0)..<8) func `a reader of any speed converges to the writer's lines`(seed: UInt64) {
+    @Test(arguments: UInt64(0)..<8) func `a reader's table converges after any number of changes`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         var (table, copy) = (ItemTable(number: 1), ItemTable(number: 2))
         var cursor: ItemTable.Cursor?

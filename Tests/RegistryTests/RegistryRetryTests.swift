@@ -67,7 +67,7 @@ import Testing
         for server in [committing, fetching] { try await server.stop() }
     }
 
-    @Test(.timeLimit(.minutes(1))) func `a mirror that hangs does not get the blob timeout`() async throws {
+    @Test(.timeLimit(.minutes(1))) func `a hanging mirror is skipped before the blob timeout`() async throws {
         let mirror = try await LoopbackHTTPServer.start { _ in .init(200, silentAfter: -1) }
         let server = try await LoopbackHTTPServer.start { _ in .init(200, body: Self.bytes) }
         let client = RegistryFixture.client(
