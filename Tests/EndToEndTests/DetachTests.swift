@@ -63,7 +63,7 @@ extension EndToEnd {
                 #expect(try workspace.text(of: workspace.path + "/tree/file") == "first")
                 let again = try await c.command(["attach", moved.reference])
                 #expect(again.status == 0 && again.errors.contains("COPY file /file"), "\(again.errors)")
-                #expect(try await c.command(["cancel", moved.reference]).errors.contains("succeeded already"))
+                #expect(try await c.command(["cancel", moved.reference]).errors.contains("has already succeeded"))
                 // Restart the node so that it cleans up after the crash.
                 try await a.start()
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])

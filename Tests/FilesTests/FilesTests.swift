@@ -41,6 +41,8 @@ private final class Directory {
         #expect(pwrite(source.number, "data", 4, 1 << 20) == 4)
         #expect(ftruncate(source.number, 2 << 20) == 0)
         try source.copy(to: target, size: 2 << 20, name: "target")
+        // The search for holes has moved the file position.
+        #expect(lseek(source.number, 0, SEEK_SET) == 0)
         let isEqual = try target.readAll(bytesMax: 4 << 20, name: "") == source.readAll(bytesMax: 4 << 20, name: "")
         #expect(isEqual)
         #expect(throws: SystemError("read", "target", code: ENODATA)) {
@@ -116,7 +118,8 @@ private final class Directory {
         var limit = rlimit()
         #expect(getrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), &limit) == 0)
         let usual = limit
-        limit.rlim_cur = rlim_t(last.number) + 200
+        // Earlier tests in this process may have left descriptors open.
+        limit.rlim_cur = rlim_t(try #require(DirectoryListing.names("/proc/self/fd")).count) + 200
         #expect(setrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), &limit) == 0)
         defer { withUnsafePointer(to: usual) { _ = setrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), $0) } }
         #expect(FileTree.remove(directory.path + "/top") == nil)
