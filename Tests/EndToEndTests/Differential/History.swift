@@ -33,7 +33,7 @@ struct History: Hashable, Sendable {
         var operation: Operation
     }
 
-    /// The inputs that determine the output of a `RUN`, besides its command.
+    /// The dependence of a `RUN`'s output on anything besides its command.
     enum Output: Hashable, Sendable, CaseIterable {
         case constant
         case functionOfInput

@@ -36,7 +36,7 @@ struct Execution: Hashable, Sendable {
     func ended(before other: Execution) -> Bool { end.map { $0 <= other.id } ?? false }
 }
 
-/// The observed result of running a history.
+/// The observed executions and outcomes of one run of a history.
 struct Trace: Sendable {
     enum Outcome: Hashable, Sendable {
         case succeeded(Files)
