@@ -1,5 +1,5 @@
+internal import BuildSimulation
 internal import Foundation
-internal import Simulation
 
 /// The figures of simulated builds, a column for each kind of placement; each column has one outcome a seed.
 struct BuildsTable: CustomStringConvertible {

@@ -1,12 +1,14 @@
 internal import ArgumentParser
+package import BuildSimulation
 internal import Foundation
-internal import Simulation
 internal import Synchronization
 
 extension BuildScript: ExpressibleByArgument {
     /// Reads `--script`.
     package init?(argument: String) { self.init(argument) }
 }
+
+extension BuildRun.Shells: ExpressibleByArgument {}
 
 /// `simulate builds`: whole builds on a cluster, their invariants, and their time beside the lower bound.
 struct BuildsCommand: ParsableCommand {
@@ -30,6 +32,8 @@ struct BuildsCommand: ParsableCommand {
     @Flag(inversion: .prefixedNo, help: "Run each seed with random placement too.") var random = true
     @Flag(inversion: .prefixedNo, help: "Let the builds have run before, so that homes know the times of most steps.")
     var history = true
+    @Option(help: "Run the real shells or their faster model (default: real up to \(BuildRun.realShellsNodesMax) nodes).")
+    var shells: BuildRun.Shells?
     @Option(help: "End with 1 if the time of all seeds is more than so many times their lower bound.")
     var ratioAtMost: Double?
 
@@ -43,7 +47,7 @@ struct BuildsCommand: ParsableCommand {
     func run() throws {
         let all = try outcomes(random ? [.scored, .random] : [.scored])
         let (scored, blind) = (Array(all.prefix(seeds.seeds.count)), Array(all.dropFirst(seeds.seeds.count)))
-        print("\(nodes) nodes with \(slots) slots, seeds \(seeds.defaultValueDescription)")
+        print("\(nodes) nodes with \(slots) slots, \(settings(for: 0).shells) shells, seeds \(seeds.defaultValueDescription)")
         print(BuildsTable(columns: [("peerbuild", scored)] + (random ? [("random", blind)] : [])))
         for (seed, outcome) in zip(seeds.seeds, scored) {
             if let failure = outcome.failures.first { print("seed \(seed): a build failed: \(failure)") }
@@ -61,6 +65,13 @@ struct BuildsCommand: ParsableCommand {
         guard all.allSatisfy(\.violations.isEmpty) else { throw ExitCode.failure }
     }
 
+    private func settings(for seed: UInt64) -> BuildRun {
+        var run = BuildRun(seed: seed, nodes: nodes, slots: slots)
+        run.hasHistory = history
+        run.shells = shells ?? run.shells
+        return run
+    }
+
     private func script(of seed: UInt64) -> BuildScript {
         script ?? BuildScript(seed: seed, nodes: nodes, builds: builds, hasFaults: faults)
     }
@@ -68,8 +79,8 @@ struct BuildsCommand: ParsableCommand {
     /// The outcomes of all seeds for one placement after the other; they run side by side, each in one thread.
     private func outcomes(_ placements: [BuildRun.Placing]) throws -> [BuildOutcome] {
         let runs = placements.flatMap { placement in seeds.seeds.map { (placement, $0) } }.map { placement, seed in
-            var run = BuildRun(seed: seed, nodes: nodes, slots: slots)
-            (run.placement, run.hasHistory) = (placement, history)
+            var run = settings(for: seed)
+            run.placement = placement
             return (run, script(of: seed))
         }
         let results = Mutex<[Int: Result<BuildOutcome, any Error>]>([:])
@@ -85,12 +96,11 @@ struct BuildsCommand: ParsableCommand {
         let whole = script(of: seed)
         let runs = min(300, Self.shrinkingBuildsMax / max(1, whole.entries.count))
         guard shrinks, runs >= Self.shrinkingRunsMin else { return }
-        var run = BuildRun(seed: seed, nodes: nodes, slots: slots)
-        run.hasHistory = history
+        let run = settings(for: seed)
         let smallest = run.shrink(whole, keeping: outcome.violations[0], runsMax: runs)
         print(
             "  replay: scripts/simulate builds --nodes \(nodes) --slots \(slots) --seeds \(seed) --script '\(smallest)'"
-                + (history ? "" : " --no-history")
+                + " --shells \(run.shells)" + (history ? "" : " --no-history")
         )
     }
 }

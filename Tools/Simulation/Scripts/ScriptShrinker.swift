@@ -24,7 +24,7 @@ package struct ScriptShrinker: Sendable {
     }
 
     /// Takes out halves, quarters … single entries, as long as the rest `fails`; one entry always stays.
-    mutating func fewest<Entry>(of entries: [Entry], fails: ([Entry]) -> Bool) -> [Entry] {
+    package mutating func fewest<Entry>(of entries: [Entry], fails: ([Entry]) -> Bool) -> [Entry] {
         var best = entries
         var size = max(1, best.count / 2)
         while size >= 1 {

@@ -4,13 +4,12 @@ internal import Scheduler
 internal import Solver
 
 /// A node as an arbiter: it stands in for `ClaimServer`.
-final class SimulatedClaims {
+final class ModelClaimServer {
     var arbiter = ClaimArbiter()
-    var isDeaf = false
     /// Sends an effect to the claimant of each open claim.
     private var claimants: [ClaimID: (ClaimArbiter.Effect) -> Void] = [:]
 
-    func open(_ id: ClaimID, for claim: SimulatedClaim, reply: @escaping (ClaimArbiter.Effect) -> Void) {
+    func open(_ id: ClaimID, for claim: ModelClaim, reply: @escaping (ClaimArbiter.Effect) -> Void) {
         claimants[id] = reply
         apply(arbiter.claim(claim.key, by: id, from: claim.node.id, rejecting: claim.rejected))
     }
@@ -30,7 +29,7 @@ final class SimulatedClaims {
 }
 
 /// A claimant's way to the right to a key: it stands in for `Claims`.
-final class SimulatedClaim {
+final class ModelClaim {
     enum Reply {
         /// Also when no arbiter answers.
         case granted
@@ -67,30 +66,30 @@ final class SimulatedClaim {
         reply = nil
         guard let stream else { return }
         self.stream = nil
-        stream.send(to: stream.server) { [world = node.world] in
-            world.network.close(stream)
-            stream.server.claims.end(ClaimID(number: UInt64(stream.number)), with: outcome)
+        stream.send(to: stream.server) { [cluster = node.cluster] in
+            cluster.network.close(stream)
+            stream.server.model.claims.end(ClaimID(number: UInt64(stream.number)), with: outcome)
         }
     }
 
     private func follow(_ event: ClaimSearch.Event) {
         guard case .ask(let peer) = search.handle(event) else { return node.after(.zero) { self.reply?(.granted) } }
         asked.append(peer)
-        let arbiter = node.world[peer]
-        let stream = node.world.network.open(from: node, to: arbiter)
+        let arbiter = node.cluster[peer]
+        let stream = node.cluster.network.open(from: node, to: arbiter)
         let id = ClaimID(number: UInt64(stream.number))
         self.stream = stream
         stream.openerLost = { self.lost() }
-        stream.serverLost = { arbiter.claims.end(id, with: nil) }
+        stream.serverLost = { arbiter.model.claims.end(id, with: nil) }
         stream.send(to: arbiter) { [self] in
-            guard arbiter === node || !arbiter.claims.isDeaf else {
-                return stream.send(to: node) { self.heard(.refuse(id)) }
+            guard arbiter === node || !arbiter.refusesClaims else {
+                return stream.send(to: node) { self.received(.refuse(id)) }
             }
-            arbiter.claims.open(id, for: self) { effect in stream.send(to: stream.opener) { self.heard(effect) } }
+            arbiter.model.claims.open(id, for: self) { effect in stream.send(to: stream.opener) { self.received(effect) } }
         }
     }
 
-    private func heard(_ effect: ClaimArbiter.Effect) {
+    private func received(_ effect: ClaimArbiter.Effect) {
         switch effect {
         case .grant:
             isGranted = true
@@ -98,7 +97,7 @@ final class SimulatedClaim {
         case .notify(_, let holder): reply?(.held(by: holder))
         case .answer(_, let outcome): reply?(.outcome(outcome))
         case .refuse:
-            if let stream { node.world.network.close(stream) }
+            if let stream { node.cluster.network.close(stream) }
             lost()
         }
     }

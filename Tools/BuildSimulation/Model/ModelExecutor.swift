@@ -7,37 +7,35 @@ internal import Solver
 /// What a node does with a vertex: own record, claim, inputs, slot, run, record.
 ///
 /// It stands in for `Executor`, `SharedRun` and `ClaimRenewal`.
-final class SimulatedExecutor {
+final class ModelExecutor {
     /// As `OrphanedRuns` has it.
-    private static let graceTime = Duration.seconds(120)
+    private static let gracePeriod = Duration.seconds(120)
 
     private unowned let node: SimulatedNode
-    private(set) var runs: [SimulatedRun] = []
+    private(set) var runs: [ModelRun] = []
     /// The runs that others can join.
-    private var claimed: [CacheKey: SimulatedRun] = [:]
+    private var claimed: [CacheKey: ModelRun] = [:]
     /// The outlook of each step that fetches its inputs.
-    private(set) var arriving: [DurationEstimate?] = [] { didSet { node.arrivingCount = arriving.count } }
-    /// When the last step came, or got its claim.
-    private(set) var begunAt = MonotonicInstant.zero
+    private(set) var arriving: [DurationEstimate?] = [] { didSet { node.model.arrivingCount = arriving.count } }
     /// Executions whose homes have no answer yet.
-    private var open: [SimulatedExecution] = []
+    private var open: [ModelExecution] = []
     private var count = 0
-    private var world: BuildWorld { node.world }
+    private var cluster: BuildCluster { node.cluster }
 
     init(_ node: SimulatedNode) { self.node = node }
 
     /// Steps that a drain waits for.
     var stepCount: Int { max(open.count, runs.count) }
 
-    func execute(_ execution: SimulatedExecution, answer: @escaping (SimulatedExecution.Outcome) -> Void) {
+    func execute(_ execution: ModelExecution, answer: @escaping (ModelExecution.Outcome) -> Void) {
         execution.answer = answer
         open.append(execution)
-        if execution.cost.takesSlot { begunAt = world.now }
+        if execution.cost.takesSlot { node.lastStepAt = cluster.now }
         if execution.assignment.ignoresCache { start(execution, under: nil) } else { advance(execution, .started) }
     }
 
     /// Its home wants it no more, or is lost.
-    func withdraw(_ execution: SimulatedExecution, isLost: Bool) {
+    func withdraw(_ execution: ModelExecution, isLost: Bool) {
         execution.answer = nil
         if let place = open.firstIndex(where: { $0 === execution }) { open.remove(at: place) }
         execution.claim?.end()
@@ -46,26 +44,26 @@ final class SimulatedExecutor {
     }
 
     /// The node is gone: runs elsewhere lose those who waited here.
-    func vanish() {
+    func crash() {
         for execution in open { withdraw(execution, isLost: true) }
         for claim in runs.flatMap({ $0.claims ?? [] }) { claim.end() }
     }
 
-    private func answer(_ execution: SimulatedExecution, _ outcome: SimulatedExecution.Outcome) {
+    private func answer(_ execution: ModelExecution, _ outcome: ModelExecution.Outcome) {
         if let record = outcome.record { node.store.lease(record.result) }
         execution.answer?(outcome)
         withdraw(execution, isLost: false)
     }
 
-    private func advance(_ execution: SimulatedExecution, _ event: ExecutionState.Event) {
+    private func advance(_ execution: ModelExecution, _ event: ExecutionState.Event) {
         guard execution.answer != nil else { return }
         let key = execution.assignment.key
         switch execution.state.handle(event) {
         case .lookUp: advance(execution, .lookedUp(node.store.record(of: key)))
         case .claim(let rejected):
-            let claim = SimulatedClaim(key, rejecting: rejected, from: node)
+            let claim = ModelClaim(key, rejecting: rejected, from: node)
             execution.claim = claim
-            claim.reply = { self.heard($0, by: claim, of: execution) }
+            claim.reply = { self.received($0, by: claim, of: execution) }
         case .confirm(let holder): node.store.confirm(key, at: holder) { self.advance(execution, .confirmed($0)) }
         case .take(let record): answer(execution, .merged(record))
         case .fail(let failure): preconditionFailure("no simulated step fails by itself: \(failure)")
@@ -73,18 +71,18 @@ final class SimulatedExecutor {
         }
     }
 
-    private func heard(_ reply: SimulatedClaim.Reply, by claim: SimulatedClaim, of execution: SimulatedExecution) {
-        let before = execution.seat
+    private func received(_ reply: ModelClaim.Reply, by claim: ModelClaim, of execution: ModelExecution) {
+        let before = execution.subscription
         // It takes its new seat first: a run without an audience is stopped.
-        defer { if let before { before.run.node.executor.leave(before, isLost: false) } }
-        execution.seat = nil
+        defer { if let before { before.run.node.model.executor.leave(before, isLost: false) } }
+        execution.subscription = nil
         switch reply {
         case .granted:
             execution.claim = nil
             start(execution, under: claim)
         case .held(let holder):
-            if node.reaches(world[holder]), let run = world[holder].executor.run(of: claim.key) {
-                seat(execution, at: run)
+            if node.reaches(cluster[holder]), let run = cluster[holder].model.executor.run(of: claim.key) {
+                subscribe(execution, at: run)
             }
         case .outcome(let outcome):
             claim.end()
@@ -95,26 +93,26 @@ final class SimulatedExecutor {
 
     // MARK: Audience
 
-    private func run(of key: CacheKey) -> SimulatedRun? { claimed[key] }
+    private func run(of key: CacheKey) -> ModelRun? { claimed[key] }
 
-    private func seat(_ execution: SimulatedExecution, at run: SimulatedRun) {
-        execution.seat = run.subscribers.join().map { (run, $0) }
+    private func subscribe(_ execution: ModelExecution, at run: ModelRun) {
+        execution.subscription = run.subscribers.join().map { (run, $0) }
     }
 
-    private func leave(_ execution: SimulatedExecution, isLost: Bool) {
-        guard let seat = execution.seat else { return }
-        execution.seat = nil
-        seat.run.node.executor.leave(seat, isLost: isLost)
+    private func leave(_ execution: ModelExecution, isLost: Bool) {
+        guard let subscription = execution.subscription else { return }
+        execution.subscription = nil
+        subscription.run.node.model.executor.leave(subscription, isLost: isLost)
     }
 
-    private func leave(_ seat: (run: SimulatedRun, number: Int), isLost: Bool) {
-        follow(seat.run.subscribers.leave(seat.number, isLost: isLost && seat.run.claims != nil), of: seat.run)
+    private func leave(_ subscription: (run: ModelRun, number: Int), isLost: Bool) {
+        follow(subscription.run.subscribers.leave(subscription.number, isLost: isLost && subscription.run.claims != nil), of: subscription.run)
     }
 
-    private func follow(_ effect: StepSubscribers.Effect, of run: SimulatedRun) {
+    private func follow(_ effect: StepSubscribers.Effect, of run: ModelRun) {
         switch effect {
         case .keepRunning: break
-        case .startGracePeriod(let gracePeriod): node.after(Self.graceTime) { self.follow(run.subscribers.gracePeriodExpired(gracePeriod), of: run) }
+        case .startGracePeriod(let number): node.after(Self.gracePeriod) { self.follow(run.subscribers.gracePeriodExpired(number), of: run) }
         case .stop: if node.isUp { end(run, nil) }
         }
     }
@@ -122,7 +120,7 @@ final class SimulatedExecutor {
     // MARK: Claims of runs
 
     /// Tells the present arbiter of each run that this node has the key.
-    func tellArbiters() {
+    func notifyArbiters() {
         for run in runs {
             var search = ClaimSearch(key: run.key, claimant: node.id)
             if run.arbiter == nil, case .ask(let first) = search.handle(.started(members: node.peers)) {
@@ -131,11 +129,11 @@ final class SimulatedExecutor {
             guard let claims = run.claims, let arbiter = run.arbiter,
                 !claims.contains(where: { $0.asked.contains(arbiter) })
             else { continue }
-            keep(SimulatedClaim(run.key, from: node), for: run)
+            keep(ModelClaim(run.key, from: node), for: run)
         }
     }
 
-    private func keep(_ claim: SimulatedClaim, for run: SimulatedRun) {
+    private func keep(_ claim: ModelClaim, for run: ModelRun) {
         run.claims = (run.claims ?? []) + [claim]
         claimed[run.key] = run
         run.arbiters += claim.asked
@@ -150,70 +148,75 @@ final class SimulatedExecutor {
             case .forgotten:
                 claim.end()
                 run.claims?.removeAll { $0 === claim }
-                tellArbiters()
+                notifyArbiters()
             }
         }
     }
 
     // MARK: Runs
 
-    private func start(_ execution: SimulatedExecution, under claim: SimulatedClaim?) {
+    private func start(_ execution: ModelExecution, under claim: ModelClaim?) {
         if let claim, let run = run(of: claim.key) {
             keep(claim, for: run)
             run.joiners.append(execution)
-            return seat(execution, at: run)
+            return subscribe(execution, at: run)
         }
         count += 1
-        let run = SimulatedRun(number: count, on: node, for: execution)
+        let run = ModelRun(number: count, on: node, for: execution)
         runs.append(run)
-        if execution.cost.takesSlot { begunAt = world.now }
-        seat(execution, at: run)
+        if execution.cost.takesSlot { node.lastStepAt = cluster.now }
+        subscribe(execution, at: run)
         if execution.cost.takesSlot { arriving.append(execution.estimate) }
         if let claim {
             keep(claim, for: run)
             if let record = node.store.record(of: run.key) { return end(run, .merged(record)) }
         }
         node.store.fetch(execution.assignment.inputs, while: { run.phase == .fetching }) { [self] failure in
-            if let failure { return end(run, failure) }
+            switch failure {
+            case .inputLost(let index): return end(run, .inputLost(index))
+            case .diskFull: return end(run, .refused(SimulatedStore.diskFull))
+            case nil: break
+            }
             guard execution.cost.takesSlot else { return begin(run) }
             arrived(run)
-            node.slots.add(run)
+            node.model.slots.add(run)
         }
     }
 
-    private func arrived(_ run: SimulatedRun) {
+    private func arrived(_ run: ModelRun) {
         if let index = arriving.firstIndex(of: run.first.estimate) { arriving.remove(at: index) }
     }
 
     /// The run has its slot, or needs none.
-    func begin(_ run: SimulatedRun) {
-        let cost = run.first.cost
-        if case .queued(let since) = run.phase { world.outcome.waitSeconds += (world.now - since).inSeconds }
+    func begin(_ run: ModelRun) {
+        let cost = run.cost
         run.phase = .running
         if node.refusesSteps { return end(run, .refused(VertexFailure("no runtime", cause: .node(.runtime)))) }
-        guard node.store.makeRoom(for: cost.bytes) else { return end(run, SimulatedStore.diskFull) }
+        guard node.store.reclaimSpace(for: cost.bytes) else { return end(run, .refused(SimulatedStore.diskFull)) }
         run.subscribers.started()
-        world.audit.note(startOf: run)
+        cluster.checker.runStarted(run)
         if cost.takesSlot {
-            node.slots.work(on: run)
+            node.cpu.add(run) { self.complete(run) }
         } else {
             node.after(.seconds(cost.seconds)) { self.complete(run) }
         }
     }
 
     /// The run has had its time.
-    func complete(_ run: SimulatedRun) {
+    func complete(_ run: ModelRun) {
         guard run.phase == .running else { return }
-        guard node.store.makeRoom(for: run.first.cost.bytes) else { return end(run, SimulatedStore.diskFull) }
-        end(run, .executed(node.store.addResult(of: run)))
+        guard node.store.reclaimSpace(for: run.cost.bytes) else { return end(run, .refused(SimulatedStore.diskFull)) }
+        let result = VertexResult(outputs: [node.store.addOutput(of: run)], holders: [node.id])
+        let record = FoundRecord(canonicalKey: run.key, result: result)
+        node.store.add(record, as: [run.key] + run.first.assignment.aliases)
+        end(run, .executed(record))
     }
 
     /// Ends a run; without an outcome when nobody wants it.
-    func end(_ run: SimulatedRun, _ outcome: SimulatedExecution.Outcome?) {
+    func end(_ run: ModelRun, _ outcome: ModelExecution.Outcome?) {
         let phase = run.phase
-        guard phase != .over else { return }
-        run.phase = .over
-        if case .queued(let since) = phase { world.outcome.waitSeconds += (world.now - since).inSeconds }
+        guard phase != .ended else { return }
+        run.phase = .ended
         if let place = runs.firstIndex(where: { $0 === run }) { runs.remove(at: place) }
         if run.claims != nil { claimed[run.key] = nil }
         if let outcome { answer(run.first, outcome) }
@@ -225,7 +228,7 @@ final class SimulatedExecutor {
         }
         for claim in run.claims ?? [] { claim.end(with: outcome?.record.map { .record($0) }) }
         run.joiners = []
-        guard run.first.cost.takesSlot else { return }
-        if phase == .fetching { arrived(run) } else { node.slots.remove(run) }
+        guard run.cost.takesSlot else { return }
+        if phase == .fetching { arrived(run) } else { node.model.slots.remove(run) }
     }
 }

@@ -1,3 +1,5 @@
+internal import Simulation
+
 /// Runs scripts of builds and faults on a simulated cluster; equal settings and scripts give equal outcomes.
 package struct BuildRun: Sendable {
     /// How homes choose nodes.
@@ -8,6 +10,17 @@ package struct BuildRun: Sendable {
         case random
     }
 
+    /// The code that coordinates builds and executes steps on each node.
+    package enum Shells: String, Sendable, CaseIterable {
+        /// The product's executor, dispatcher, scheduler and solver shell.
+        case real
+        /// A model of them, which is much faster.
+        case model
+    }
+
+    /// Larger clusters use the model by default.
+    package static let realShellsNodesMax = 16
+
     /// Decides the builds, and all chance in the run.
     package var seed: UInt64
     /// Nodes of the cluster, those that join later included.
@@ -16,8 +29,10 @@ package struct BuildRun: Sendable {
     package var slots: Int
     /// How homes choose nodes.
     package var placement = Placing.scored
+    /// Only the model can place at random, so that placement ignores this.
+    package var shells: Shells
     /// Without this, steps stay in their queues, and the invariant `idle` has to find that.
-    package var movesSteps = true
+    package var rebalances = true
     /// Whether the builds have run before, so that some homes know the times of most steps.
     package var hasHistory = true
 
@@ -26,7 +41,10 @@ package struct BuildRun: Sendable {
         self.seed = seed
         self.nodes = nodes
         self.slots = slots
+        shells = nodes <= Self.realShellsNodesMax ? .real : .model
     }
+
+    var usesRealShells: Bool { shells == .real && placement == .scored }
 
     /// Runs the script and checks the invariants of `BuildAudit`.
     ///
@@ -34,11 +52,15 @@ package struct BuildRun: Sendable {
     package func run(_ script: BuildScript) throws -> BuildOutcome {
         let workload = try BuildWorkload(seed: seed, numbers: script.builds)
         let bound = max(workload.chainSeconds, seconds(for: workload.workSeconds, script))
-        let world = BuildWorld(self, workload, script)
-        // Far more than a run needs that ends, whatever its faults.
-        world.run(secondsMax: 3_600 + 20 * bound)
-        world.outcome.boundSeconds = bound
-        return world.outcome
+        let tasks = DeterministicExecutor(seed: seed)
+        var outcome = tasks.intercept {
+            let cluster = BuildCluster(self, workload, script, tasks: tasks)
+            // Far more than any run needs that ends at all.
+            cluster.run(secondsMax: 3_600 + 20 * bound)
+            return cluster.outcome
+        }
+        outcome.boundSeconds = bound
+        return outcome
     }
 
     /// Cuts a script down to the builds and faults that it needs to break the same invariant as in `violation`.

@@ -28,19 +28,19 @@ final class BuildNetwork {
     }
 
     /// The longest `noticeTime`.
-    static let noticeTimeMax = Duration.seconds(3)
+    static let detectionDelayMax = Duration.seconds(3)
 
-    private unowned let world: BuildWorld
+    private unowned let cluster: BuildCluster
     private var streams: [Int: Stream] = [:]
     private var count = 0
 
-    init(_ world: BuildWorld) { self.world = world }
+    init(_ cluster: BuildCluster) { self.cluster = cluster }
 
     /// How long it takes a node to notice that another one is gone, or back.
-    func noticeTime() -> Duration { .milliseconds(1_000 + world.random.below(2_000)) }
+    func detectionDelay() -> Duration { .milliseconds(1_000 + cluster.random.below(2_000)) }
 
     private func delay(_ one: SimulatedNode, _ other: SimulatedNode) -> Duration {
-        .microseconds(one === other ? 100 : (500 + world.random.below(2_500)) * max(one.slowness, other.slowness))
+        .microseconds(one === other ? 100 : (500 + cluster.random.below(2_500)) * max(one.slowness, other.slowness))
     }
 
     func open(from opener: SimulatedNode, to server: SimulatedNode) -> Stream {
@@ -67,32 +67,32 @@ final class BuildNetwork {
 
     private func cut(_ stream: Stream, atOnce: Bool = false) {
         stream.isBroken = true
-        stream.opener.after(atOnce ? stream.delay : noticeTime()) { stream.openerLost?() }
-        stream.server.after(atOnce ? .zero : noticeTime()) { stream.serverLost?() }
+        stream.opener.after(atOnce ? stream.delay : detectionDelay()) { stream.openerLost?() }
+        stream.server.after(atOnce ? .zero : detectionDelay()) { stream.serverLost?() }
     }
 
     /// Asks others at once; `then` has the answers that came within `limit`, in the order of the peers.
     ///
     /// A node that answers nil declines at once.
-    func ask<Answer>(
-        _ peers: [PeerID], for requester: SimulatedNode, within limit: Duration,
+    func query<Answer>(
+        _ peers: [PeerID], from requester: SimulatedNode, timeout: Duration,
         _ answer: @escaping (SimulatedNode) -> Answer?, then: @escaping ([Answer]) -> Void
     ) {
-        let world = world
-        let slowest = world.hasSlowLinks ? peers.max { world[$0].slowness < world[$1].slowness } : peers.first
-        let delay = delay(requester, slowest.map { world[$0] } ?? requester).nanoseconds
-        world.after(nanoseconds: delay, at: requester.number) {
+        let cluster = cluster
+        let slowest = cluster.hasSlowLinks ? peers.max { cluster[$0].slowness < cluster[$1].slowness } : peers.first
+        let delay = delay(requester, slowest.map { cluster[$0] } ?? requester).nanoseconds
+        cluster.after(nanoseconds: delay, at: requester.number) {
             var (answers, wait) = ([Answer](), delay)
             answers.reserveCapacity(peers.count)
             for peer in peers {
-                let node = world[peer]
+                let node = cluster[peer]
                 if !requester.reaches(node) {
-                    wait = limit.nanoseconds - delay
+                    wait = timeout.nanoseconds - delay
                 } else if let given = answer(node) {
                     answers.append(given)
                 }
             }
-            world.after(nanoseconds: wait, at: requester.number) { [answers] in then(answers) }
+            cluster.after(nanoseconds: wait, at: requester.number) { [answers] in then(answers) }
         }
     }
 }

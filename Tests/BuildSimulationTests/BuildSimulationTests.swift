@@ -1,4 +1,4 @@
-import Simulation
+import BuildSimulation
 import Testing
 
 /// Whole builds on the virtual clock; `scripts/simulate builds` runs many more.

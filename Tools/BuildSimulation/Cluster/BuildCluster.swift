@@ -1,13 +1,15 @@
 internal import CacheMap
 internal import ClusterModel
 internal import OCI
+internal import Scheduler
+internal import Simulation
 internal import Solver
 
 /// Whole builds over a virtual clock and network: each node runs the cores that a real one runs.
 ///
 /// The parts of `SimulatedNode` stand in for the shells and carry effects out in the same order. Membership is not
 /// gossiped here: a node learns of each change after 1 to 3 s.
-final class BuildWorld {
+final class BuildCluster {
     /// A layer that a run made; its place among all is its name.
     struct Layer {
         var key: CacheKey
@@ -18,19 +20,22 @@ final class BuildWorld {
     }
 
     /// Something that will happen, unless it is a node's and the node is gone by then.
-    private struct Happening {
+    private struct Event {
         var node: Int?
         var body: () -> Void
     }
 
-    private static let splitTime = Duration.seconds(20)
+    private static let partitionDuration = Duration.seconds(20)
+    private static let shutdownTimeout = Duration.seconds(10)
     private static let filledBytes: Int64 = 2_000_000_000
 
     let settings: BuildRun
     let workload: BuildWorkload
     private(set) var nodes: [SimulatedNode] = []
     private(set) lazy var network = BuildNetwork(self)
-    private(set) lazy var audit = BuildAudit(self)
+    private(set) lazy var checker = BuildChecker(self)
+    /// Runs the tasks of the real shells.
+    let tasks: DeterministicExecutor
     private(set) var now = MonotonicInstant.zero
     var random: SplitMix64
     var outcome = BuildOutcome()
@@ -38,18 +43,21 @@ final class BuildWorld {
     /// The nodes that have recorded each key, and when.
     var announced: [CacheKey: [(node: PeerID, since: MonotonicInstant)]] = [:]
     /// Builds that have not ended.
-    private(set) var open: Int
+    private(set) var unfinishedBuilds: Int
     private(set) var hasSlowLinks = false
+    let hasFullDisks: Bool
     private var images: [CacheKey: LayerDescriptor] = [:]
-    private var heap = EventHeap<Happening>()
+    private var heap = EventHeap<Event>()
     private let faults: [(fault: BuildScript.Fault, node: Int, second: Int)]
 
-    init(_ settings: BuildRun, _ workload: BuildWorkload, _ script: BuildScript) {
+    init(_ settings: BuildRun, _ workload: BuildWorkload, _ script: BuildScript, tasks: DeterministicExecutor) {
+        self.tasks = tasks
         self.settings = settings
         self.workload = workload
         random = SplitMix64(seed: settings.seed)
-        open = workload.builds.count
+        unfinishedBuilds = workload.builds.count
         faults = script.faults(among: settings.nodes)
+        hasFullDisks = faults.contains { $0.fault == .fill }
         nodes = (0..<settings.nodes).map { SimulatedNode(number: $0, in: self) }
         for (fault, node, second) in faults {
             if fault == .join { nodes[node].isUp = false }
@@ -62,8 +70,6 @@ final class BuildWorld {
 
     subscript(peer: PeerID) -> SimulatedNode { nodes[Int(peer.rawValue) - 1] }
 
-    func nodes(_ peers: [PeerID]) -> [SimulatedNode] { peers.map { self[$0] } }
-
     /// Whether a build may fail: one fault, or lost nodes alone, are never a reason.
     var excusesFailures: Bool {
         faults.count { [.split, .reset, .fill, .refuse].contains($0.fault) } > 0 && faults.count > 1
@@ -71,37 +77,52 @@ final class BuildWorld {
 
     func hasOtherFaults(than kind: BuildScript.Fault) -> Bool { faults.contains { $0.fault != kind } }
 
-    func after(_ delay: Duration, _ happening: @escaping () -> Void) {
-        after(nanoseconds: delay.nanoseconds, at: nil, happening)
+    func after(_ delay: Duration, _ event: @escaping () -> Void) {
+        after(nanoseconds: delay.nanoseconds, at: nil, event)
     }
 
     /// Plans something for the node of that number; `Duration` would count in 128 bits, millions of times.
     func after(nanoseconds: Int64, at node: Int?, _ body: @escaping () -> Void) {
-        heap.plan(Happening(node: node, body: body), at: MonotonicInstant(nanoseconds: now.nanoseconds + nanoseconds))
+        heap.plan(Event(node: node, body: body), at: MonotonicInstant(nanoseconds: now.nanoseconds + nanoseconds))
     }
 
     /// Runs until nothing is left to happen, or until the limit.
     func run(secondsMax: Double) {
         every(.seconds(1)) { for node in self.nodes where node.isUp { node.gossip() } }
-        every(BuildAudit.period) { self.audit.lookForIdleSlots() }
-        // Leases matter only where something is collected.
-        if faults.contains(where: { $0.fault == .fill }) {
-            every(SimulatedStore.renewalPeriod) { for node in self.nodes where node.isUp { node.coordinator.keepResults() } }
+        every(BuildChecker.interval) {
+            self.checker.checkIdleSlots()
+            for node in self.nodes where node.isUp { node.shells.tick() }
         }
-        let end = MonotonicInstant.zero + .seconds(secondsMax)
-        while let (at, happening) = heap.next(), at < end {
-            now = at
-            if happening.node.map({ nodes[$0].isUp }) ?? true { happening.body() }
+        runEvents(until: .zero + .seconds(secondsMax))
+        checker.finish()
+        // Let the tasks of the real shells end, so that they are freed.
+        for node in nodes where node.isUp && settings.usesRealShells {
+            node.isUp = false
+            node.shells.crash()
+            node.builds = []
         }
-        audit.conclude()
         heap = EventHeap()
+        if settings.usesRealShells {
+            network.breakStreams { _ in true }
+            runEvents(until: now + Self.shutdownTimeout)
+        }
         network.closeAll()
+        heap = EventHeap()
     }
 
-    private func every(_ period: Duration, _ happening: @escaping () -> Void) {
+    private func runEvents(until end: MonotonicInstant) {
+        tasks.runUntilIdle()
+        while let (at, event) = heap.next(), at < end {
+            now = at
+            if event.node.map({ nodes[$0].isUp }) ?? true { event.body() }
+            tasks.runUntilIdle()
+        }
+    }
+
+    private func every(_ period: Duration, _ event: @escaping () -> Void) {
         after(period) {
-            happening()
-            if self.open > 0 { self.every(period, happening) }
+            event()
+            if self.unfinishedBuilds > 0 { self.every(period, event) }
         }
     }
 
@@ -111,8 +132,21 @@ final class BuildWorld {
     private func recallEarlierBuilds() {
         var random = SplitMix64(seed: ~settings.seed)
         for build in workload.builds {
-            let coordinator = nodes[random.below(nodes.count)].coordinator
-            for (name, seconds) in workload.earlierRun(of: build, &random) { coordinator.learn(name, seconds: seconds) }
+            let coordinator = nodes[random.below(nodes.count)]
+            for (name, seconds) in workload.earlierRun(of: build, &random) {
+                recordRunTime(of: name, seconds: seconds, at: coordinator)
+                tasks.runUntilIdle()
+            }
+        }
+    }
+
+    /// Records a step's run time at its coordinator and at the owner of its estimate.
+    func recordRunTime(of name: String, seconds: Double, at coordinator: SimulatedNode) {
+        guard settings.placement == .scored else { return }
+        coordinator.shells.recordRunTime(of: name, seconds: seconds)
+        let owner = EstimateOwners.owner(of: RunTimeEstimates.normalize(name), among: coordinator.peers + [coordinator.id])
+        if let owner, owner != coordinator.id, coordinator.reaches(self[owner]) {
+            self[owner].shells.recordRunTime(of: name, seconds: seconds)
         }
     }
 
@@ -120,11 +154,13 @@ final class BuildWorld {
     private func submit(_ build: BuildWorkload.Build) {
         let living = nodes.filter { $0.isUp && $0.drain == nil }
         guard !living.isEmpty else { return after(.seconds(1)) { self.submit(build) } }
-        living[random.below(living.count)].coordinator.begin(build)
+        let coordinator = living[random.below(living.count)]
+        coordinator.builds.append(build)
+        coordinator.shells.start(build)
     }
 
     func ended(_ build: BuildWorkload.Build) {
-        open -= 1
+        unfinishedBuilds -= 1
         outcome.seconds = (now - .zero).inSeconds
         outcome.buildSeconds += outcome.seconds - build.arrivalSeconds
         guard build.isSmall else { return }
@@ -141,7 +177,7 @@ final class BuildWorld {
         case .drain:
             guard node.isUp, node.drain == nil else { break }
             node.drain = SimulatedDrain(node)
-            for other in nodes { other.after(network.noticeTime()) { other.hearLoad(of: node) } }
+            for other in nodes { other.after(network.detectionDelay()) { other.receiveLoad(of: node) } }
         case .join:
             node.isUp = true
             node.disturb(for: .zero)
@@ -155,7 +191,7 @@ final class BuildWorld {
         case .slow: (node.slowness, hasSlowLinks) = (10, true)
         case .refuse, .deaf:
             node.disturb(for: nil)
-            if fault == .refuse { node.refusesSteps = true } else { node.claims.isDeaf = true }
+            if fault == .refuse { node.refusesSteps = true } else { node.refusesClaims = true }
         }
     }
 
@@ -163,27 +199,27 @@ final class BuildWorld {
     func stop(_ node: SimulatedNode) {
         node.isUp = false
         node.disturb(for: nil)
-        audit.note(deathOf: node)
-        node.executor.vanish()
-        for build in node.coordinator.builds { after(.seconds(1)) { self.submit(build) } }
-        node.coordinator.builds = []
+        checker.nodeStopped(node)
+        node.shells.crash()
+        for build in node.builds { after(.seconds(1)) { self.submit(build) } }
+        node.builds = []
         changeMembers([node])
     }
 
     private func split(behind last: SimulatedNode) {
         let side = nodes.filter { $0.id <= last.id }
-        for node in nodes { node.disturb(for: Self.splitTime) }
-        for node in side { node.side += 1 }
+        for node in nodes { node.disturb(for: Self.partitionDuration) }
+        for node in side { node.partition += 1 }
         changeMembers(nodes)
-        after(Self.splitTime) {
-            for node in side { node.side -= 1 }
+        after(Self.partitionDuration) {
+            for node in side { node.partition -= 1 }
             self.changeMembers(self.nodes)
         }
     }
 
     private func changeMembers(_ changed: [SimulatedNode]) {
         network.breakStreams { !$0.opener.reaches($0.server) }
-        for node in nodes { node.after(network.noticeTime()) { node.refreshView(of: changed) } }
+        for node in nodes { node.after(network.detectionDelay()) { node.refreshView(of: changed) } }
     }
 
     // MARK: Layers
@@ -200,7 +236,11 @@ final class BuildWorld {
     }
 }
 
+extension Digest {
+    /// The index in `BuildCluster.layers` of the layer with this id.
+    var layerNumber: Int { Int(bytes.withUnsafeBytes { UInt32(littleEndian: $0.loadUnaligned(as: UInt32.self)) }) }
+}
+
 extension LayerDescriptor {
-    /// Its place among the layers of a simulation.
-    var number: Int { Int(id.bytes.withUnsafeBytes { UInt32(littleEndian: $0.loadUnaligned(as: UInt32.self)) }) }
+    var number: Int { id.layerNumber }
 }

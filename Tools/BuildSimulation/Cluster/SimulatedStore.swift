@@ -9,6 +9,11 @@ internal import Solver
 ///
 /// A link carries one layer at a time in each direction. A step gets the whole of each input, and nothing ahead of time.
 final class SimulatedStore {
+    enum FetchFailure {
+        case inputLost(Int)
+        case diskFull
+    }
+
     private struct Held {
         var id: Digest
         var lastUsed: MonotonicInstant
@@ -17,18 +22,23 @@ final class SimulatedStore {
 
     /// As `RecordIndex` and `LeaseRenewal` have them.
     private static let leaseTTL = Duration.seconds(30)
-    static let renewalPeriod = Duration.seconds(8)
+    static let leaseRenewalInterval = Duration.seconds(8)
     /// As `LayerPuller` has it.
     private static let holdersMax = 4
-    static let diskFull = SimulatedExecution.Outcome.refused(VertexFailure("the disk is full", cause: .node(.disk)))
+    static let diskFull = VertexFailure("the disk is full", cause: .node(.disk))
+
+    /// News of a record reaches the digests of peers after this time.
+    private static let cacheMapDelay = Duration.seconds(1)
+    /// Of a hundred look-ups, so many have a false hit in some digest.
+    private static let falseHitPercent = 10
 
     private unowned let node: SimulatedNode
     /// Bytes that other programs leave; nil is more than the workload needs.
     var capacity: Int64?
     /// When the last layer came.
-    private(set) var grewAt = MonotonicInstant.zero
+    private(set) var lastLayerAt = MonotonicInstant.zero
     /// Results that its own steps have made.
-    private(set) var made: UInt64 = 0
+    private(set) var resultCount: UInt64 = 0
     private var layers: [Int: Held] = [:]
     private var total: Int64 = 0
     private var records: [CacheKey: FoundRecord] = [:]
@@ -37,7 +47,7 @@ final class SimulatedStore {
     /// When its link has received and sent all that is on it.
     private var receivesUntil = MonotonicInstant.zero
     private var sendsUntil = MonotonicInstant.zero
-    private var world: BuildWorld { node.world }
+    private var cluster: BuildCluster { node.cluster }
 
     init(_ node: SimulatedNode) { self.node = node }
 
@@ -61,7 +71,7 @@ final class SimulatedStore {
     }
 
     /// The same for a peer, who may come for the layers.
-    func promise(_ key: CacheKey) -> FoundRecord? {
+    func leasedRecord(of key: CacheKey) -> FoundRecord? {
         let record = record(of: key)
         if let record { lease(record.result) }
         return record
@@ -69,51 +79,93 @@ final class SimulatedStore {
 
     func confirm(_ key: CacheKey, at holder: PeerID, then: @escaping (FoundRecord?) -> Void) {
         let asked = holder == node.id || node.peers.contains(holder) ? [holder] : []
-        world.network.ask(
-            asked, for: node, within: .seconds(5), { $0.store.promise(key) }, then: { then($0.first) })
+        cluster.network.query(
+            asked, from: node, timeout: .seconds(5), { $0.store.leasedRecord(of: key) }, then: { then($0.first) })
+    }
+
+    /// Equal keys have equal content, though each run makes a layer of its own.
+    func digest(_ tree: Assignment.Input, then: @escaping (Digest?) -> Void) {
+        let holders = tree.holders.filter { $0 == node.id || node.peers.contains($0) }
+        cluster.network.query(holders, from: node, timeout: .seconds(5)) {
+            tree.chain.layers.allSatisfy($0.store.holds)
+        } then: { [cluster] answers in
+            let content = Digest.of(tree.chain.layers.flatMap { cluster.layers[$0.number].key.digest.bytes })
+            then(answers.contains(true) ? content : nil)
+        }
+    }
+
+    func find(_ key: CacheKey, then: @escaping (FoundRecord?) -> Void) {
+        if let local = record(of: key) { return then(local) }
+        var hints = (cluster.announced[key] ?? []).filter {
+            cluster.now - $0.since >= Self.cacheMapDelay && node.peers.contains($0.node)
+                && cluster[$0.node].store.record(of: key) != nil
+        }.map(\.node)
+        if !node.peers.isEmpty, cluster.random.below(100) < Self.falseHitPercent {
+            let peer = node.peers[cluster.random.below(node.peers.count)]
+            if !hints.contains(peer) { hints.append(peer) }
+        }
+        follow(RecordSearch(), .hinted(hints), for: key, then: then)
+    }
+
+    private func follow(
+        _ search: RecordSearch, _ event: RecordSearch.Event, for key: CacheKey, then: @escaping (FoundRecord?) -> Void
+    ) {
+        var search = search
+        switch search.handle(event) {
+        case .ask(let peers):
+            cluster.network.query(peers, from: node, timeout: HaveExchange.responseTimeout) {
+                peer -> (PeerID, RecordSearch.Answer)? in
+                let load = peer.shells.load
+                return (peer.id, peer.store.leasedRecord(of: key) == nil ? .denied : .held(load: load.running + load.queued))
+            } then: { came in
+                let answers = Dictionary(came + peers.map { ($0, .timedOut) }) { first, _ in first }
+                self.follow(search, .answered(answers), for: key, then: then)
+            }
+        case .confirm(let peer):
+            confirm(key, at: peer) { self.follow(search, .confirmed($0), for: key, then: then) }
+        case .found(let record): then(record)
+        case .missed: then(nil)
+        }
     }
 
     func add(_ record: FoundRecord, as keys: [CacheKey]) {
         for key in keys where records.updateValue(record, forKey: key) == nil {
-            world.announced[key, default: []].append((node.id, world.now))
+            cluster.announced[key, default: []].append((node.id, cluster.now))
         }
     }
 
-    func addResult(of run: SimulatedRun) -> FoundRecord {
-        let assignment = run.first.assignment
-        let root = assignment.inputs.first?.chain ?? .scratch
-        let layer = world.makeLayer(
-            BuildWorld.Layer(
-                key: run.key, bytes: run.first.cost.bytes, parent: root.layers.last?.number,
-                inputs: assignment.inputs.compactMap { $0.chain.layers.last?.number }))
+    /// Stores the layer that a run has produced, and returns its output.
+    func addOutput(of run: SimulatedRun) -> LayerChain {
+        let root = run.inputs.first?.chain ?? .scratch
+        let layer = cluster.makeLayer(
+            BuildCluster.Layer(
+                key: run.key, bytes: run.cost.bytes, parent: root.layers.last?.number,
+                inputs: run.inputs.compactMap { $0.chain.layers.last?.number }))
         insert(layer)
-        made += 1
-        run.made = layer.number
-        let record = FoundRecord(
-            canonicalKey: run.key, result: VertexResult(outputs: [root.appending(layer)], holders: [node.id]))
-        add(record, as: [run.key] + assignment.aliases)
-        return record
+        resultCount += 1
+        run.hasResult = true
+        return root.appending(layer)
     }
 
-    func lease(_ result: VertexResult) { for layer in result.layers { lease(layer.number, until: world.now) } }
+    func lease(_ result: VertexResult) { for layer in result.layers { lease(layer.number, until: cluster.now) } }
 
-    private func lease(_ number: Int, until use: MonotonicInstant) {
+    func lease(_ number: Int, until use: MonotonicInstant) {
         guard let held = layers[number] else { return }
         layers[number] = Held(
-            id: held.id, lastUsed: world.now, leasedUntil: max(held.leasedUntil, use + Self.leaseTTL))
+            id: held.id, lastUsed: cluster.now, leasedUntil: max(held.leasedUntil, use + Self.leaseTTL))
     }
 
     private func insert(_ layer: LayerDescriptor) {
-        if layers.updateValue(Held(id: layer.id, lastUsed: world.now), forKey: layer.number) == nil {
+        if layers.updateValue(Held(id: layer.id, lastUsed: cluster.now), forKey: layer.number) == nil {
             total += layer.bytes
         }
-        grewAt = world.now
+        lastLayerAt = cluster.now
     }
 
     // MARK: Pulls
 
     /// Takes over the result of a node that drains, unless it has one of that key; `then` hears whether it has one now.
-    func copy(_ offered: FoundRecord, then: @escaping (Bool) -> Void) {
+    func replicate(_ offered: FoundRecord, then: @escaping (Bool) -> Void) {
         guard record(of: offered.canonicalKey) == nil else { return then(true) }
         let tree = Assignment.Input(chain: LayerChain(offered.result.layers), holders: offered.result.holders)
         fetch([tree], while: { true }) { [self] failure in
@@ -129,7 +181,7 @@ final class SimulatedStore {
     /// Nodes that are not known to hold a layer are asked when none of the known ones gives it.
     func fetch(
         _ inputs: [Assignment.Input], while isWanted: @escaping () -> Bool,
-        then: @escaping (SimulatedExecution.Outcome?) -> Void
+        then: @escaping (FetchFailure?) -> Void
     ) {
         guard isWanted() else { return }
         for (index, input) in inputs.enumerated() {
@@ -137,13 +189,13 @@ final class SimulatedStore {
             let again = { self.fetch(inputs, while: isWanted, then: then) }
             guard pulls[layer.number] == nil else { return pulls[layer.number, default: []].append(again) }
             let gives = { [node] (other: SimulatedNode) in node.reaches(other) && other.store.holds(layer) }
-            let known = input.holders.map { world[$0] }.filter(gives).prefix(Self.holdersMax)
+            let known = input.holders.map { cluster[$0] }.filter(gives).prefix(Self.holdersMax)
             let source = known.min { $0.store.sendsUntil < $1.store.sendsUntil }
-            guard let source = source ?? node.peers.map({ world[$0] }).first(where: gives) else {
+            guard let source = source ?? node.peers.map({ cluster[$0] }).first(where: gives) else {
                 return node.after(.seconds(1)) { then(.inputLost(index)) }
             }
-            guard makeRoom(for: layer.bytes) else { return then(Self.diskFull) }
-            for layer in input.chain.layers { source.store.lease(layer.number, until: world.now) }
+            guard reclaimSpace(for: layer.bytes) else { return then(.diskFull) }
+            for layer in input.chain.layers { source.store.lease(layer.number, until: cluster.now) }
             pulls[layer.number] = [again]
             return pull(layer, from: source)
         }
@@ -152,14 +204,14 @@ final class SimulatedStore {
 
     private func pull(_ layer: LayerDescriptor, from source: SimulatedNode) {
         let time = Duration.seconds(Double(layer.bytes) / BuildWorkload.rate)
-        receivesUntil = max(world.now, receivesUntil) + time * node.slowness
-        source.store.sendsUntil = max(world.now, source.store.sendsUntil) + time * source.slowness
+        receivesUntil = max(cluster.now, receivesUntil) + time * node.slowness
+        source.store.sendsUntil = max(cluster.now, source.store.sendsUntil) + time * source.slowness
         let end = max(receivesUntil, source.store.sendsUntil)
         source.store.lease(layer.number, until: end)
-        node.after(end - world.now) { [self] in
+        node.after(end - cluster.now) { [self] in
             if node.reaches(source) {
-                world.audit.note(layer, wasServedBy: source)
-                world.outcome.bytesMoved += layer.bytes
+                cluster.checker.pulled(layer, from: source)
+                cluster.outcome.bytesMoved += layer.bytes
                 insert(layer)
             }
             for next in pulls.removeValue(forKey: layer.number) ?? [] { next() }
@@ -169,21 +221,21 @@ final class SimulatedStore {
     // MARK: Collection
 
     /// Removes what `EvictionPlanner` finds; false when the bytes do not fit even then.
-    func makeRoom(for bytes: Int64) -> Bool {
+    func reclaimSpace(for bytes: Int64) -> Bool {
         guard let capacity else { return true }
         let limits = DiskLimits()
         let free = capacity - total
         if limits.hardLimit(on: capacity, share: capacity).admits(bytes, total: total, free: free) { return true }
         let report = DiskUsageReport(records: usage(), freeBytes: free, diskBytes: capacity)
-        var search = EvictionPlanner(report, limits, for: bytes, isUrgent: bytes > free, now: world.now.nanoseconds)
+        var search = EvictionPlanner(report, limits, for: bytes, isUrgent: bytes > free, now: cluster.now.nanoseconds)
         while let step = try? search.next() {
             switch step {
             case .confirm(let things): search.confirmed(things, leased: Set(things.filter(isLeased).map(\.id)))
             case .done(let plan, _):
                 let numbers = plan.removals.compactMap { Int($0.id) }
-                world.audit.note(removalOf: Set(numbers), at: node)
+                cluster.checker.evicted(Set(numbers), at: node)
                 for number in numbers where layers.removeValue(forKey: number) != nil {
-                    total -= world.layers[number].bytes
+                    total -= cluster.layers[number].bytes
                 }
                 return bytes <= capacity - total
             }
@@ -193,26 +245,25 @@ final class SimulatedStore {
 
     private func isLeased(_ thing: CacheUsage) -> Bool {
         guard let number = Int(thing.id),
-            let keeper = thing.keepers.map({ world[$0] }).first(where: {
+            let keeper = thing.keepers.map({ cluster[$0] }).first(where: {
                 node.reaches($0) && $0.store.holds(number: number)
             })
         else { return false }
-        keeper.store.lease(number, until: world.now)
+        keeper.store.lease(number, until: cluster.now)
         return true
     }
 
     /// Only the newest layer of a tree is marked as used: the plan has to keep what that was made from.
     private func usage() -> [CacheUsage] {
-        let trees = node.executor.runs.flatMap { $0.first.assignment.inputs.map(\.chain.layers) }
-        let awaited = node.coordinator.solver.neededResults.filter { $0.holders.contains(node.id) }.map(\.layers)
-        let used = Set((trees + awaited).compactMap { $0.last(where: holds)?.number })
+        let inputs = node.shells.runs.flatMap(\.inputs).compactMap { $0.chain.layers.last(where: holds)?.number }
+        let used = node.shells.neededLayers.union(inputs)
         return layers.sorted { $0.key < $1.key }.map { number, held in
-            let layer = world.layers[number]
+            let layer = cluster.layers[number]
             var usage = CacheUsage(
                 id: "\(number)", kind: "regular", size: layer.bytes, created: held.lastUsed.nanoseconds)
             usage.parents = layer.parent.map { ["\($0)"] } ?? []
-            usage.isInUse = used.contains(number) || held.leasedUntil > world.now
-            let holders = node.peers.filter { world[$0].store.holds(number: number) }
+            usage.isInUse = used.contains(number) || held.leasedUntil > cluster.now
+            let holders = node.peers.filter { cluster[$0].store.holds(number: number) }
             usage.keepers = ReplicaRanking.keepers(of: held.id, among: Set(holders), before: node.id)
             return usage
         }

@@ -1,7 +1,9 @@
+internal import CacheMap
 internal import ClusterModel
 internal import Foundation
 internal import LLB
 internal import OCI
+internal import Solver
 internal import SwiftProtobuf
 
 /// The builds of a seed, as real LLB graphs with what each step costs.
@@ -26,6 +28,8 @@ struct BuildWorkload {
         var target: Edge
         var arrivalSeconds: Double
         var isSmall: Bool
+
+        var id: BuildID { BuildID("\(number)") }
     }
 
     /// Of a hundred steps, so many have a text that no build has had before.
@@ -69,6 +73,11 @@ struct BuildWorkload {
             let percent = 100 - Self.noisePercent + random.below(2 * Self.noisePercent + 1)
             return (vertex.name, cost.seconds * Double(percent) / 100)
         }
+    }
+
+    /// Returns the cache key of a base image.
+    static func key(ofSource digest: Digest) -> CacheKey {
+        CacheKeyDerivation.sourceKey(kind: "image", identity: [digest.hex])
     }
 
     private func source(_ kind: UInt64, _ number: Int) -> SplitMix64 {

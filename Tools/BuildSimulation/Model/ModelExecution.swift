@@ -4,7 +4,7 @@ internal import Scheduler
 internal import Solver
 
 /// A vertex that a home gave to a node.
-final class SimulatedExecution {
+final class ModelExecution {
     enum Outcome {
         case executed(FoundRecord)
         /// Somebody else had run it.
@@ -32,9 +32,9 @@ final class SimulatedExecution {
     /// Tells the home; nil once that was done, or the home wants it no more.
     var answer: ((Outcome) -> Void)?
     /// The claim that it waits with.
-    var claim: SimulatedClaim?
+    var claim: ModelClaim?
     /// The run that it waits for, here or at another node, and its number in that run's audience.
-    var seat: (run: SimulatedRun, number: Int)?
+    var subscription: (run: ModelRun, number: Int)?
 
     init(_ assignment: Assignment, cost: BuildWorkload.Cost, build: BuildID, coordinator: PeerID, excludedNodes: [PeerID]?) {
         self.assignment = assignment
@@ -45,43 +45,29 @@ final class SimulatedExecution {
     }
 }
 
-/// A step on a node, for all who wait for it.
-final class SimulatedRun {
-    enum Phase: Equatable {
-        case fetching
-        case queued(since: MonotonicInstant)
-        case running
-        case over
-    }
-
+/// A run with its claims and subscribers.
+final class ModelRun: SimulatedRun {
     let number: Int
-    unowned let node: SimulatedNode
-    /// The execution that began it.
-    let first: SimulatedExecution
-    let key: CacheKey
-    let since: MonotonicInstant
-    /// Executions on this node that came later and were granted the key too.
-    var joiners: [SimulatedExecution] = []
+    /// The execution that started it.
+    let first: ModelExecution
+    /// Later executions on this node that were granted the key too.
+    var joiners: [ModelExecution] = []
     var subscribers = StepSubscribers()
     /// Nil for a run that nobody can join.
-    var claims: [SimulatedClaim]?
-    /// All nodes that were asked for its key.
-    var arbiters: [PeerID] = []
-    /// The first choice among the nodes that its node sees; nil when that has to be found anew.
+    var claims: [ModelClaim]?
+    /// The key's arbiter in the node's current view; nil if it has to be computed again.
     var arbiter: PeerID?
-    var phase = Phase.fetching
-    /// Steps that got a slot while it waited: of builds that their homes take for small, and of others.
-    var passers = (small: 0, others: 0)
-    /// The layer that it made.
-    var made: Int?
 
-    init(number: Int, on node: SimulatedNode, for first: SimulatedExecution) {
+    init(number: Int, on node: SimulatedNode, for first: ModelExecution) {
         self.number = number
-        self.node = node
         self.first = first
-        key = first.assignment.key
-        since = node.world.now
+        let assignment = first.assignment
+        super.init(
+            on: node, key: assignment.key, inputs: assignment.inputs, cost: first.cost, build: first.build,
+            coordinator: first.coordinator)
+        (estimate, ignoresCache) = (first.estimate, assignment.ignoresCache)
+        if assignment.excluded.count < RequeueState.failuresMax {
+            excludedNodes = first.excludedNodes ?? assignment.excluded
+        }
     }
-
-    var isOfSmallBuild: Bool { first.cost.isOfSmallBuild }
 }

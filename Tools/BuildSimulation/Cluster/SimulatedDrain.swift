@@ -1,0 +1,95 @@
+internal import CacheMap
+internal import ClusterModel
+internal import GarbageCollection
+internal import Scheduler
+internal import Solver
+
+/// A node's way out of the cluster: it stands in for `NodeDrain`, `Replicator` and `ReplicaReceiver`, and stops the node at its end.
+final class SimulatedDrain {
+    /// As `NodeConfiguration` and `NodeDrain` have them.
+    private static let timeout = Duration.seconds(60)
+    private static let pollInterval = Duration.milliseconds(100)
+
+    private unowned let node: SimulatedNode
+    private let began: MonotonicInstant
+    private var state = DrainState(timeout: timeout)
+    private var plan = ReplicationPlan([], copies: 1, among: [])
+    private var keepers: [CacheKey: PeerID] = [:]
+    private var isReplicating = false
+    private var cluster: BuildCluster { node.cluster }
+    private var targets: [PeerID] { node.known.filter { $0.condition != .draining }.map(\.peer) }
+
+    /// Begins at once.
+    init(_ node: SimulatedNode) {
+        self.node = node
+        began = node.cluster.now
+        node.after(.zero) { self.poll() }
+    }
+
+    private func poll() {
+        var status = DrainState.Status()
+        (status.builds, status.steps) = (node.builds.count, node.shells.drainingStepCount)
+        (status.resultCount, status.hasTargets, status.isReplicating) = (node.store.resultCount, !targets.isEmpty, isReplicating)
+        for action in state.actions(for: status, after: cluster.now - began) {
+            switch action {
+            case .replicate: pass()
+            // Simulated clients move only when their home has stopped, as stock clients do.
+            case .migrateBuilds: break
+            case .evictSteps:
+                // Runs that begin again elsewhere may overlap with these for a moment.
+                node.disturb(for: nil)
+                node.shells.evictSteps()
+            case .end(let timedOut):
+                cluster.checker.drainEnded(at: node, timedOut: timedOut)
+                return cluster.stop(node)
+            }
+        }
+        node.after(Self.pollInterval) { self.poll() }
+    }
+
+    private func pass() {
+        let targets = targets
+        let results = node.store.results.filter { keepers[$0.canonicalKey].map(targets.contains) != true }
+        let wanted = results.map { record in
+            let layers = record.result.layers
+            return ReplicationPlan.Item(
+                anchor: layers[min(1, layers.count - 1)].id,
+                hinted: cluster.announced[record.canonicalKey]?.map(\.node) ?? [])
+        }
+        plan = ReplicationPlan(wanted, copies: 1, among: targets)
+        isReplicating = true
+        replicateRound(of: results)
+    }
+
+    private func replicateRound(of results: [FoundRecord]) {
+        let offers = plan.nextRound().flatMap { target, indices in indices.map { (cluster[target], $0) } }
+        var open = offers.count
+        isReplicating = open > 0
+        for (target, index) in offers {
+            offer(results[index], to: target) { [self] isKept in
+                if isKept {
+                    plan.markStored(index, by: target.id)
+                    keepers[results[index].canonicalKey] = target.id
+                }
+                open -= 1
+                if open == 0 { replicateRound(of: results) }
+            }
+        }
+    }
+
+    /// Only a target that has the record and does not drain itself says that it keeps the result.
+    private func offer(_ record: FoundRecord, to target: SimulatedNode, then: @escaping (Bool) -> Void) {
+        let stream = cluster.network.open(from: node, to: target)
+        stream.openerLost = { then(false) }
+        let answer = { [node, cluster] (isKept: Bool) in
+            stream.send(to: node) {
+                cluster.network.close(stream)
+                then(isKept)
+            }
+        }
+        stream.send(to: target) {
+            guard target.drain == nil else { return answer(false) }
+            target.store.replicate(record) { answer($0 && target.drain == nil) }
+        }
+    }
+}

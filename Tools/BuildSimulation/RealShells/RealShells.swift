@@ -1,0 +1,183 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Coordinator
+internal import Execution
+internal import Interfaces
+internal import Logging
+internal import OCI
+internal import Scheduler
+internal import Solver
+internal import SwiftProtobuf
+internal import Tasks
+
+/// A node's real `SolverShell`, `Dispatcher`, `SchedulerShell`, `Rebalancer` and `Executor`, on a simulated machine.
+///
+/// They exchange their real protobuf messages over `BuildNetwork`.
+///
+/// This type and the adapters beside it are `@unchecked Sendable` because all their tasks run on the simulation's one
+/// thread (`DeterministicExecutor`).
+final class RealShells: NodeShells, @unchecked Sendable {
+    /// The time for which a client holds a build's result.
+    private static let exportDelay = Duration.milliseconds(100)
+
+    private unowned let node: SimulatedNode
+    private let clock: VirtualClock
+    private let jobs = TaskRegistry()
+    private let runner: SimulatedRunner
+    private let claimServer = ClaimServer()
+    private let executor: Executor
+    private let dispatcher: Dispatcher
+    private let solver: SolverShell
+    private var services = PeerServiceRegistry()
+    /// The number of calls from peers in progress, and of those that delay a drain.
+    private var calls = (all: 0, delayingDrain: 0)
+    /// Refreshed before each GC that a step causes, and periodically.
+    private(set) var neededLayers: Set<Int> = []
+
+    init(_ node: SimulatedNode) {
+        self.node = node
+        let settings = node.cluster.settings
+        let logger = Logger(label: "simulation") { _ in SwiftLogNoOpLogHandler() }
+        clock = VirtualClock(node.cluster)
+        let dialer = SimulatedDialer(node, clock: clock)
+        let cache = SimulatedCache(node)
+        runner = SimulatedRunner(node, clock: clock)
+        executor = Executor(
+            runner: runner, layers: cache, records: cache,
+            slots: Slots(count: settings.slots, spare: SlotQueue.spareSlots(beside: settings.slots), clock: clock),
+            claimServer: claimServer, dialer: dialer, clock: clock, counters: RuntimeCounters(), jobs: jobs,
+            logger: logger)
+        let scheduler = SchedulerShell(executor: executor, dialer: dialer, clock: clock)
+        dispatcher = Dispatcher(
+            scheduler: scheduler, executor: executor, dialer: dialer, clock: clock, hasClusterKey: true,
+            placementTimeout: .zero, jobs: jobs, logger: logger)
+        solver = SolverShell(
+            dispatcher: dispatcher, sources: cache,
+            leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger),
+            dialer: dialer, clock: clock, jobs: jobs, logger: logger)
+
+        let execution = ExecutionService(executor: executor, dialer: dialer) { _ in nil }
+        services.register(.execute) { stream, _ in try await execution.serve(stream) }
+        services.register(.claim) { [claimServer] in try await claimServer.serve($0, from: $1) }
+        services.register(unary: .offer) { request, _ in try await scheduler.serve(request) }
+        services.register(unary: .times) { [dispatcher] request, _ in try await dispatcher.times.serve(request) }
+        services.register(unary: .lease) { (request: Peerbuild_Peer_V1_LeaseRequest, _) in
+            _ = cache.lease(layers: try request.layers.map(PeerMessage.digest), to: request.owner, releasing: [])
+            return Peerbuild_Peer_V1_LeaseResponse()
+        }
+        services.register(unary: .prefetch) { (_: Peerbuild_Peer_V1_Prefetch, _) in Google_Protobuf_Empty() }
+
+        runner.beforeGC = { [unowned self] in await refreshNeededLayers() }
+        if settings.rebalances {
+            let rebalancer = Rebalancer(executor: executor, dialer: dialer, clock: clock)
+            jobs.start { await rebalancer.run() }
+        }
+    }
+
+    var load: (running: Int, queued: Int) { executor.slots.current }
+
+    var stepCount: Int {
+        let load = executor.waiting.load(of: executor.slots)
+        return load.running + load.queued
+    }
+
+    var drainingStepCount: Int { max(calls.delayingDrain, load.running + load.queued) }
+
+    var runs: [SimulatedRun] { runner.runs }
+
+    /// An open call would be a leaked claim or step.
+    var isEmpty: Bool {
+        let vertices = Promise<Int>()
+        jobs.start { [solver] in vertices.fulfil(await solver.held.vertices) }
+        node.cluster.tasks.runUntilIdle()
+        return (try? vertices.outcome?.get()) == 0 && runs.isEmpty && stepCount == 0 && calls.all == 0
+    }
+
+    func start(_ build: BuildWorkload.Build) {
+        jobs.start { [self] in
+            await solver.begin(SolverShell.Client(identity: BuildIdentity(id: build.id)))
+            do {
+                let tree = try await solver.result(of: build.target, in: build.graph, for: build.id)
+                node.finish(build.id, with: .success(tree))
+            } catch {
+                node.finish(build.id, with: .failure(VertexFailure("\(error)")))
+            }
+            try? await clock.sleep(for: Self.exportDelay)
+            await solver.end(build.id)
+        }
+    }
+
+    /// Serves a call from a peer, as `PeerServer` does.
+    func serve(_ service: PeerService, from peer: PeerID, on stream: any PeerStream) {
+        guard let handler = services[service.name]?.handler, service != .claim || !node.refusesClaims else {
+            return stream.reset()
+        }
+        let delaysDrain = service.delaysDrain ? 1 : 0
+        calls = (calls.all + 1, calls.delayingDrain + delaysDrain)
+        jobs.start { [self] in
+            do { try await handler(stream, peer) } catch { stream.reset() }
+            calls = (calls.all - 1, calls.delayingDrain - delaysDrain)
+        }
+    }
+
+    func recordRunTime(of name: String, seconds: Double) {
+        jobs.start { [dispatcher] in _ = try? await dispatcher.times.serve(.with { $0.observed = [name: seconds] }) }
+    }
+
+    func refreshNeededLayers() async {
+        guard node.store.capacity != nil else { return }
+        neededLayers = Set(await solver.neededLocalLayers.map(\.layerNumber))
+    }
+
+    func tick() {
+        if node.store.capacity != nil { jobs.start { await self.refreshNeededLayers() } }
+    }
+
+    func peerJoined() {}
+
+    func peerLost(_ peer: PeerID) {
+        let hasLeft = node.cluster[peer].drain != nil
+        jobs.start { [claimServer, solver] in
+            await claimServer.nodeLost(peer)
+            await solver.nodeLost(peer, hasLeft: hasLeft)
+        }
+    }
+
+    func membersChanged() {}
+
+    func evictSteps() { executor.evictions.evict() }
+
+    /// The node's streams are broken before its cancelled tasks run, so no peer sees them end.
+    func crash() {
+        let builds = node.builds.map(\.id)
+        Task { [jobs] in await jobs.stop() }
+        Task { [solver] in for build in builds { await solver.end(build) } }
+    }
+}
+
+/// The simulation's time as a `NodeClock`.
+final class VirtualClock: NodeClock, @unchecked Sendable {
+    /// The wall-clock time at the start of a simulation: any time after 1970, so that no run has the id 0.
+    private static let epochNanoseconds: Int64 = 1_800_000_000_000_000_000
+
+    private unowned let cluster: BuildCluster
+
+    init(_ cluster: BuildCluster) { self.cluster = cluster }
+
+    var elapsed: Duration { cluster.now - .zero }
+
+    var unixNanoseconds: Int64 { Self.epochNanoseconds + cluster.now.nanoseconds }
+
+    func sleep(for duration: Duration) async throws {
+        try await callback { done in cluster.after(duration) { done(()) } }
+    }
+}
+
+/// Suspends until the simulation calls `body`'s argument; throws `CancellationError` if the task is cancelled first.
+func callback<Value: Sendable>(_ body: (_ done: @escaping (Value) -> Void) -> Void) async throws -> Value {
+    try Task.checkCancellation()
+    let promise = Promise<Value>()
+    body { promise.fulfil($0) }
+    return try await promise.value
+}

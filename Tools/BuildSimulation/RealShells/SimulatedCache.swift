@@ -1,0 +1,91 @@
+internal import CacheMap
+internal import ClusterCache
+internal import ClusterModel
+internal import Coordinator
+internal import Interfaces
+internal import LLB
+internal import OCI
+internal import Solver
+internal import Telemetry
+
+/// Adapts `SimulatedStore` to the store interfaces of the real shells.
+final class SimulatedCache: @unchecked Sendable {
+    private unowned let node: SimulatedNode
+    let meters = MetricCounters()
+    let invalidations = NoInvalidations()
+    private var store: SimulatedStore { node.store }
+
+    init(_ node: SimulatedNode) { self.node = node }
+}
+
+/// Pins have no effect: the store's GC protects the inputs of unfinished runs itself.
+extension SimulatedCache: LayerStore {
+    func contains(_ layer: Digest) -> Bool { store.holds(number: layer.layerNumber) }
+    func pin(_ layers: [Digest]) {}
+    func unpin(_ layers: [Digest]) {}
+}
+
+extension SimulatedCache: RecordProvider {
+    func local(_ key: CacheKey) -> FoundRecord? { store.record(of: key) }
+
+    func find(_ key: CacheKey, queriesAll: Bool, accepts: RecordIndex.Filter?) async -> FoundRecord? {
+        guard let record = try? await callback({ store.find(key, then: $0) }) else { return nil }
+        return await accepts?(record) == false ? nil : record
+    }
+
+    func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord? {
+        try? await callback { store.confirm(key, at: peer, then: $0) }
+    }
+
+    func isValid(_ record: FoundRecord) -> Bool { true }
+
+    func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) {
+        store.add(record, as: [key] + aliases)
+    }
+
+    /// Only a remote cache import adds such records.
+    func add(keyOnly records: [(record: FoundRecord, name: String)]) {}
+
+    func add(alias: CacheKey, reads: Lineage, to key: CacheKey) {
+        guard var record = store.record(of: key) else { return }
+        record.reads = reads
+        store.add(record, as: [alias])
+    }
+
+    func retain(_ layers: [Digest], for owner: String) { _ = lease(layers: layers, to: owner, releasing: []) }
+
+    /// Simulated leases only expire; they are never released early.
+    func lease(layers: [Digest], to owner: String, releasing released: [String]) -> [Digest] {
+        for layer in layers { store.lease(layer.layerNumber, until: node.cluster.now) }
+        return layers.filter(contains)
+    }
+}
+
+extension SimulatedCache: SourceResolver {
+    func admit(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) {}
+
+    func identify(
+        _ vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
+    ) -> SourceIdentity {
+        SourceIdentity(key: BuildWorkload.key(ofSource: vertex.digest))
+    }
+
+    func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) -> Vertex { vertex }
+
+    func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
+        guard let digest = try await callback({ store.digest(tree, then: $0) }) else {
+            throw LayersUnavailable(layer: tree.chain.id, holdersTried: tree.holders.count)
+        }
+        return digest
+    }
+}
+
+/// The workload has no `--no-cache` builds and no corrupt data, so no key is ever invalidated.
+struct NoInvalidations: InvalidationProvider {
+    let table = InvalidationTable()
+
+    func nextGeneration() -> Int64 { 1 }
+    func apply(_ entries: [Invalidation]) {}
+    func publish(_ entries: [Invalidation]) {}
+    func flush() {}
+}

@@ -1,0 +1,128 @@
+internal import CacheMap
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Execution
+internal import Interfaces
+internal import LLB
+internal import OCI
+internal import Scheduler
+internal import Solver
+internal import SwiftProtobuf
+internal import Worker
+
+/// Runs steps on `SimulatedCPU` and `SimulatedStore`, and reports them to `BuildChecker`.
+final class SimulatedRunner: StepRunner, @unchecked Sendable {
+    private struct Current: @unchecked Sendable {
+        let run: SimulatedRun
+    }
+
+    /// The run that `supervise` is in: a key may run twice on one node at the same time.
+    @TaskLocal private static var current: Current?
+
+    private unowned let machine: SimulatedNode
+    private let clock: VirtualClock
+    private(set) var runs: [SimulatedRun] = []
+    var beforeGC: () async -> Void = {}
+    private var cluster: BuildCluster { machine.cluster }
+
+    init(_ machine: SimulatedNode, clock: VirtualClock) {
+        self.machine = machine
+        self.clock = clock
+    }
+
+    var node: NodeInfo { NodeInfo(peer: machine.id, slots: cluster.settings.slots) }
+
+    var condition: NodeCondition { machine.refusesSteps ? .notReady : .healthy }
+
+    func refreshCapabilities(for constraints: PlacementConstraints) {}
+
+    func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool { false }
+
+    func warmUp() { machine.lastStepAt = cluster.now }
+
+    func prefetch(_ snapshots: [SnapshotSelection]) {}
+
+    func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws {}
+
+    func supervise(
+        _ step: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
+    ) async throws -> StepRequest.Outcome {
+        guard machine.isUp else { throw CancellationError() }
+        let run = try makeRun(step)
+        if run.cost.takesSlot { machine.lastStepAt = cluster.now }
+        runs.append(run)
+        defer {
+            run.phase = .ended
+            runs.removeAll { $0 === run }
+        }
+        do {
+            let outcome = try await Self.$current.withValue(Current(run: run), operation: attempt)
+            if case .requeued = outcome { cluster.outcome.moves += 1 }
+            return outcome
+        } catch let failure as VertexFailure {
+            return .failed(failure)
+        }
+    }
+
+    private func makeRun(_ step: StepRequest) throws -> SimulatedRun {
+        let bytes: [UInt8] = try step.operation.serializedBytes()
+        guard let cost = cluster.workload.costs[Digest.of(bytes)] else {
+            preconditionFailure("\(step.name) is not in the workload")
+        }
+        let run = SimulatedRun(
+            on: machine, key: step.key, inputs: step.inputs, cost: cost, build: step.build.id,
+            coordinator: step.coordinator)
+        (run.estimate, run.ignoresCache) = (step.estimate, step.ignoresCache)
+        // A step is only pinned to its queue after failures.
+        run.excludedNodes = step.excludedNodes ?? (cluster.hasOtherFaults(than: .join) ? nil : [])
+        var search = ClaimSearch(key: step.key, claimant: machine.id)
+        if case .ask(let arbiter) = search.handle(.started(members: machine.peers)) { run.arbiters = [arbiter] }
+        return run
+    }
+
+    private var currentRun: SimulatedRun {
+        guard let run = Self.current?.run else { preconditionFailure("a step runs outside of supervise") }
+        return run
+    }
+
+    func fetchInputs(
+        of step: inout StepRequest, in pins: LayerPins, _ observer: StepRequest.Observer
+    ) async throws -> Int? {
+        let run = currentRun
+        await beforeGC()
+        let failure = try await callback { machine.store.fetch(run.inputs, while: { run.phase == .fetching }, then: $0) }
+        switch failure {
+        case .inputLost(let index): return index
+        case .diskFull: throw SimulatedStore.diskFull
+        case nil:
+            if run.cost.takesSlot { run.phase = .queued(since: cluster.now) }
+            return nil
+        }
+    }
+
+    func run(
+        _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
+    ) async throws -> [LayerChain?] {
+        let run = currentRun
+        guard machine.isUp else { throw CancellationError() }
+        run.phase = .running
+        if run.cost.takesSlot { cluster.checker.slotGranted(to: run, before: machine.queuedRuns) }
+        if machine.refusesSteps { throw VertexFailure("no runtime", cause: .node(.runtime)) }
+        try await reclaimSpace(for: run)
+        cluster.checker.runStarted(run)
+        if run.cost.takesSlot {
+            defer { machine.cpu.remove(run) }
+            try await callback { done in machine.cpu.add(run) { done(()) } }
+        } else {
+            try await clock.sleep(for: .seconds(run.cost.seconds))
+        }
+        try await reclaimSpace(for: run)
+        return [machine.store.addOutput(of: run)]
+    }
+
+    private func reclaimSpace(for run: SimulatedRun) async throws {
+        await beforeGC()
+        guard machine.store.reclaimSpace(for: run.cost.bytes) else { throw SimulatedStore.diskFull }
+    }
+}
