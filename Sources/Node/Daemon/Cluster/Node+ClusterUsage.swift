@@ -4,13 +4,13 @@ internal import Execution
 internal import Gossip
 package import Interfaces
 
-/// What all nodes of the cluster keep between builds, for clients of this one.
+/// Disk usage and pruning across the cluster, for this node's clients.
 extension Node {
     private static let concurrentQueriesMax = 64
 
     package func usage(
         _ request: UsageRequest, at nodes: [String],
-        tell: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
+        onEvent: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
     ) async throws {
         let members = try Self.selectedMembers(nodes, of: await peers.cluster.allMembers)
         let service = UsageService(dialer: peers.cluster, disk: executing.disk)
@@ -18,17 +18,17 @@ extension Node {
             for (index, (name, member)) in members.enumerated() {
                 if index >= Self.concurrentQueriesMax { try await group.next() }
                 group.addTask {
-                    guard member.isUp else { return try await tell(name, .absent("it is dead")) }
-                    try await service.query(member, request) { try await tell(name, $0) }
+                    guard member.isUp else { return try await onEvent(name, .absent("it is dead")) }
+                    try await service.query(member, request) { try await onEvent(name, $0) }
                 }
             }
             try await group.waitForAll()
         }
     }
 
-    /// The members that are meant, each with a name of its own.
+    /// Returns the selected members, each with a unique display name.
     ///
-    /// Those that have said good-bye are none, and neither are the dead whose name another one has taken over.
+    /// It excludes members that have left, and dead members whose name a live one has taken over.
     static func selectedMembers(_ names: [String], of members: [Member]) throws(NodeError) -> [(name: String, member: Member)] {
         let up = members.filter(\.isUp)
         let dead = members.filter { member in
