@@ -7,53 +7,84 @@ import Testing
         try #require(BuildScript((0..<builds).map { "build:\($0) " }.joined() + faults))
     }
 
-    @Test(arguments: UInt64(0)..<4)
-    func `without faults each key runs once, and no run beats the lower bound`(seed: UInt64) throws {
-        let outcome = try BuildRun(seed: seed, nodes: 3).run(script(""))
-        #expect(outcome.violations.isEmpty && outcome.images == 5 && outcome.repeats == 0, "\(outcome)")
+    private func settings(_ shells: BuildRun.Shells, seed: UInt64, nodes: Int) -> BuildRun {
+        var run = BuildRun(seed: seed, nodes: nodes)
+        run.shells = shells
+        return run
+    }
+
+    @Test(arguments: BuildRun.Shells.allCases, UInt64(0)..<2)
+    func `without faults each key runs once`(shells: BuildRun.Shells, seed: UInt64) throws {
+        let outcome = try settings(shells, seed: seed, nodes: 3).run(script(""))
+        #expect(outcome.violations == [])
+        #expect(outcome.images == 5)
+        #expect(outcome.repeats == 0)
         #expect(outcome.ratio >= 1)
     }
 
+    @Test(arguments: BuildScript.Fault.allCases)
+    func `the real shells finish all builds despite one fault`(fault: BuildScript.Fault) throws {
+        let outcome = try settings(.real, seed: 1, nodes: 4).run(script("\(fault):1@15"))
+        #expect(outcome.violations == [])
+        #expect(outcome.images == 5)
+    }
+
     @Test(arguments: BuildScript.Fault.allCases, UInt64(0)..<3)
-    func `one fault costs no build its result`(fault: BuildScript.Fault, seed: UInt64) throws {
-        let outcome = try BuildRun(seed: seed, nodes: 4).run(script("\(fault):1@\(seed * 15)"))
-        #expect(outcome.violations.isEmpty && outcome.images == 5, "\(outcome)")
+    func `the model finishes all builds despite one fault`(fault: BuildScript.Fault, seed: UInt64) throws {
+        let outcome = try settings(.model, seed: seed, nodes: 4).run(script("\(fault):1@\(seed * 15)"))
+        #expect(outcome.violations == [])
+        #expect(outcome.images == 5)
     }
 
-    @Test func `where no other node answers claims, steps run without one`() throws {
-        let outcome = try BuildRun(seed: 1, nodes: 5).run(script((0..<5).map { "deaf:\($0)@0 " }.joined()))
-        #expect(outcome.violations.isEmpty && outcome.images == 5, "\(outcome)")
+    @Test(arguments: BuildRun.Shells.allCases)
+    func `steps run without a claim if no arbiter answers`(shells: BuildRun.Shells) throws {
+        let outcome = try settings(shells, seed: 1, nodes: 5).run(script((0..<5).map { "deaf:\($0)@0 " }.joined()))
+        #expect(outcome.violations == [])
+        #expect(outcome.images == 5)
     }
 
-    @Test func `steps that stay in their queues when a node joins are found, and the script is cut down`() throws {
-        var run = BuildRun(seed: 1, nodes: 2)
+    @Test(arguments: BuildRun.Shells.allCases)
+    func `a node that joins stays idle unless queued steps are rebalanced`(shells: BuildRun.Shells) throws {
+        var run = settings(shells, seed: 1, nodes: 2)
+        let sound = try run.run(script("join:1@60"))
+        #expect(sound.violations == [])
+        #expect(sound.moves > 0)
+        run.rebalances = false
+        #expect(try run.run(script("join:1@60")).violations.first?.hasPrefix("idle:") == true)
+    }
+
+    @Test func `a failing script is shrunk to the entries that it needs`() throws {
+        var run = settings(.model, seed: 1, nodes: 2)
+        run.rebalances = false
         let script = try script("join:1@60 slow:0@500")
-        let sound = try run.run(script)
-        #expect(sound.violations.isEmpty && sound.moves > 0, "\(sound)")
-        run.movesSteps = false
-        let violation = try #require(try run.run(script).violations.first)
-        let smallest = run.shrink(script, keeping: violation)
-        #expect(violation.hasPrefix("idle:") && smallest.entries.count <= 3, "\(violation) by \(smallest)")
+        let smallest = run.shrink(script, keeping: try #require(try run.run(script).violations.first))
+        #expect(smallest.entries.count <= 3)
         #expect(BuildScript("\(smallest)") == smallest)
     }
 
-    @Test func `a drained node leaves no result behind, and its steps go on elsewhere`() throws {
-        let outcome = try BuildRun(seed: 2, nodes: 4).run(script("drain:0@20 drain:2@25", builds: 10))
-        #expect(outcome.violations.isEmpty && outcome.images == 10 && outcome.drains == 2, "\(outcome)")
+    @Test(arguments: BuildRun.Shells.allCases)
+    func `a drain loses no result and no build`(shells: BuildRun.Shells) throws {
+        let outcome = try settings(shells, seed: 2, nodes: 4).run(script("drain:0@20 drain:2@25", builds: 10))
+        #expect(outcome.violations == [])
+        #expect(outcome.images == 10)
+        #expect(outcome.drains == 2)
     }
 
-    @Test func `a full cluster ends near the lower bound, and its small builds within seconds`() throws {
+    @Test func `a full cluster finishes near the lower bound without starving small builds`() throws {
         var sum = BuildOutcome()
         for seed in UInt64(1)...4 {
-            sum.add(
-                try BuildRun(seed: seed, nodes: 8).run(BuildScript(seed: seed, nodes: 8, builds: 50, hasFaults: false)))
+            let script = BuildScript(seed: seed, nodes: 8, builds: 50, hasFaults: false)
+            sum.add(try settings(.model, seed: seed, nodes: 8).run(script))
         }
-        #expect(sum.violations.isEmpty && sum.ratio < 1.18 && sum.smallSecondsMax < 40, "\(sum)")
+        #expect(sum.violations == [])
+        #expect(sum.ratio < 1.18)
+        #expect(sum.smallSecondsMax < 40)
     }
 
-    @Test func `equal seeds give equal runs`() throws {
+    @Test(arguments: BuildRun.Shells.allCases)
+    func `the same seed gives the same outcome`(shells: BuildRun.Shells) throws {
         let script = BuildScript(seed: 7, nodes: 4, builds: 8, hasFaults: true)
-        let run = BuildRun(seed: 7, nodes: 4)
+        let run = settings(shells, seed: 7, nodes: 4)
         #expect(try run.run(script) == run.run(script))
     }
 }

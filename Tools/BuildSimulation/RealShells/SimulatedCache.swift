@@ -62,10 +62,10 @@ extension SimulatedCache: RecordProvider {
 }
 
 extension SimulatedCache: SourceResolver {
-    func admit(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) {}
+    func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) {}
 
     func identify(
-        _ vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
+        _ vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
     ) -> SourceIdentity {
         SourceIdentity(key: BuildWorkload.key(ofSource: vertex.digest))
     }
