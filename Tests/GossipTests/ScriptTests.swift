@@ -237,7 +237,7 @@ struct CheckerTests {
     ])
     func `a member that is declared dead for what befell others is innocent`(text: String, isInnocent: Bool) throws {
         var cluster = try formed(4, seed: 7)
-        var checker = InnocentChecker(
+        var checker = FalseDeathChecker(
             try #require(FaultScript(text, nodes: 4)), period: cluster.configuration.period)
         checker.start = cluster.now
         #expect(checker.violations(cluster).isEmpty)

@@ -1,44 +1,43 @@
-/// What came of simulated builds: of one run, or of several in sum.
+/// The results of one simulation run, or the sum of several.
 package struct BuildOutcome: Hashable, Sendable {
-    /// Builds that ended with a result.
+    /// The number of successful builds.
     package var images = 0
-    /// The error of each build that ended with one.
+    /// The error of each failed build.
     package var failures: [String] = []
-    /// Steps and image pulls that began.
+    /// The number of steps and image pulls that started.
     package var executions = 0
-    /// Those of them whose key had begun before.
+    /// The executions whose key had started before.
     package var repeats = 0
-    /// Steps that were given back from a queue.
+    /// The number of steps that were requeued.
     package var moves = 0
-    /// Bytes of layers that went from node to node.
+    /// The bytes of layers transferred between nodes.
     package var bytesMoved: Int64 = 0
-    /// Layers that went from full disks.
+    /// The number of layers that GC evicted.
     package var layersCollected = 0
-    /// The time of all steps in queues.
+    /// The total time that steps spent in queues.
     package var waitSeconds = 0.0
-    /// Drains that ended.
+    /// The number of drains that ended.
     package var drains = 0
-    /// The time of all builds from their arrival to their end.
+    /// The total time of all builds, from arrival to end.
     package var buildSeconds = 0.0
-    /// Small builds that ended, and their time.
+    /// The number of small builds that ended, and their total time.
     package var smallBuilds = 0
     package var smallSeconds = 0.0
     /// The time of the slowest small build.
     package var smallSecondsMax = 0.0
     /// The time until the last build ended.
     package var seconds = 0.0
-    /// No schedule takes less: the longest chain, or all work over the slots while their nodes are there.
+    /// The lower bound for any schedule: the longest critical path, or all work divided by the available slots.
     package var boundSeconds = 0.0
-    /// Each begins with the name of its invariant and a colon.
+    /// Each violation starts with the name of its invariant and a colon.
     package var violations: [String] = []
 
-    /// Nothing has run.
     package init() {}
 
     /// The time as a multiple of the lower bound.
     package var ratio: Double { boundSeconds > 0 ? seconds / boundSeconds : 1 }
 
-    /// Adds the figures of another run.
+    /// Adds the results of another run.
     package mutating func add(_ other: BuildOutcome) {
         let counts = [
             \Self.images, \.drains, \.smallBuilds, \.executions, \.repeats, \.moves, \.layersCollected,

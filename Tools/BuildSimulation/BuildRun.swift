@@ -2,11 +2,11 @@ internal import Simulation
 
 /// Runs scripts of builds and faults on a simulated cluster; equal settings and scripts give equal outcomes.
 package struct BuildRun: Sendable {
-    /// How homes choose nodes.
-    package enum Placing: Sendable {
-        /// As real nodes do.
+    /// The way in which coordinators choose nodes.
+    package enum PlacementStrategy: Sendable {
+        /// By score, as real nodes do.
         case scored
-        /// Each segment goes to any node and stays there.
+        /// Each segment goes to a random node and stays there.
         case random
     }
 
@@ -21,22 +21,20 @@ package struct BuildRun: Sendable {
     /// Larger clusters use the model by default.
     package static let realShellsNodesMax = 16
 
-    /// Decides the builds, and all chance in the run.
+    /// Determines the builds and all random choices of the run.
     package var seed: UInt64
-    /// Nodes of the cluster, those that join later included.
+    /// The number of nodes, including those that join later.
     package var nodes: Int
-    /// Steps that each node runs at once.
+    /// The number of slots per node.
     package var slots: Int
-    /// How homes choose nodes.
-    package var placement = Placing.scored
-    /// Only the model can place at random, so that placement ignores this.
+    package var placement = PlacementStrategy.scored
+    /// Random placement always uses the model.
     package var shells: Shells
-    /// Without this, steps stay in their queues, and the invariant `idle` has to find that.
+    /// If false, steps stay in their queues, which the invariant `idle` must detect.
     package var rebalances = true
-    /// Whether the builds have run before, so that some homes know the times of most steps.
+    /// Whether the builds have run before, so that some nodes know the run times of most steps.
     package var hasHistory = true
 
-    /// A cluster that works as a real one does.
     package init(seed: UInt64, nodes: Int, slots: Int = 2) {
         self.seed = seed
         self.nodes = nodes
@@ -46,9 +44,9 @@ package struct BuildRun: Sendable {
 
     var usesRealShells: Bool { shells == .real && placement == .scored }
 
-    /// Runs the script and checks the invariants of `BuildAudit`.
+    /// Runs the script and checks the invariants of `BuildChecker`.
     ///
-    /// - Throws: when the workload makes a graph that is not valid.
+    /// - Throws: an error if the workload generates an invalid graph.
     package func run(_ script: BuildScript) throws -> BuildOutcome {
         let workload = try BuildWorkload(seed: seed, numbers: script.builds)
         let bound = max(workload.chainSeconds, seconds(for: workload.workSeconds, script))
@@ -63,7 +61,7 @@ package struct BuildRun: Sendable {
         return outcome
     }
 
-    /// Cuts a script down to the builds and faults that it needs to break the same invariant as in `violation`.
+    /// Shrinks a script to the builds and faults that it needs to violate the same invariant as `violation`.
     package func shrink(_ script: BuildScript, keeping violation: String, runsMax: Int = 300) -> BuildScript {
         let name = violation.prefix { $0 != ":" }
         var shrinker = ScriptShrinker()
@@ -78,7 +76,7 @@ package struct BuildRun: Sendable {
         return BuildScript(best)
     }
 
-    /// When the slots have had so many seconds together; a node counts from its start to its death.
+    /// Returns the time that all slots together need for `work` seconds; a node counts from its start to its death.
     private func seconds(for work: Double, _ script: BuildScript) -> Double {
         let changes = script.faults(among: nodes).filter { $0.fault == .kill || $0.fault == .join }
         var present = Set(0..<nodes).subtracting(changes.filter { $0.fault == .join }.map(\.node))

@@ -1,37 +1,37 @@
 internal import ClusterModel
 
-/// All that happens to a simulated cluster from outside: the builds that come, and faults.
+/// The external events of a simulation: arriving builds and faults.
 ///
-/// As text it is words such as `build:7 kill:2@30`, so that a run that was cut down can be given as an argument.
+/// Its text form is a list of words such as `build:7 kill:2@30`, so that a shrunk script can be passed as an argument.
 package struct BuildScript: Hashable, Sendable, CustomStringConvertible {
-    /// Something that happens to one node.
+    /// A fault of one node.
     package enum Fault: String, Sendable, CaseIterable {
         case kill
-        /// The node is not there before.
+        /// The node is absent until then.
         case join
-        /// For 20 s the nodes up to this one reach only each other.
+        /// A partition of 20 s between the nodes up to this one and the rest.
         case split
-        /// All its streams break once.
+        /// All the node's streams break once.
         case reset
-        /// Other programs leave it 2 GB of its disk.
+        /// Other programs leave the node only 2 GB of disk.
         case fill
-        /// Its link has a tenth of the rate and ten times the delay.
+        /// The node's link has a tenth of the rate and ten times the latency.
         case slow
-        /// It fails each step, by its own fault.
+        /// The node's container runtime fails every step.
         case refuse
-        /// It does not answer the claims of others.
+        /// The node refuses the claims of its peers.
         case deaf
-        /// It is drained within a minute, and stops.
+        /// The node is drained with a timeout of one minute, and then stops.
         case drain
     }
 
     package enum Entry: Hashable, Sendable {
-        /// The build of that number in the seed's workload.
+        /// The build with this number in the seed's workload.
         case build(Int)
         case fault(Fault, node: Int, second: Int)
     }
 
-    /// Faults begin before this second: the workload keeps all slots busy for longer.
+    /// Faults start before this second, while the workload still keeps all slots busy.
     private static let faultSecondsMax = 200
     private static let killedPercent = 5
 
@@ -39,16 +39,16 @@ package struct BuildScript: Hashable, Sendable, CustomStringConvertible {
 
     package init(_ entries: [Entry]) { self.entries = entries }
 
-    /// The fixed workload: so many builds, and 5 % of the nodes killed, on average where that is no whole number.
+    /// Creates the standard script: `builds` builds, and 5 % of the nodes killed, with random rounding.
     ///
-    /// With `hasFaults` up to six faults of any kind come on top.
+    /// `hasFaults` adds up to six faults of any kind.
     package init(seed: UInt64, nodes: Int, builds: Int, hasFaults: Bool) {
         var random = SplitMix64(seed: SplitMix64.mix(~seed))
         entries = (0..<builds).map(Entry.build)
         var faults = Array(repeating: Fault.kill, count: (nodes * Self.killedPercent + random.below(100)) / 100)
         if hasFaults { faults += (0...random.below(6)).map { _ in Fault.allCases[random.below(Fault.allCases.count)] } }
         var living = Array(0..<nodes)
-        // Few builds are soon over.
+        // A small workload ends early, so its faults must come early too.
         let seconds = min(Self.faultSecondsMax, 20 + 30 * builds / nodes)
         for fault in faults where living.count > 1 {
             let place = random.below(living.count)
@@ -57,7 +57,7 @@ package struct BuildScript: Hashable, Sendable, CustomStringConvertible {
         }
     }
 
-    /// Reads the text; nil when a word is neither a build nor a fault.
+    /// Parses the text form; nil if a word is neither a build nor a fault.
     package init?(_ text: String) {
         entries = []
         for word in text.split(separator: " ") {
@@ -85,7 +85,7 @@ package struct BuildScript: Hashable, Sendable, CustomStringConvertible {
 
     var builds: [Int] { Set(entries.compactMap { if case .build(let number) = $0 { number } else { nil } }).sorted() }
 
-    /// The faults that happen to nodes of a cluster of that size.
+    /// Returns the faults of the nodes that exist in a cluster of this size.
     func faults(among nodes: Int) -> [(fault: Fault, node: Int, second: Int)] {
         entries.compactMap { entry in
             guard case .fault(let fault, let node, let second) = entry, node < nodes else { return nil }
@@ -95,6 +95,6 @@ package struct BuildScript: Hashable, Sendable, CustomStringConvertible {
 }
 
 extension SplitMix64 {
-    /// A number from 0 to `end - 1`, the same with every version of the standard library.
+    /// Returns a number in `0..<end` that does not depend on the version of the standard library.
     mutating func below(_ end: Int) -> Int { Int(next() % UInt64(end)) }
 }

@@ -6,18 +6,19 @@ internal import OCI
 internal import Solver
 internal import SwiftProtobuf
 
-/// The builds of a seed, as real LLB graphs with what each step costs.
+/// The builds of a seed, as real LLB graphs with the cost of each step.
 ///
-/// 25 builds share a base image of 100 to 400 MB, and 5 of them a step on it that installs 50 to 300 MB in 10 s and more.
-/// Four builds of five come within the first 10 s. They have 1 to 8 stages of 1 to 3 steps on that step, and a last step on
-/// the base that reads all stages. Steps take 1 to 111 s, half of them less than 6 s, and write 1 to 500 MB. The fifth build
-/// is small: one step of 1 to 2 s on the base, some time in the first two minutes, when all queues are full.
+/// Each 25 builds share a base image of 100 to 400 MB, and each 5 share a step that installs 50 to 300 MB in 10 s or
+/// more. Four of five builds arrive within the first 10 s. They have 1 to 8 stages of 1 to 3 steps on top of the shared
+/// step, and a last step on the base that reads all stages. Steps take 1 to 111 s, half of them less than 6 s, and
+/// write 1 to 500 MB. Every fifth build is small: one step of 1 to 2 s on the base, arriving within the first two
+/// minutes, when all queues are full.
 struct BuildWorkload {
-    /// What a vertex takes, on any node.
+    /// The cost of a vertex on any node.
     struct Cost {
         var seconds: Double
         var bytes: Int64
-        /// Images are pulled without one.
+        /// False for image pulls.
         var takesSlot = true
         var isOfSmallBuild = false
     }
@@ -32,14 +33,14 @@ struct BuildWorkload {
         var id: BuildID { BuildID("\(number)") }
     }
 
-    /// Of a hundred steps, so many have a text that no build has had before.
+    /// The percentage of steps whose command no earlier build had.
     private static let newPercent = 20
-    /// An earlier run of a step took up to so many percent less or more.
+    /// An earlier run of a step differed from its run time by up to this percentage.
     private static let noisePercent = 30
 
-    /// Of links and of the registry, in bytes a second.
+    /// The rate of links and of the registry, in bytes per second.
     static let rate = 100_000_000.0
-    /// Values, and how many of a hundred steps have them.
+    /// Values with their frequency in percent.
     private static let stepSeconds = [
         (1, 15), (2, 15), (3, 15), (5, 15), (8, 13), (13, 10), (21, 8), (34, 5), (55, 3), (89, 1),
     ]
@@ -49,21 +50,21 @@ struct BuildWorkload {
 
     private(set) var builds: [Build] = []
     private(set) var costs: [Digest: Cost] = [:]
-    /// When the last build would end with endless slots and links: its arrival and its longest chain.
+    /// The time at which the last build would end with unlimited slots and links: its arrival plus its critical path.
     private(set) var chainSeconds = 0.0
     private let seed: UInt64
     private var definition = Pb_Definition()
 
-    /// Makes the builds of these numbers; each is the same whichever others there are.
+    /// Generates the builds with these numbers; each is independent of which others are included.
     init(seed: UInt64, numbers: [Int]) throws {
         self.seed = seed
         for number in numbers { try addBuild(number) }
     }
 
-    /// The time of all steps that take a slot, each once however many builds share it.
+    /// The total time of all steps that take a slot; shared steps count once.
     var workSeconds: Double { costs.values.filter(\.takesSlot).map(\.seconds).sorted().reduce(0, +) }
 
-    /// The steps of a build that its run before had too, with the times that they took then.
+    /// Returns the steps that the build's previous run had too, with their run times then.
     func earlierRun(of build: Build, _ random: inout SplitMix64) -> [(name: String, seconds: Double)] {
         build.graph.vertices.compactMap { vertex in
             var ofStep = source(4, Int(vertex.digest.bytes.prefix(3).reduce(0) { $0 << 8 | Int($1) }))
@@ -114,7 +115,7 @@ struct BuildWorkload {
         let graph = try DefinitionGraph(definition)
         var ends: [Digest: Double] = [:]
         for vertex in graph.vertices {
-            // What it shares with an earlier build may have begun before it came.
+            // A step shared with an earlier build may have started before this one arrived.
             let isOwn = vertex.digest != base && !vertex.name.hasPrefix("install")
             let ready = vertex.inputs.compactMap { ends[$0.vertex] }.reduce(isOwn ? arrival : 0, max)
             ends[vertex.digest] = ready + (costs[vertex.digest]?.seconds ?? 0)
@@ -141,7 +142,7 @@ struct BuildWorkload {
         return try run("package \(number)", on: [base] + stages, Self.cost(&random))
     }
 
-    /// A step on the first input that reads the others.
+    /// Adds a step that builds on the first input and reads the others.
     private mutating func run(_ command: String, on inputs: [Digest], _ cost: Cost) throws -> Digest {
         var operation = Pb_Op()
         operation.inputs = inputs.map(Self.input)
@@ -163,7 +164,7 @@ struct BuildWorkload {
         return digest
     }
 
-    /// The text with a letter for each digit: nodes take texts that differ only in numbers for the same step.
+    /// Replaces each digit with a letter, because nodes treat names that differ only in digits as the same step.
     private static func spelled(_ text: String) -> String {
         String(decoding: text.utf8.map { (48...57).contains($0) ? $0 + 49 : $0 }, as: UTF8.self)
     }

@@ -1,19 +1,19 @@
-/// One decoder under test: inputs that are valid, and what has to hold for any bytes.
+/// A decoder to fuzz, with valid inputs and the property that must hold for any input.
 struct FuzzTarget {
     let name: String
-    /// Encodings of real values, which mutations start from.
+    /// Valid encodings, from which mutations start.
     let corpus: [[UInt8]]
-    /// Decodes `bytes`; traps, or returns `.failed`, when a promise is broken.
+    /// Decodes `bytes`; traps or returns `.failed` if the property is violated.
     let check: (_ bytes: [UInt8]) -> Outcome
 
     enum Outcome {
         case refused
         case decoded
-        /// What the decoder did that it must not do.
+        /// The description of the violated property.
         case failed(String)
     }
 
-    /// A decoder whose values can be encoded again: what decodes must encode to something that decodes to the same.
+    /// Creates a round-trip target: whatever decodes must encode to bytes that decode to the same value.
     static func codec<Value: Equatable>(
         _ name: String, corpus: [[UInt8]], decode: @escaping ([UInt8]) throws -> Value,
         encode: @escaping (Value) -> [UInt8]
@@ -25,15 +25,15 @@ struct FuzzTarget {
         }
     }
 
-    /// A decoder that gives its value encoded anew: the second time nothing may change.
+    /// Creates a target from a function that decodes and re-encodes; applying it a second time must change nothing.
     static func reencoder(
         _ name: String, corpus: [[UInt8]], _ reencode: @escaping ([UInt8]) throws -> [UInt8]
     ) -> FuzzTarget {
         codec(name, corpus: corpus, decode: reencode, encode: { $0 })
     }
 
-    /// A decoder that only has to survive.
-    static func survivor(_ name: String, corpus: [[UInt8]], _ take: @escaping ([UInt8]) throws -> Void) -> FuzzTarget {
+    /// Creates a target that only must not crash.
+    static func crashOnly(_ name: String, corpus: [[UInt8]], _ take: @escaping ([UInt8]) throws -> Void) -> FuzzTarget {
         FuzzTarget(name: name, corpus: corpus) { bytes in
             (try? take(bytes)) == nil ? .refused : .decoded
         }

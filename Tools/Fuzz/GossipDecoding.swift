@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import Gossip
 
-/// The decoders of gossip for whoever tests them with bytes of any kind: what a message says, encoded again.
+/// Exposes the gossip decoders to the fuzzer.
 enum GossipDecoding {
     /// Decodes a datagram's records and encodes them again.
     static func reencoded(datagram bytes: [UInt8]) throws(CodecError) -> [UInt8] {
@@ -13,7 +13,7 @@ enum GossipDecoding {
         try StateMessage(decoding: bytes).encoded()
     }
 
-    /// Datagrams and state messages that a running member sent in `steps` steps of a conversation between two.
+    /// Returns the datagrams and state messages that two members exchange in `steps` steps.
     static func samples(seed: UInt64, steps: Int) -> (datagrams: [[UInt8]], states: [[UInt8]]) {
         var datagrams: [[UInt8]] = []
         var states: [[UInt8]] = []
@@ -42,7 +42,7 @@ enum GossipDecoding {
                     case .send(let bytes, _):
                         datagrams.append(bytes)
                         let other = PeerID(rawValue: UInt64(node) + 1)
-                        // Every fifth is lost, so that suspicion and relays have their say.
+                        // Drop every fifth datagram, to provoke suspicions and indirect probes.
                         guard datagrams.count % 5 != 0 else { continue }
                         pending.append(
                             (1 - node, .datagram(bytes, from: addresses[node], sender: other, bootID: 1 << 32)))

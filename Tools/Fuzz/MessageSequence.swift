@@ -1,4 +1,4 @@
-/// Several messages as one input: each with its length, in two bytes, in front.
+/// Packs several messages into one input, each with a two-byte length prefix.
 enum MessageSequence {
     static func joined(_ messages: [[UInt8]]) -> [UInt8] {
         messages.flatMap { message -> [UInt8] in
@@ -7,7 +7,7 @@ enum MessageSequence {
         }
     }
 
-    /// The messages of any bytes; one that is cut off is what is left.
+    /// Splits any bytes into messages; a truncated last message is kept.
     static func split(_ bytes: [UInt8]) -> [[UInt8]] {
         var messages: [[UInt8]] = []
         var rest = bytes[...]

@@ -1,16 +1,18 @@
 internal import ClusterModel
 
-/// Makes inputs of valid ones: flips, truncations, splices, lengths that lie, interesting numbers, noise.
+/// Mutates valid inputs with bit flips, truncations, splices, wrong lengths, boundary values and noise.
 struct Mutator {
     private(set) var random: SplitMix64
-    /// Longest input: longer than any datagram, and some way beyond a stream message's interesting lengths.
+    /// The maximum input length: longer than any datagram, and beyond the interesting lengths of stream messages.
     static let bytesMax = 4_096
 
     init(seed: UInt64) { random = SplitMix64(seed: seed) }
 
     mutating func below(_ limit: Int) -> Int { Int(random.next() % UInt64(max(1, limit))) }
 
-    /// An input near `corpus`; one of 64 is pure noise, one of 16 is unchanged.
+    /// Returns a mutation of an input in `corpus`.
+    ///
+    /// One in 64 is pure noise, and one in 16 is unchanged.
     mutating func next(_ corpus: [[UInt8]]) -> [UInt8] {
         let kind = below(64)
         guard kind > 0, var bytes = corpus.isEmpty ? nil : corpus[below(corpus.count)] else { return noise() }
@@ -34,7 +36,7 @@ struct Mutator {
         case 3: bytes.remove(at: place)
         case 4: bytes.insert(UInt8(truncatingIfNeeded: random.next()), at: place)
         case 5:
-            // A length that lies: the largest varint, the largest byte, zero, one more.
+            // A wrong length: the largest varint, the largest byte, zero, or one too many.
             let lies: [[UInt8]] = [[0xFF, 0xFF, 0xFF, 0xFF, 0x0F], [0xFF], [0x80, 0x01], [0], [bytes[place] &+ 1]]
             bytes.replaceSubrange(place..<min(bytes.count, place + 1), with: lies[below(lies.count)])
         case 6:

@@ -2,16 +2,16 @@ internal import ClusterModel
 internal import Sodium
 internal import Wire
 
-/// The decoders of the peer plane for whoever tests them with bytes of any kind.
+/// Exposes the decoders of the peer transport to the fuzzer.
 struct WireDecoding {
-    /// Datagram, hello, reply, proof and a record of frames as nodes with this ring send them.
+    /// Valid datagrams, handshake messages and records of frames for this key ring.
     private(set) var datagrams: [[UInt8]] = []
     private(set) var hellos: [[UInt8]] = []
     private(set) var replies: [[UInt8]] = []
     private(set) var proofs: [[UInt8]] = []
     private(set) var records: [[UInt8]] = []
     private var seal: DatagramCipher
-    /// Machines that wait for a hello, for a reply and for a proof; each input is given to a copy.
+    /// Link machines that wait for a hello, a reply and a proof; each input goes to a copy.
     private let listening: LinkMachine
     private let dialing: LinkMachine
     private let proving: LinkMachine
@@ -61,32 +61,32 @@ struct WireDecoding {
                 clusterName: "fuzz"))
     }
 
-    /// Opens a datagram; what opens has to be what was sealed.
+    /// Returns whether a datagram decrypts.
     mutating func openDatagram(_ bytes: [UInt8]) -> Bool {
         var copy = bytes
         guard case .opened = seal.open(&copy, now: 0) else { return false }
         return true
     }
 
-    /// Gives bytes to a listener that waits for a hello.
+    /// Feeds bytes to a listener that waits for a hello.
     func hello(_ bytes: [UInt8]) throws {
         var listener = listening
         _ = try listener.receive(bytes)
     }
 
-    /// Gives bytes to a dialer that waits for the listener's proof.
+    /// Feeds bytes to a dialer that waits for the listener's proof.
     func reply(_ bytes: [UInt8]) throws {
         var dialer = dialing
         _ = try dialer.receive(bytes)
     }
 
-    /// Gives bytes to a listener that waits for the dialer's proof.
+    /// Feeds bytes to a listener that waits for the dialer's proof.
     func proof(_ bytes: [UInt8]) throws {
         var listener = proving
         _ = try listener.receive(bytes)
     }
 
-    /// Gives an opened record to a fresh multiplexer and lets it answer.
+    /// Feeds a decrypted record to a new multiplexer and lets it reply.
     func frames(_ bytes: [UInt8]) throws {
         var streams = StreamMultiplexer(isDialer: false)
         _ = try bytes.withUnsafeBytes { (raw: UnsafeRawBufferPointer) throws -> Int in try streams.receive(raw).count }

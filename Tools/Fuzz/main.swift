@@ -1,13 +1,13 @@
 internal import ClusterModel
 internal import Glibc
 
-/// `peerbuild-fuzz [--inputs N] [--seconds S] [--seed N] [--only NAME]`: mutated messages into every decoder.
+/// `peerbuild-fuzz [--inputs N] [--seconds S] [--seed N] [--only NAME]`: feeds mutated messages to every decoder.
 ///
-/// Prints one line a decoder and ends with 1 when one broke a promise; a trap ends the process with the seed and the
-/// decoder on standard error before it.
+/// It prints one line per decoder, and exits with 1 if one violated its property. A trap ends the process; the same
+/// seed reproduces it.
 struct FuzzRun {
     private static let batch = 2_000
-    /// Growth of the process beyond this is a decoder that takes memory by a length alone.
+    /// Using more memory than this indicates a decoder that allocates by an unchecked length.
     private static let memoryBytesMax = 512 << 20
 
     var inputs: Int?
@@ -24,18 +24,18 @@ struct FuzzRun {
             case "--seconds": seconds = Int(value)
             case "--seed": seed = UInt64(value) ?? seed
             case "--only": only = value
-            default: Self.leave("unknown option \(name)")
+            default: Self.exitWithError("unknown option \(name)")
             }
         }
         guard rest.isEmpty, inputs != nil || seconds != nil else {
-            Self.leave("usage: peerbuild-fuzz [--inputs N] [--seconds S] [--seed N] [--only NAME]")
+            Self.exitWithError("usage: peerbuild-fuzz [--inputs N] [--seconds S] [--seed N] [--only NAME]")
         }
     }
 
     func run() throws {
         let start = ContinuousClock.now
-        let targets = try Registry.targets(seed: seed).filter { only.map($0.name.contains) ?? true }
-        guard !targets.isEmpty else { Self.leave("no decoder is called like \"\(only ?? "")\"") }
+        let targets = try FuzzTargets.targets(seed: seed).filter { only.map($0.name.contains) ?? true }
+        guard !targets.isEmpty else { Self.exitWithError("no decoder matches \"\(only ?? "")\"") }
         var total = 0
         var round: UInt64 = 0
         var counts = [String: (decoded: Int, refused: Int)]()
@@ -71,9 +71,9 @@ struct FuzzRun {
             )
         }
         print(
-            "fuzz: \(total) inputs in \(taken.components.seconds) s, seed \(seed), at most \(Self.peakBytes >> 20) MB, no promise broken"
+            "fuzz: \(total) inputs in \(taken.components.seconds) s, seed \(seed), at most \(Self.peakBytes >> 20) MB, no failures"
         )
-        guard Self.peakBytes < Self.memoryBytesMax else { Self.leave("memory grew to \(Self.peakBytes) bytes") }
+        guard Self.peakBytes < Self.memoryBytesMax else { Self.exitWithError("memory grew to \(Self.peakBytes) bytes") }
     }
 
     private func isOver(_ total: Int, _ start: ContinuousClock.Instant) -> Bool {
@@ -90,10 +90,10 @@ struct FuzzRun {
 
     private static func fail(_ target: FuzzTarget, _ bytes: [UInt8], _ what: String) -> Never {
         let digits = bytes.map { ($0 < 16 ? "0" : "") + String($0, radix: 16) }.joined()
-        leave("\(target.name): \(what): \(digits)")
+        exitWithError("\(target.name): \(what): \(digits)")
     }
 
-    private static func leave(_ message: String) -> Never {
+    private static func exitWithError(_ message: String) -> Never {
         let line = Array("fuzz: \(message)\n".utf8)
         _ = write(STDERR_FILENO, line, line.count)
         exit(1)

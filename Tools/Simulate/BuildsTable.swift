@@ -1,7 +1,7 @@
 internal import BuildSimulation
 internal import Foundation
 
-/// The figures of simulated builds, a column for each kind of placement; each column has one outcome a seed.
+/// The results of simulated builds, with one column per placement strategy and one outcome per seed.
 struct BuildsTable: CustomStringConvertible {
     var columns: [(name: String, outcomes: [BuildOutcome])]
 
@@ -25,9 +25,9 @@ struct BuildsTable: CustomStringConvertible {
             ("images per hour", text(Double(sum.images) * 3_600 / max(1, sum.seconds), 0)),
             ("executions", "\(sum.executions)"),
             ("  of a key that had run before", "\(sum.repeats)"),
-            ("steps moved from a queue", "\(sum.moves)"),
+            ("steps requeued", "\(sum.moves)"),
             ("MB moved per image", text(Double(sum.bytesMoved) / 1e6 / Double(max(1, sum.images)), 0)),
-            ("layers collected", "\(sum.layersCollected)"),
+            ("layers evicted", "\(sum.layersCollected)"),
             ("nodes drained", "\(sum.drains)"),
             ("seconds in queues per execution", text(sum.waitSeconds / Double(max(1, sum.executions)), 1)),
             ("seconds per build", text(sum.buildSeconds / Double(max(1, sum.images + sum.failures.count)), 1)),
@@ -37,7 +37,7 @@ struct BuildsTable: CustomStringConvertible {
             ("  lower bound", text(sum.boundSeconds / seeds, 1)),
             ("time / lower bound", text(sum.ratio, 3)),
             ("  of the worst seed", text(outcomes.map(\.ratio).max() ?? 1, 3)),
-            ("seeds that break an invariant", "\(outcomes.count { !$0.violations.isEmpty })"),
+            ("seeds that violate an invariant", "\(outcomes.count { !$0.violations.isEmpty })"),
         ]
     }
 }

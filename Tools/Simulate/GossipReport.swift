@@ -1,7 +1,7 @@
 internal import Foundation
 internal import Simulation
 
-/// The runs of `simulate gossip` and their sum; what was not measured is null.
+/// The runs of `simulate gossip` and their aggregate; values that were not measured are null.
 struct GossipReport: Encodable {
     var runs: [Run]
     var sum: Sum
@@ -49,7 +49,7 @@ struct GossipReport: Encodable {
         var healPeriods: Double?
         var invariantViolations: Int
 
-        /// Means of what was measured; of joining, forming and healing the worst.
+        /// Aggregates runs: the worst value for joining, bootstrapping and healing, and otherwise means and sums.
         init(_ runs: [Run]) {
             let detections = runs.flatMap(\.detectionPeriods)
             detectionPeriodsMean = Self.mean(detections)
@@ -74,8 +74,8 @@ struct GossipReport: Encodable {
                 + "bytes \(number(bytesPerNodePerPeriod)) heal \(number(healPeriods)) violations \(invariantViolations)"
         }
 
-        /// Nil where nothing was measured.
-        func value(of figure: FigureBound.Figure) -> Double? {
+        /// Returns a metric; nil if it was not measured.
+        func value(of figure: MetricBound.Metric) -> Double? {
             switch figure {
             case .detectionPeriodsMean: detectionPeriodsMean
             case .detectionPeriodsWorst: detectionPeriodsWorst
@@ -87,7 +87,7 @@ struct GossipReport: Encodable {
             }
         }
 
-        /// Null, not absent, where nothing was measured.
+        /// Encodes unmeasured values as null rather than omitting them.
         func encode(to encoder: any Encoder) throws {
             var container = encoder.container(keyedBy: CodingKeys.self)
             try container.encode(detectionPeriodsMean, forKey: .detectionPeriodsMean)

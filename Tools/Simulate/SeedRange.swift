@@ -4,7 +4,7 @@ internal import ArgumentParser
 struct SeedRange: ExpressibleByArgument {
     let seeds: ClosedRange<UInt64>
 
-    /// More than anybody waits for.
+    /// More seeds than could finish in a reasonable time.
     private static let countMax: UInt64 = 1_000_000
 
     init?(argument: String) {

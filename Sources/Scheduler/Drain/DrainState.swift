@@ -1,59 +1,62 @@
-/// Decides what a draining node does next, and when its drain is over.
+/// Decides what a draining node does next, and when its drain is complete.
 ///
-/// Results are copied from the first moment on, while builds and steps go on, so that little is lost if the node is killed
-/// before its limit. The drain is complete after a pass over the results during which the node had no work.
+/// Results are replicated from the start, while builds and steps continue, so that little is lost if the node is killed
+/// before the timeout. The drain is complete after a replication pass during which the node had no work.
 package struct DrainState: Sendable {
-    /// The node at one moment.
+    /// The node's state at one moment.
     package struct Status: Sendable {
-        /// Builds that it leads, or clients that may begin one.
+        /// The builds that it coordinates, or the clients that may start one.
         package var builds = 0
-        /// Steps and pushes that run or wait here, for any home.
+        /// The steps and exports that are running or queued here, for any coordinator.
         package var steps = 0
-        /// Results that it has made since its start.
+        /// The number of results that it has produced since it started.
         package var resultCount: UInt64 = 0
-        /// Whether another node takes work.
+        /// Whether another node is in service.
         package var hasTargets = false
-        /// Whether the pass that was ordered last is under way.
+        /// Whether the last replication pass is still running.
         package var isReplicating = false
 
-        /// An idle node that is alone.
+        /// Creates the status of an idle node without peers.
         package init() {}
     }
 
-    /// Something that the node has to do now.
+    /// An action for the node to take now.
     package enum Action: Hashable, Sendable {
-        /// Begin a pass that gives the results to other nodes.
+        /// Start a pass that replicates the results to other nodes.
         case replicate
-        /// End the steps of other homes, which place them anew.
+        /// Cancel the steps of other coordinators, which place them again.
         case evictSteps
-        /// Ask clients to take their builds to another node.
+        /// Ask clients to move their builds to another node.
         case migrateBuilds
-        /// `isLate`: the limit has ended the drain.
+        /// End the drain, because it is complete or has timed out.
         case end(timedOut: Bool)
     }
 
-    /// Between two passes while there is work.
+    /// The pause between two passes while the node has work.
     private static let passInterval = Duration.seconds(2)
-    /// Steps move a fifth of the limit before it, and at most so long: the last results need that time.
+    /// Steps are evicted a fifth of the timeout before its end, but at most this early, to leave time to replicate the
+    /// last results.
     private static let reserveMax = Duration.seconds(5)
-    /// Builds move after half of the limit, and at most so long: those that end sooner need not send their files again.
+    /// Builds migrate after half of the timeout, but at most this late.
+    ///
+    /// Builds that end sooner need not upload their files again.
     private static let migrationDelayMax = Duration.seconds(10)
 
     private let timeout: Duration
     private var lastPassAt: Duration?
-    /// `made` at the beginning of the last pass; nil if the node has had work since.
+    /// `resultCount` at the start of the last pass; nil if the node has had work since.
     private var resultsBeforeIdlePass: UInt64?
 
-    /// Begins a drain that takes `limit` at most.
+    /// Starts a drain.
     package init(timeout: Duration) { self.timeout = timeout }
 
-    /// The orders for what the node looks like, `elapsed` after the beginning.
+    /// Returns the actions for the node's status, `elapsed` after the start of the drain.
     package mutating func actions(for status: Status, after elapsed: Duration) -> [Action] {
         let isIdle = status.builds == 0 && status.steps == 0
         if !isIdle || status.resultCount != resultsBeforeIdlePass { resultsBeforeIdlePass = nil }
         if status.isReplicating { lastPassAt = elapsed }
         if resultsBeforeIdlePass != nil, !status.isReplicating { return [.end(timedOut: false)] }
-        // Without a taker a step would only begin again at a node that drains too.
+        // Without a target, an evicted step would only restart on another draining node.
         let evictsSteps = status.steps > 0 && status.hasTargets && elapsed >= timeout - min(timeout / 5, Self.reserveMax)
         var moves: [Action] = evictsSteps ? [.evictSteps] : []
         if status.builds > 0, status.hasTargets, elapsed >= min(timeout / 2, Self.migrationDelayMax) { moves += [.migrateBuilds] }

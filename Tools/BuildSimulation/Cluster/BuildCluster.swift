@@ -5,21 +5,23 @@ internal import Scheduler
 internal import Simulation
 internal import Solver
 
-/// Whole builds over a virtual clock and network: each node runs the cores that a real one runs.
+/// A cluster that runs whole builds on a virtual clock and network.
 ///
-/// The parts of `SimulatedNode` stand in for the shells and carry effects out in the same order. Membership is not
-/// gossiped here: a node learns of each change after 1 to 3 s.
+/// Each node runs the real shells or their model (`NodeShells`). Membership is not gossiped: a node detects each change
+/// after 1 to 3 s.
 final class BuildCluster {
-    /// A layer that a run made; its place among all is its name.
+    /// A layer that a run produced, identified by its index in `layers`.
     struct Layer {
         var key: CacheKey
         var bytes: Int64
         var parent: Int?
-        /// The top layers of all that the run read.
+        /// The top layers of the run's inputs.
         var inputs: [Int]
     }
 
-    /// Something that will happen, unless it is a node's and the node is gone by then.
+    /// A scheduled event.
+    ///
+    /// If it belongs to a node, it is dropped when that node is down.
     private struct Event {
         var node: Int?
         var body: () -> Void
@@ -42,7 +44,6 @@ final class BuildCluster {
     var layers: [Layer] = []
     /// The nodes that have recorded each key, and when.
     var announced: [CacheKey: [(node: PeerID, since: MonotonicInstant)]] = [:]
-    /// Builds that have not ended.
     private(set) var unfinishedBuilds: Int
     private(set) var hasSlowLinks = false
     let hasFullDisks: Bool
@@ -70,7 +71,9 @@ final class BuildCluster {
 
     subscript(peer: PeerID) -> SimulatedNode { nodes[Int(peer.rawValue) - 1] }
 
-    /// Whether a build may fail: one fault, or lost nodes alone, are never a reason.
+    /// Whether a build may fail.
+    ///
+    /// A single fault, or lost nodes alone, never excuse a failure.
     var excusesFailures: Bool {
         faults.count { [.split, .reset, .fill, .refuse].contains($0.fault) } > 0 && faults.count > 1
     }
@@ -81,12 +84,14 @@ final class BuildCluster {
         after(nanoseconds: delay.nanoseconds, at: nil, event)
     }
 
-    /// Plans something for the node of that number; `Duration` would count in 128 bits, millions of times.
+    /// Schedules an event, optionally for one node.
+    ///
+    /// It takes nanoseconds because `Duration`'s 128-bit arithmetic is too slow here.
     func after(nanoseconds: Int64, at node: Int?, _ body: @escaping () -> Void) {
         heap.plan(Event(node: node, body: body), at: MonotonicInstant(nanoseconds: now.nanoseconds + nanoseconds))
     }
 
-    /// Runs until nothing is left to happen, or until the limit.
+    /// Runs until no event is left or the time limit is reached.
     func run(secondsMax: Double) {
         every(.seconds(1)) { for node in self.nodes where node.isUp { node.gossip() } }
         every(BuildChecker.interval) {
@@ -128,7 +133,9 @@ final class BuildCluster {
 
     // MARK: Clients
 
-    /// Each build has run once before, at any home, which has told the keepers of times; no result is left of that.
+    /// Records the run times of one earlier run of each build at a random coordinator.
+    ///
+    /// No result of those runs remains.
     private func recallEarlierBuilds() {
         var random = SplitMix64(seed: ~settings.seed)
         for build in workload.builds {
@@ -150,7 +157,7 @@ final class BuildCluster {
         }
     }
 
-    /// The client goes to any node that is there.
+    /// Submits a build to a random node in service.
     private func submit(_ build: BuildWorkload.Build) {
         let living = nodes.filter { $0.isUp && $0.drain == nil }
         guard !living.isEmpty else { return after(.seconds(1)) { self.submit(build) } }
@@ -195,7 +202,7 @@ final class BuildCluster {
         }
     }
 
-    /// The node is gone for good, and its clients go to another one.
+    /// Stops a node permanently; its clients resubmit their builds to other nodes.
     func stop(_ node: SimulatedNode) {
         node.isUp = false
         node.disturb(for: nil)
@@ -224,7 +231,9 @@ final class BuildCluster {
 
     // MARK: Layers
 
-    /// Times count: a step that runs twice makes two layers, though an image has the same one each time.
+    /// Creates a layer.
+    ///
+    /// A step that runs twice produces two different layers, but an image always has the same one.
     func makeLayer(_ layer: Layer) -> LayerDescriptor {
         if let known = images[layer.key] { return known }
         layers.append(layer)

@@ -1,6 +1,8 @@
 internal import ClusterModel
 
-/// Streams and calls between simulated nodes: they deliver in order, or break, which each end notices by itself.
+/// Streams and calls between simulated nodes.
+///
+/// They deliver in order or break, and each end detects a break by itself.
 final class BuildNetwork {
     final class Stream {
         let number: Int
@@ -8,9 +10,9 @@ final class BuildNetwork {
         unowned let server: SimulatedNode
         fileprivate let delay: Duration
         fileprivate var isBroken = false
-        /// Whether it is a call of "execute".
+        /// Whether the stream is the model's `execute` call.
         var carriesStep = false
-        /// What each end does when it notices that the stream has broken.
+        /// Called at each end when it detects that the stream has broken.
         var openerLost: (() -> Void)?
         var serverLost: (() -> Void)?
 
@@ -21,13 +23,13 @@ final class BuildNetwork {
             self.delay = delay
         }
 
-        /// Has `arrival` happen at one of the ends, unless the stream breaks before.
+        /// Runs `arrival` at one end after the stream's latency, unless the stream breaks first.
         func send(to node: SimulatedNode, _ arrival: @escaping () -> Void) {
             node.after(delay) { if !self.isBroken { arrival() } }
         }
     }
 
-    /// The longest `noticeTime`.
+    /// The maximum of `detectionDelay`.
     static let detectionDelayMax = Duration.seconds(3)
 
     private unowned let cluster: BuildCluster
@@ -36,7 +38,7 @@ final class BuildNetwork {
 
     init(_ cluster: BuildCluster) { self.cluster = cluster }
 
-    /// How long it takes a node to notice that another one is gone, or back.
+    /// Returns the time that a node takes to detect that another one is gone or back.
     func detectionDelay() -> Duration { .milliseconds(1_000 + cluster.random.below(2_000)) }
 
     private func delay(_ one: SimulatedNode, _ other: SimulatedNode) -> Duration {
@@ -51,7 +53,7 @@ final class BuildNetwork {
         return stream
     }
 
-    /// Ends a stream in good order: no end hears of it again.
+    /// Closes a stream normally, so that neither end is notified of a later break.
     func close(_ stream: Stream) {
         (stream.openerLost, stream.serverLost) = (nil, nil)
         streams[stream.number] = nil
@@ -59,7 +61,9 @@ final class BuildNetwork {
 
     func closeAll() { for stream in Array(streams.values) { close(stream) } }
 
-    /// `atOnce`: one end resets them, so that nobody has to notice a silence.
+    /// Breaks the matching streams.
+    ///
+    /// `atOnce` models a reset by one end, which needs no timeout to be detected.
     func breakStreams(atOnce: Bool = false, where isCut: (Stream) -> Bool) {
         let broken = streams.values.filter { !$0.isBroken && $0.opener !== $0.server && isCut($0) }
         for stream in broken.sorted(by: { $0.number < $1.number }) { cut(stream, atOnce: atOnce) }
@@ -71,7 +75,8 @@ final class BuildNetwork {
         stream.server.after(atOnce ? .zero : detectionDelay()) { stream.serverLost?() }
     }
 
-    /// Asks others at once; `then` has the answers that came within `limit`, in the order of the peers.
+    /// Queries peers in parallel, and passes the answers that arrive within `timeout` to `then`, in the order of the
+    /// peers.
     ///
     /// A node that answers nil declines at once.
     func query<Answer>(

@@ -4,9 +4,9 @@ internal import GarbageCollection
 internal import Scheduler
 internal import Solver
 
-/// A node's way out of the cluster: it stands in for `NodeDrain`, `Replicator` and `ReplicaReceiver`, and stops the node at its end.
+/// Drains a node and then stops it; a model of `NodeDrain`, `Replicator` and `ReplicaReceiver`.
 final class SimulatedDrain {
-    /// As `NodeConfiguration` and `NodeDrain` have them.
+    /// The values of `NodeConfiguration` and `NodeDrain`.
     private static let timeout = Duration.seconds(60)
     private static let pollInterval = Duration.milliseconds(100)
 
@@ -19,7 +19,7 @@ final class SimulatedDrain {
     private var cluster: BuildCluster { node.cluster }
     private var targets: [PeerID] { node.known.filter { $0.condition != .draining }.map(\.peer) }
 
-    /// Begins at once.
+    /// Starts the drain.
     init(_ node: SimulatedNode) {
         self.node = node
         began = node.cluster.now
@@ -33,10 +33,10 @@ final class SimulatedDrain {
         for action in state.actions(for: status, after: cluster.now - began) {
             switch action {
             case .replicate: pass()
-            // Simulated clients move only when their home has stopped, as stock clients do.
+            // Like stock clients, simulated ones move only after their coordinator has stopped.
             case .migrateBuilds: break
             case .evictSteps:
-                // Runs that begin again elsewhere may overlap with these for a moment.
+                // Steps that restart elsewhere may briefly overlap with the evicted ones.
                 node.disturb(for: nil)
                 node.shells.evictSteps()
             case .end(let timedOut):
@@ -77,7 +77,7 @@ final class SimulatedDrain {
         }
     }
 
-    /// Only a target that has the record and does not drain itself says that it keeps the result.
+    /// A target confirms a replica only if it has the record and is not draining itself.
     private func offer(_ record: FoundRecord, to target: SimulatedNode, then: @escaping (Bool) -> Void) {
         let stream = cluster.network.open(from: node, to: target)
         stream.openerLost = { then(false) }

@@ -5,9 +5,9 @@ internal import OCI
 internal import Interfaces
 internal import Solver
 
-/// The layers and records of a node: it stands in for `RecordIndex`, `LayerFetcher` and `GarbageCollector`.
+/// A node's layers and records; a model of `RecordIndex`, `LayerFetcher` and `GarbageCollector`.
 ///
-/// A link carries one layer at a time in each direction. A step gets the whole of each input, and nothing ahead of time.
+/// A link carries one layer at a time in each direction. A step fetches all of each input, and nothing is prefetched.
 final class SimulatedStore {
     enum FetchFailure {
         case inputLost(Int)
@@ -20,31 +20,31 @@ final class SimulatedStore {
         var leasedUntil = MonotonicInstant.zero
     }
 
-    /// As `RecordIndex` and `LeaseRenewal` have them.
+    /// The values of `RecordIndex` and `LeaseRenewal`.
     private static let leaseTTL = Duration.seconds(30)
     static let leaseRenewalInterval = Duration.seconds(8)
-    /// As `LayerPuller` has it.
+    /// The value of `LayerPuller`.
     private static let holdersMax = 4
     static let diskFull = VertexFailure("the disk is full", cause: .node(.disk))
 
-    /// News of a record reaches the digests of peers after this time.
+    /// The time until a new record appears in the peers' cache maps.
     private static let cacheMapDelay = Duration.seconds(1)
-    /// Of a hundred look-ups, so many have a false hit in some digest.
+    /// The percentage of lookups that have a false hit in some digest.
     private static let falseHitPercent = 10
 
     private unowned let node: SimulatedNode
-    /// Bytes that other programs leave; nil is more than the workload needs.
+    /// The disk space available to the node; nil is unlimited.
     var capacity: Int64?
-    /// When the last layer came.
+    /// The time at which the last layer was added.
     private(set) var lastLayerAt = MonotonicInstant.zero
-    /// Results that its own steps have made.
+    /// The number of results that its own steps have produced.
     private(set) var resultCount: UInt64 = 0
     private var layers: [Int: Held] = [:]
     private var total: Int64 = 0
     private var records: [CacheKey: FoundRecord] = [:]
-    /// Layers on their way here, with those who wait for them.
+    /// The layers being pulled, with the callbacks that wait for them.
     private var pulls: [Int: [() -> Void]] = [:]
-    /// When its link has received and sent all that is on it.
+    /// The times at which its link finishes the scheduled transfers in each direction.
     private var receivesUntil = MonotonicInstant.zero
     private var sendsUntil = MonotonicInstant.zero
     private var cluster: BuildCluster { node.cluster }
@@ -59,18 +59,18 @@ final class SimulatedStore {
 
     // MARK: Records
 
-    /// Its record of a key; a record goes with any of its layers.
+    /// Returns the local record of a key, if all its layers are still here.
     func record(of key: CacheKey) -> FoundRecord? {
         records[key].flatMap { $0.result.layers.allSatisfy(holds) ? $0 : nil }
     }
 
-    /// All its records, in the order in which their layers were made.
+    /// All local records, in the order in which their layers were produced.
     var results: [FoundRecord] {
         records.filter { $0.key == $0.value.canonicalKey }.keys.compactMap(record)
             .sorted { $0.result.layers.last?.number ?? 0 < $1.result.layers.last?.number ?? 0 }
     }
 
-    /// The same for a peer, who may come for the layers.
+    /// Returns the local record for a peer, and leases its layers.
     func leasedRecord(of key: CacheKey) -> FoundRecord? {
         let record = record(of: key)
         if let record { lease(record.result) }
@@ -83,7 +83,9 @@ final class SimulatedStore {
             asked, from: node, timeout: .seconds(5), { $0.store.leasedRecord(of: key) }, then: { then($0.first) })
     }
 
-    /// Equal keys have equal content, though each run makes a layer of its own.
+    /// Computes a content digest at a holder.
+    ///
+    /// Equal keys have equal content, although each run produces its own layer.
     func digest(_ tree: Assignment.Input, then: @escaping (Digest?) -> Void) {
         let holders = tree.holders.filter { $0 == node.id || node.peers.contains($0) }
         cluster.network.query(holders, from: node, timeout: .seconds(5)) {
@@ -164,7 +166,8 @@ final class SimulatedStore {
 
     // MARK: Pulls
 
-    /// Takes over the result of a node that drains, unless it has one of that key; `then` hears whether it has one now.
+    /// Stores a replica of a draining node's result, unless the key is already here; `then` receives whether it is here
+    /// now.
     func replicate(_ offered: FoundRecord, then: @escaping (Bool) -> Void) {
         guard record(of: offered.canonicalKey) == nil else { return then(true) }
         let tree = Assignment.Input(chain: LayerChain(offered.result.layers), holders: offered.result.holders)
@@ -176,9 +179,9 @@ final class SimulatedStore {
         }
     }
 
-    /// Brings the trees here, layer by layer; `then` gets what ends a run that needs them, if something does.
+    /// Pulls the inputs layer by layer, and passes any failure to `then`.
     ///
-    /// Nodes that are not known to hold a layer are asked when none of the known ones gives it.
+    /// If no known holder has a layer, the other peers are tried.
     func fetch(
         _ inputs: [Assignment.Input], while isWanted: @escaping () -> Bool,
         then: @escaping (FetchFailure?) -> Void
@@ -218,9 +221,9 @@ final class SimulatedStore {
         }
     }
 
-    // MARK: Collection
+    // MARK: Garbage collection
 
-    /// Removes what `EvictionPlanner` finds; false when the bytes do not fit even then.
+    /// Evicts the layers that `EvictionPlanner` selects; returns false if the bytes still do not fit.
     func reclaimSpace(for bytes: Int64) -> Bool {
         guard let capacity else { return true }
         let limits = DiskLimits()
@@ -253,7 +256,7 @@ final class SimulatedStore {
         return true
     }
 
-    /// Only the newest layer of a tree is marked as used: the plan has to keep what that was made from.
+    /// Only the top layer of an input is marked as in use, so the planner itself has to keep the layers below it.
     private func usage() -> [CacheUsage] {
         let inputs = node.shells.runs.flatMap(\.inputs).compactMap { $0.chain.layers.last(where: holds)?.number }
         let used = node.shells.neededLayers.union(inputs)
@@ -271,6 +274,6 @@ final class SimulatedStore {
 }
 
 extension VertexResult {
-    /// The layers of the one output that simulated steps have.
+    /// The layers of the only output that simulated steps have.
     var layers: [LayerDescriptor] { outputs.first??.layers ?? [] }
 }

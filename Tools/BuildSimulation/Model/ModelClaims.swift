@@ -3,7 +3,7 @@ internal import ClusterModel
 internal import Scheduler
 internal import Solver
 
-/// A node as an arbiter: it stands in for `ClaimServer`.
+/// A model of `ClaimServer`.
 final class ModelClaimServer {
     var arbiter = ClaimArbiter()
     /// Sends an effect to the claimant of each open claim.
@@ -28,18 +28,18 @@ final class ModelClaimServer {
     }
 }
 
-/// A claimant's way to the right to a key: it stands in for `Claims`.
+/// One claim on a key; a model of `Claims`.
 final class ModelClaim {
     enum Reply {
-        /// Also when no arbiter answers.
+        /// Also sent if no arbiter answers.
         case granted
         case held(by: PeerID)
         case outcome(ClaimOutcome)
-        /// The arbiter that granted it has lost sight of this node.
+        /// The stream to the arbiter that granted the claim has broken.
         case forgotten
     }
 
-    /// When an arbiter dies, the node that runs the key tells the next one first.
+    /// When an arbiter dies, waiting claims pause so that the key's holder reaches the next arbiter first.
     private static let holderPrecedenceDelay = Duration.milliseconds(250)
 
     let key: CacheKey
@@ -52,7 +52,7 @@ final class ModelClaim {
     private var stream: BuildNetwork.Stream?
     private var isGranted = false
 
-    /// Begins to ask; replies come later.
+    /// Starts the claim; replies arrive later.
     init(_ key: CacheKey, rejecting rejected: PeerID? = nil, from node: SimulatedNode) {
         self.key = key
         self.rejected = rejected
@@ -61,7 +61,9 @@ final class ModelClaim {
         follow(.started(members: node.peers))
     }
 
-    /// Without an outcome the next in line gets the key.
+    /// Ends the claim.
+    ///
+    /// Without an outcome, the next waiting claim is granted.
     func end(with outcome: ClaimOutcome? = nil) {
         reply = nil
         guard let stream else { return }

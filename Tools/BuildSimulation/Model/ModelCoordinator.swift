@@ -5,12 +5,12 @@ internal import OCI
 internal import Scheduler
 internal import Solver
 
-/// What a home node does for its builds: it stands in for `SolverShell`, `RecordIndex`, `SchedulerShell`, `StepTimes` and `Dispatcher`.
+/// A model of `SolverShell`, `SchedulerShell`, `StepTimes` and `Dispatcher`.
 final class ModelCoordinator {
-    /// The work on a vertex, until it is stopped.
+    /// The cancellable work on a vertex.
     private final class Job {
         var isStopped = false
-        /// Takes the vertex from the node that has it.
+        /// Cancels the vertex at its executor.
         var withdraw: (() -> Void)?
     }
 
@@ -28,7 +28,7 @@ final class ModelCoordinator {
         placements = PlacementQueue(coordinator: node.id)
     }
 
-    /// Whether nothing is left of its builds.
+    /// Whether no vertex or placement is left.
     var isEmpty: Bool { solver.vertexCount == 0 && placing.isEmpty }
 
     func start(_ build: BuildWorkload.Build) {
@@ -51,14 +51,14 @@ final class ModelCoordinator {
         for effect in solver.handle(event) { carryOut(effect) }
     }
 
-    /// Renews the leases of what its builds still come for.
+    /// Renews the leases on the results that its builds still need.
     func renewLeases() {
         for result in solver.neededResults {
             for holder in result.holders where node.reaches(cluster[holder]) { cluster[holder].store.lease(result) }
         }
     }
 
-    /// Begins work on a vertex; it reports to the solver unless it was stopped.
+    /// Starts work on a vertex, which reports to the solver unless it was cancelled.
     private func start(_ id: VertexID, _ work: @escaping (Job, _ report: @escaping (SolverEvent) -> Void) -> Void) {
         let job = jobs[id] ?? Job()
         jobs[id] = job
@@ -97,7 +97,7 @@ final class ModelCoordinator {
             if let record = node.store.record(of: found.canonicalKey) { node.store.add(record, as: [alias]) }
         case .fulfilled(let build, _, let tree): end(build, .success(tree))
         case .buildFailed(let build, _, let failure): end(build, .failure(failure))
-        // No cache outside the cluster offers anything here, and nobody watches.
+        // The simulation has no remote caches and no progress output.
         case .load, .compared, .startTimeout, .fellBack, .joined, .follows, .vertexFailed: break
         }
     }
@@ -137,7 +137,7 @@ final class ModelCoordinator {
         }
     }
 
-    /// Has a node carry out the execution; `then` gets nil when the stream breaks.
+    /// Sends an execution to a node; `then` receives nil if the stream breaks.
     private func send(
         _ execution: ModelExecution, to executor: SimulatedNode, for job: Job,
         then: @escaping (ModelExecution.Outcome?) -> Void
@@ -152,7 +152,7 @@ final class ModelCoordinator {
             return true
         }
         stream.openerLost = { if finish() { then(nil) } }
-        // A stream that a drain has reset is no lost home.
+        // A stream that a drain has reset does not mean that the coordinator was lost.
         stream.serverLost = { [node] in
             executor.model.executor.withdraw(execution, isLost: executor.drain == nil || !executor.reaches(node))
         }

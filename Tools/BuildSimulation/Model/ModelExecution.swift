@@ -3,11 +3,11 @@ internal import ClusterModel
 internal import Scheduler
 internal import Solver
 
-/// A vertex that a home gave to a node.
+/// A vertex that a coordinator has sent to a node.
 final class ModelExecution {
     enum Outcome {
         case executed(FoundRecord)
-        /// Somebody else had run it.
+        /// Another requester's run produced the result.
         case merged(FoundRecord)
         case refused(VertexFailure)
         case inputLost(Int)
@@ -25,15 +25,15 @@ final class ModelExecution {
     let cost: BuildWorkload.Cost
     let build: BuildID
     let coordinator: PeerID
-    /// Nodes that it must not be given back for; nil when it has to stay.
+    /// The nodes to which it must not be rebalanced; nil if it is pinned.
     let excludedNodes: [PeerID]?
     var estimate: DurationEstimate?
     var state = ExecutionState()
-    /// Tells the home; nil once that was done, or the home wants it no more.
+    /// Replies to the coordinator; nil after the reply or a cancellation.
     var answer: ((Outcome) -> Void)?
-    /// The claim that it waits with.
+    /// The pending claim.
     var claim: ModelClaim?
-    /// The run that it waits for, here or at another node, and its number in that run's audience.
+    /// The run that it waits for, on any node, and its number among that run's subscribers.
     var subscription: (run: ModelRun, number: Int)?
 
     init(_ assignment: Assignment, cost: BuildWorkload.Cost, build: BuildID, coordinator: PeerID, excludedNodes: [PeerID]?) {

@@ -4,20 +4,18 @@ internal import OCI
 internal import Scheduler
 internal import Solver
 
-/// What a node does with a vertex: own record, claim, inputs, slot, run, record.
-///
-/// It stands in for `Executor`, `SharedRun` and `ClaimRenewal`.
+/// A model of `Executor`, `SharedRun` and `ClaimRenewal`: local record, claim, inputs, slot, run, new record.
 final class ModelExecutor {
-    /// As `OrphanedRuns` has it.
+    /// The value of `OrphanedRuns`.
     private static let gracePeriod = Duration.seconds(120)
 
     private unowned let node: SimulatedNode
     private(set) var runs: [ModelRun] = []
     /// The runs that others can join.
     private var claimed: [CacheKey: ModelRun] = [:]
-    /// The outlook of each step that fetches its inputs.
+    /// The estimates of the steps that are fetching their inputs.
     private(set) var arriving: [DurationEstimate?] = [] { didSet { node.model.arrivingCount = arriving.count } }
-    /// Executions whose homes have no answer yet.
+    /// The executions that have not been answered yet.
     private var open: [ModelExecution] = []
     private var count = 0
     private var cluster: BuildCluster { node.cluster }
@@ -34,7 +32,7 @@ final class ModelExecutor {
         if execution.assignment.ignoresCache { start(execution, under: nil) } else { advance(execution, .started) }
     }
 
-    /// Its home wants it no more, or is lost.
+    /// Ends an execution that its coordinator cancelled, or whose coordinator was lost.
     func withdraw(_ execution: ModelExecution, isLost: Bool) {
         execution.answer = nil
         if let place = open.firstIndex(where: { $0 === execution }) { open.remove(at: place) }
@@ -43,7 +41,7 @@ final class ModelExecutor {
         leave(execution, isLost: isLost)
     }
 
-    /// The node is gone: runs elsewhere lose those who waited here.
+    /// Removes this node's subscriptions and claims, as other nodes would when they detect its crash.
     func crash() {
         for execution in open { withdraw(execution, isLost: true) }
         for claim in runs.flatMap({ $0.claims ?? [] }) { claim.end() }
@@ -73,7 +71,7 @@ final class ModelExecutor {
 
     private func received(_ reply: ModelClaim.Reply, by claim: ModelClaim, of execution: ModelExecution) {
         let before = execution.subscription
-        // It takes its new seat first: a run without an audience is stopped.
+        // Subscribe to the new run first, because a run without subscribers is cancelled.
         defer { if let before { before.run.node.model.executor.leave(before, isLost: false) } }
         execution.subscription = nil
         switch reply {
@@ -91,7 +89,7 @@ final class ModelExecutor {
         }
     }
 
-    // MARK: Audience
+    // MARK: Subscribers
 
     private func run(of key: CacheKey) -> ModelRun? { claimed[key] }
 
@@ -117,9 +115,9 @@ final class ModelExecutor {
         }
     }
 
-    // MARK: Claims of runs
+    // MARK: Claim renewal
 
-    /// Tells the present arbiter of each run that this node has the key.
+    /// Claims each run's key at its current arbiter.
     func notifyArbiters() {
         for run in runs {
             var search = ClaimSearch(key: run.key, claimant: node.id)
@@ -187,7 +185,7 @@ final class ModelExecutor {
         if let index = arriving.firstIndex(of: run.first.estimate) { arriving.remove(at: index) }
     }
 
-    /// The run has its slot, or needs none.
+    /// Starts a run that has its slot, or needs none.
     func begin(_ run: ModelRun) {
         let cost = run.cost
         run.phase = .running
@@ -202,7 +200,7 @@ final class ModelExecutor {
         }
     }
 
-    /// The run has had its time.
+    /// Stores the result of a run whose work is done.
     func complete(_ run: ModelRun) {
         guard run.phase == .running else { return }
         guard node.store.reclaimSpace(for: run.cost.bytes) else { return end(run, .refused(SimulatedStore.diskFull)) }
@@ -212,7 +210,7 @@ final class ModelExecutor {
         end(run, .executed(record))
     }
 
-    /// Ends a run; without an outcome when nobody wants it.
+    /// Ends a run; the outcome is nil if it was cancelled.
     func end(_ run: ModelRun, _ outcome: ModelExecution.Outcome?) {
         let phase = run.phase
         guard phase != .ended else { return }

@@ -2,9 +2,7 @@ internal import ClusterModel
 internal import Scheduler
 internal import Solver
 
-/// The slots of a node and its queue: it stands in for `Slots`, `WaitingSteps` and `Rebalancer`.
-///
-/// The node has a processor for each slot. Steps in spare slots bring none: all steps slow down alike while those run.
+/// A model of `Slots`, `WaitingSteps` and `Rebalancer`.
 final class ModelSlots {
     private unowned let node: SimulatedNode
     private var queue: SlotQueue
@@ -47,7 +45,7 @@ final class ModelSlots {
         if !isRebalancing { scheduleRebalancing() }
     }
 
-    /// The run has ended, or waits no longer.
+    /// Removes a run that has ended or was requeued.
     func remove(_ run: ModelRun) {
         _ = take(run.number)
         node.cpu.remove(run)

@@ -4,62 +4,63 @@ internal import Foundation
 internal import Synchronization
 
 extension BuildScript: ExpressibleByArgument {
-    /// Reads `--script`.
+    /// Parses `--script`.
     package init?(argument: String) { self.init(argument) }
 }
 
 extension BuildRun.Shells: ExpressibleByArgument {}
 
-/// `simulate builds`: whole builds on a cluster, their invariants, and their time beside the lower bound.
+/// `simulate builds`: runs whole builds on a cluster, checks their invariants and compares their time with the lower
+/// bound.
 struct BuildsCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "builds", abstract: "Whole builds: invariants, throughput, and the time beside its lower bound.")
+        commandName: "builds", abstract: "Run whole builds, check their invariants and compare their time with the lower bound")
 
-    /// Builds in all runs of one search for a smaller script: about a minute.
+    /// The total number of builds in the runs that shrink one script: about a minute with the model.
     private static let shrinkingBuildsMax = 30_000
-    /// Fewer runs leave a script too long to read; its seed replays it.
+    /// With fewer runs than this a script stays too long to read; its seed replays it instead.
     private static let shrinkingRunsMin = 50
-    /// Seeds whose scripts are cut down; the others are named.
+    /// The number of failing seeds whose scripts are shrunk; the others are only listed.
     private static let shrunkMax = 3
 
-    @Option(help: "Nodes of the cluster, 1 to 4,096.") var nodes = 8
-    @Option(help: "Slots of each node, 1 to 256.") var slots = 2
-    @Option(help: "Builds of each seed, 1 to 65,535.") var builds = 50
-    @Option(help: "Seeds, as 7 or 1..20.") var seeds = SeedRange(1...1)
-    @Flag(help: "Add joins, drains, partitions, broken and slow links, full disks and nodes that refuse.") var faults =
+    @Option(help: "Number of nodes (1 to 4096)") var nodes = 8
+    @Option(help: "Slots per node (1 to 256)") var slots = 2
+    @Option(help: "Builds per seed (1 to 65535)") var builds = 50
+    @Option(help: "Seeds to run, such as 7 or 1..20") var seeds = SeedRange(1...1)
+    @Flag(help: "Add joins, drains, partitions, broken and slow links, full disks and failing nodes") var faults =
         false
-    @Option(help: "Builds and faults instead of the seed's, as a failed run prints them.") var script: BuildScript?
-    @Flag(inversion: .prefixedNo, help: "Run each seed with random placement too.") var random = true
-    @Flag(inversion: .prefixedNo, help: "Let the builds have run before, so that homes know the times of most steps.")
+    @Option(help: "Replay the builds and faults that a failed run printed") var script: BuildScript?
+    @Flag(inversion: .prefixedNo, help: "Also run each seed with random placement") var random = true
+    @Flag(inversion: .prefixedNo, help: "Start with run time estimates from an earlier run of each build")
     var history = true
-    @Option(help: "Run the real shells or their faster model (default: real up to \(BuildRun.realShellsNodesMax) nodes).")
+    @Option(help: "Run the real shells or their faster model (default: real up to \(BuildRun.realShellsNodesMax) nodes)")
     var shells: BuildRun.Shells?
-    @Option(help: "End with 1 if the time of all seeds is more than so many times their lower bound.")
+    @Option(help: "Fail if the total time exceeds this multiple of the lower bound")
     var ratioAtMost: Double?
 
     func validate() throws {
         for (name, value, most) in [("nodes", nodes, 4_096), ("slots", slots, 256), ("builds", builds, 65_535)]
         where !(1...most).contains(value) {
-            throw ValidationError("--\(name) is \(value), allowed is 1 to \(most)")
+            throw ValidationError("--\(name) is \(value); it must be 1 to \(most)")
         }
     }
 
     func run() throws {
         let all = try outcomes(random ? [.scored, .random] : [.scored])
-        let (scored, blind) = (Array(all.prefix(seeds.seeds.count)), Array(all.dropFirst(seeds.seeds.count)))
+        let (scored, randomOutcomes) = (Array(all.prefix(seeds.seeds.count)), Array(all.dropFirst(seeds.seeds.count)))
         print("\(nodes) nodes with \(slots) slots, \(settings(for: 0).shells) shells, seeds \(seeds.defaultValueDescription)")
-        print(BuildsTable(columns: [("peerbuild", scored)] + (random ? [("random", blind)] : [])))
+        print(BuildsTable(columns: [("peerbuild", scored)] + (random ? [("random", randomOutcomes)] : [])))
         for (seed, outcome) in zip(seeds.seeds, scored) {
             if let failure = outcome.failures.first { print("seed \(seed): a build failed: \(failure)") }
         }
         let failed = zip(seeds.seeds, scored).filter { !$0.1.violations.isEmpty }
         for (index, (seed, outcome)) in failed.enumerated() { explain(seed, outcome, shrinks: index < Self.shrunkMax) }
-        for (seed, outcome) in zip(seeds.seeds, blind) {
+        for (seed, outcome) in zip(seeds.seeds, randomOutcomes) {
             if let violation = outcome.violations.first { print("error: seed \(seed), placed at random: \(violation)") }
         }
         let ratio = scored.reduce(into: BuildOutcome()) { $0.add($1) }.ratio
         if let ratioAtMost, ratio > ratioAtMost {
-            print("error: the time is \(ratio) times the lower bound, allowed is \(ratioAtMost)")
+            print("error: the time is \(ratio) times the lower bound; the limit is \(ratioAtMost)")
             throw ExitCode.failure
         }
         guard all.allSatisfy(\.violations.isEmpty) else { throw ExitCode.failure }
@@ -76,8 +77,10 @@ struct BuildsCommand: ParsableCommand {
         script ?? BuildScript(seed: seed, nodes: nodes, builds: builds, hasFaults: faults)
     }
 
-    /// The outcomes of all seeds for one placement after the other; they run side by side, each in one thread.
-    private func outcomes(_ placements: [BuildRun.Placing]) throws -> [BuildOutcome] {
+    /// Returns the outcomes of all seeds, grouped by placement.
+    ///
+    /// The runs are parallel, one per thread.
+    private func outcomes(_ placements: [BuildRun.PlacementStrategy]) throws -> [BuildOutcome] {
         let runs = placements.flatMap { placement in seeds.seeds.map { (placement, $0) } }.map { placement, seed in
             var run = settings(for: seed)
             run.placement = placement

@@ -1,10 +1,10 @@
 internal import ArgumentParser
 internal import Simulation
 
-/// `simulate golden`: whether this build does what is written down, as the tests check it for a debug build.
+/// `simulate golden`: compares this build's traces with the recorded ones, as the tests do for a debug build.
 struct GoldenCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "golden", abstract: "The traces that every build and machine must give, and their invariants.")
+        commandName: "golden", abstract: "Compare the traces of fixed seeds with the recorded ones")
 
     func run() throws {
         let traces = try GoldenTraces.run()

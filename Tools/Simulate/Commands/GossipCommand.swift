@@ -3,49 +3,49 @@ internal import Foundation
 internal import Gossip
 internal import Simulation
 
-/// `simulate gossip`: how soon, how surely and at what price members know of each other.
+/// `simulate gossip`: measures the speed, accuracy and traffic of the membership protocol.
 struct GossipCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "gossip", abstract: "Membership: detection, false deaths, joining, bytes, healing.")
+        commandName: "gossip", abstract: "Measure failure detection, false deaths, joins, traffic and partition healing")
 
     enum Format: String, ExpressibleByArgument, CaseIterable { case json, text }
 
-    @Option(help: "Nodes of the cluster, 2 to 16,000.") var nodes = 32
-    @Option(help: "Seeds, one run each: 7 or 1..20.") var seeds = SeedRange(1...5)
-    @Option(help: "Datagrams lost, per cent.") var loss = 0.0
-    @Option(help: "Mean length of a run of lost datagrams on one link.") var burst = 1.0
-    @Option(help: "Members that fall silent, one after the other.") var crash = 0
-    @Flag(help: "All crashes in one moment.") var together = false
-    @Flag(help: "Processes crash, their hosts live: kernels refuse connections.") var hostLives = false
-    @Option(help: "Periods of quiet in which bytes and false deaths are counted.") var periods = 20
-    @Option(help: "NODESxPERIODS: nodes that stop for so many periods, run for one, and stop again.")
+    @Option(help: "Number of nodes (2 to 16000)") var nodes = 32
+    @Option(help: "Seeds to run, such as 7 or 1..20") var seeds = SeedRange(1...5)
+    @Option(help: "Datagram loss in percent") var loss = 0.0
+    @Option(help: "Mean length of a loss burst on one link") var burst = 1.0
+    @Option(help: "Number of nodes that crash, one at a time") var crash = 0
+    @Flag(help: "Crash all those nodes at once") var together = false
+    @Flag(help: "Keep the hosts of crashed nodes up, so that they refuse connections") var hostLives = false
+    @Option(help: "Periods of steady state in which traffic and false deaths are counted") var periods = 20
+    @Option(help: "Pause NODES repeatedly for PERIODS, with one period between (format: NODESxPERIODS)")
     var stall: String?
-    @Flag(help: "With --stall: the whole host stands still.") var frozen = false
-    @Option(help: "Two halves for so many periods, then healed.") var partition = 0
-    @Flag(help: "Start all nodes within one period through one seed, instead of in a cluster that has formed.")
+    @Flag(help: "Pause the whole host with --stall") var frozen = false
+    @Option(help: "Partition the cluster into halves for this many periods") var partition = 0
+    @Flag(help: "Start all nodes within one period through one seed node, rather than as a formed cluster")
     var bootstrap = false
-    @Flag(inversion: .prefixedNo, help: "Measure how long a join takes.") var join = true
-    @Option(help: "Largest packet in bytes, 512 to 65,507.") var packetLimit = 1_200
-    @Option(help: "Length of a period in milliseconds.") var period = 1_000
-    @Flag(help: "A random script of faults for each seed instead; one that fails is cut down.") var random = false
-    @Option(help: "A script of faults, as a failed --random prints it.") var script: String?
-    @Option(help: "FIGURE=VALUE: fail when that figure of the sum is higher, as detectionPeriodsMean=3.5; repeatable.")
+    @Flag(inversion: .prefixedNo, help: "Measure how long a join takes") var join = true
+    @Option(help: "Maximum packet size in bytes (512 to 65507)") var packetLimit = 1_200
+    @Option(help: "Protocol period in milliseconds") var period = 1_000
+    @Flag(help: "Run a random fault script for each seed, and shrink those that fail") var random = false
+    @Option(help: "Replay the fault script that a failed --random run printed") var script: String?
+    @Option(help: "Fail if a metric exceeds a bound, such as detectionPeriodsMean=3.5 (format: METRIC=VALUE; repeatable)")
     var atMost: [String] = []
-    @Option(help: "json or text.") var format = Format.text
+    @Option(help: "Output format") var format = Format.text
 
     func validate() throws {
-        guard (2...16_000).contains(nodes) else { throw ValidationError("--nodes is \(nodes), allowed is 2 to 16000") }
-        guard (0...95).contains(loss) else { throw ValidationError("--loss is \(loss), allowed is 0 to 95") }
+        guard (2...16_000).contains(nodes) else { throw ValidationError("--nodes is \(nodes); it must be 2 to 16000") }
+        guard (0...95).contains(loss) else { throw ValidationError("--loss is \(loss); it must be 0 to 95") }
         guard crash >= 0, crash < nodes else {
-            throw ValidationError("--crash is \(crash), allowed is 0 to \(nodes - 1)")
+            throw ValidationError("--crash is \(crash); it must be 0 to \(nodes - 1)")
         }
         guard script == nil || parsedScript != nil else {
-            throw ValidationError("--script \(script ?? "") is no script, expected such as '120 crash 3 host for 200'")
+            throw ValidationError("--script \(script ?? "") is invalid; an example is '120 crash 3 host for 200'")
         }
         guard !random && script == nil || nodes <= Self.scriptNodesMax else {
             throw ValidationError("--nodes is \(nodes), a script allows up to \(Self.scriptNodesMax)")
         }
-        guard periods > 0 else { throw ValidationError("--periods is \(periods), allowed is 1 and more") }
+        guard periods > 0 else { throw ValidationError("--periods is \(periods); it must be at least 1") }
         guard stall == nil || parsedStall != nil else {
             throw ValidationError("--stall is \(stall ?? ""), expected NODESxPERIODS such as 8x16")
         }
@@ -53,10 +53,10 @@ struct GossipCommand: ParsableCommand {
     }
 
     private func validateBounds() throws {
-        for text in atMost where FigureBound(text) == nil {
-            let figures = FigureBound.Figure.allCases.map(\.rawValue).joined(separator: ", ")
+        for text in atMost where MetricBound(text) == nil {
+            let figures = MetricBound.Metric.allCases.map(\.rawValue).joined(separator: ", ")
             throw ValidationError(
-                "--at-most is \(text), expected FIGURE=VALUE with a number from 0 up; figures are \(figures)")
+                "--at-most is \(text), expected METRIC=VALUE with a value of at least 0; the metrics are \(figures)")
         }
         guard atMost.isEmpty || !random && script == nil else {
             throw ValidationError("--at-most is for measured runs; leave it out with --random and --script")
@@ -70,7 +70,7 @@ struct GossipCommand: ParsableCommand {
         return parts.count == 2 && parts[0] > 0 && parts[0] < nodes && parts[1] > 0 ? (parts[0], parts[1]) : nil
     }
 
-    /// Checkers look at all pairs twice a period.
+    /// The checkers visit all pairs of nodes twice per period.
     private static let scriptNodesMax = 256
 
     func run() throws {
@@ -89,9 +89,9 @@ struct GossipCommand: ParsableCommand {
         let report = GossipReport(runs: runs)
         if format == .json { print(try report.json()) } else { print(report.sum.text) }
         let failures = atMost.compactMap { text in
-            FigureBound(text).flatMap { $0.failure(report.sum.value(of: $0.figure)) }
+            MetricBound(text).flatMap { $0.failure(report.sum.value(of: $0.figure)) }
         }
-        for failure in failures { FileHandle.standardError.write(Data("over its bound: \(failure)\n".utf8)) }
+        for failure in failures { FileHandle.standardError.write(Data("bound exceeded: \(failure)\n".utf8)) }
         if report.sum.invariantViolations > 0 || !failures.isEmpty { throw ExitCode.failure }
     }
 
@@ -128,7 +128,7 @@ struct GossipCommand: ParsableCommand {
         return scenario
     }
 
-    /// The command that does the same again.
+    /// Returns the command that replays a seed.
     private func replay(_ seed: UInt64) -> String {
         var words = ["scripts/simulate gossip --nodes \(nodes) --seeds \(seed) --periods \(periods)"]
         if loss > 0 { words.append("--loss \(loss)") }

@@ -2,11 +2,11 @@ internal import Foundation
 internal import Gossip
 internal import Simulation
 
-/// `simulate gossip --random` and `--script`: clusters that live through faults; what fails is cut down.
+/// `simulate gossip --random` and `--script`: runs clusters through fault scripts, and shrinks the scripts that fail.
 struct ScriptRuns {
     var nodes: Int
     var seeds: ClosedRange<UInt64>
-    /// Instead of one drawn from each seed.
+    /// If nil, a random script is generated from each seed.
     var script: FaultScript?
     var configuration: GossipConfiguration
 
@@ -24,7 +24,7 @@ struct ScriptRuns {
         var deaths: UInt64 = 0
         var falseDeaths = 0
         var invariantViolations = 0
-        /// Over the traces of all runs.
+        /// A hash of the traces of all runs.
         var trace = ""
         var failures: [Failure] = []
     }
@@ -34,7 +34,7 @@ struct ScriptRuns {
         var trace: UInt64 = 0
         for seed in seeds {
             let script = script ?? FaultScript.random(seed: seed, nodes: nodes)
-            let outcome = try life(seed).run(script)
+            let outcome = try scriptRun(seed).run(script)
             report.runs += 1
             report.deaths += outcome.deaths
             report.falseDeaths += outcome.falseDeaths
@@ -52,7 +52,7 @@ struct ScriptRuns {
         return report
     }
 
-    private func life(_ seed: UInt64) -> ScriptRun {
+    private func scriptRun(_ seed: UInt64) -> ScriptRun {
         var run = ScriptRun()
         run.nodes = nodes
         run.seed = seed
@@ -65,7 +65,7 @@ struct ScriptRuns {
         let kind = Self.kind(violations)
         var last = violations
         let minimal = shrinker.shrink(script) { smaller in
-            guard let found = try? life(seed).run(smaller).violations, Self.kind(found) == kind else { return false }
+            guard let found = try? scriptRun(seed).run(smaller).violations, Self.kind(found) == kind else { return false }
             last = found
             return true
         }

@@ -2,12 +2,12 @@ internal import CacheMap
 internal import ClusterModel
 internal import GoFormats
 
-/// Sizes of a digest in its encodings at 1 % and 0.1 %, and its measured false hits.
+/// Measures a digest's size and false hits in each encoding, at false-hit rates of 1 % and 0.1 %.
 struct BitsPerKey: Sendable {
     let keys: Int
     let packetLimit: Int
 
-    /// Envelope, frame, origin, boot and number of a record of gossip.
+    /// The envelope, frame, origin, boot id and sequence number of a gossip record.
     private static let packetOverhead = 44 + 3 + 20
     private static let questions = 1_000_000
 

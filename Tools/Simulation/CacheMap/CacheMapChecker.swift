@@ -2,53 +2,52 @@ internal import CacheMap
 internal import ClusterModel
 internal import Gossip
 
-/// Invariant 9: after quiescence every replica of a live owner is the owner's digest; no key that was announced more
-/// than 3 periods ago is missing, none that was taken back so long ago is still seen, and no more is seen by mistake
-/// than the rate explains.
+/// Checks invariant 9: after quiescence, every replica of a live owner's digest equals that digest.
 ///
-/// As soon as 3 periods have passed, few replicas show what was taken back, and none ever shows what an earlier boot
-/// said. It goes by the simulation's own list of what was held and removed when, not by the protocol's.
+/// No key announced more than 3 periods ago is missing, no key removed that long ago is still seen, and false hits stay
+/// within their rate. Right after 3 periods, few replicas still show removed keys, and none ever shows the digest of an
+/// earlier boot. The checker uses the simulation's own record of held and removed keys, not the protocol's.
 package struct CacheMapChecker: Sendable {
-    /// Periods after which news must be everywhere.
+    /// The periods after which an update must have reached all nodes.
     private static let periods = 3
-    /// Share of the replicas that may still show removed keys after that, when nothing is lost.
+    /// The share of replicas that may still show removed keys after that, without packet loss.
     ///
-    /// A push misses a node with a chance of e^-6, and map roots may take longer than this to repair it: 2 of 504 were
-    /// late in the worst of four seeds of 64 nodes.
+    /// A push misses a node with probability e^-6, and map roots may take longer to repair it: 2 of 504 replicas were
+    /// late in the worst of four seeds with 64 nodes.
     private static let lateShareMax = 0.01
-    /// The same while datagrams are lost: 42 of 504 in the worst of six seeds of 64 nodes at 30 %.
+    /// The same share under packet loss: 42 of 504 in the worst of six seeds with 64 nodes at 30 % loss.
     private static let lateShareUnderLossMax = 0.12
-    /// Share of datagrams lost up to which the former holds; above it removals are only awaited until quiescence.
+    /// The loss rate up to which that share applies; above it, removals are only checked at quiescence.
     private static let boundedLossMax = 0.3
-    /// Removed keys that may share their place with held ones, beyond what the rate explains: the count is small.
+    /// The number of removed keys that may collide with held ones beyond the expected rate, since the counts are small.
     private static let sharedPlacesSlack = 3.0
-    /// Never-held keys that are asked of each replica.
+    /// The number of absent keys that are looked up in each replica.
     package var questions = 200
 
     package init() {}
 
-    /// What false hits there were, and what was promised for them.
+    /// The measured and the expected number of false hits.
     package struct FalseHits: Sendable {
         package var asked = 0
         package var hits = 0
         package var promised = 0.0
         package var rate: Double { asked == 0 ? 0 : Double(hits) / Double(asked) }
         package var promisedRate: Double { asked == 0 ? 0 : promised / Double(asked) }
-        /// Three standard deviations of a count beyond a tenth.
+        /// The expected count plus 20 % and three standard deviations.
         var mostHits: Double { 1.2 * promised + 3 * promised.squareRoot() }
         var isWithin: Bool { Double(hits) <= mostHits }
     }
 
-    /// Questions for removed keys that are answered by mistake, and the replicas that do so.
+    /// Lookups of removed keys that still hit, and the replicas in which they do.
     ///
-    /// A key whose place in the owner's own pages is taken by another is no mistake of the replica.
+    /// A key that collides with another one in the owner's own pages is not the replica's error.
     package struct RemovedKeys: Sendable {
-        /// Questions by removed key and reader.
+        /// The number of lookups, one per removed key and reader.
         package var asked = 0
         package var hits = 0
-        /// Pairs of a reader and an owner that took keys back.
+        /// The number of pairs of a reader and an owner that removed keys.
         package var replicas = 0
-        /// Those with a hit.
+        /// The number of those pairs with a hit.
         package var late = 0
         package var rate: Double { asked == 0 ? 0 : Double(hits) / Double(asked) }
     }
@@ -83,7 +82,7 @@ package struct CacheMapChecker: Sendable {
         return found
     }
 
-    /// What is wrong with what was still seen as soon as 3 periods had passed; `loss` is the share of datagrams lost.
+    /// Checks the removed keys that were still seen right after 3 periods; `loss` is the datagram loss rate.
     package func violations(of removed: RemovedKeys, loss: Double) -> [String] {
         guard loss <= Self.boundedLossMax else { return [] }
         let expected = Double(removed.replicas) * (loss > 0 ? Self.lateShareUnderLossMax : Self.lateShareMax)
@@ -95,7 +94,7 @@ package struct CacheMapChecker: Sendable {
         ]
     }
 
-    /// Keys that were taken back more than 3 periods ago, as the readers see them.
+    /// Looks up the keys that were removed more than 3 periods ago in all replicas.
     package func removedStillSeen(_ simulation: CacheMapSimulation) -> RemovedKeys {
         var count = RemovedKeys()
         for owner in simulation.cluster.running {
@@ -115,7 +114,7 @@ package struct CacheMapChecker: Sendable {
         return count
     }
 
-    /// The same keys, as the owners' own pages have them: those that share a place with others are hits.
+    /// Looks up the same keys in the owners' own pages, where only collisions with other keys hit.
     private func removedStillPublished(_ simulation: CacheMapSimulation) -> FalseHits {
         var count = FalseHits()
         for owner in simulation.cluster.running {
@@ -137,7 +136,7 @@ package struct CacheMapChecker: Sendable {
         }
     }
 
-    /// Readers that know of the present boot of `owner` and still use what an earlier one said.
+    /// Returns the readers that know of the current boot of `owner` but still use the digest of an earlier one.
     package func readersOfDeadBoot(_ simulation: CacheMapSimulation, of owner: Int) -> [Int] {
         let id = ClusterSimulation.id(of: owner)
         let bootID = simulation.cluster.nodes[owner].boots
@@ -150,7 +149,7 @@ package struct CacheMapChecker: Sendable {
         }
     }
 
-    /// Keys that nobody ever held.
+    /// Looks up keys that no node ever held.
     package func falseHits(_ simulation: CacheMapSimulation) -> FalseHits {
         var count = FalseHits()
         var next = 1 << 40

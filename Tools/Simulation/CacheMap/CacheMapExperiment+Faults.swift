@@ -1,15 +1,19 @@
 internal import Gossip
 
-// Acts in which the cluster falls apart and nodes start again.
+// The phases with a partition and with restarts.
 extension CacheMapExperiment {
-    /// Periods after a heal or a restart within which all know all keys: tables are equal 8 T after a heal
-    /// (`TimeBoundChecker`), and a digest that could not be fetched is tried again after up to 8 T more.
+    /// The periods after a heal or a restart within which all nodes must know all keys.
+    ///
+    /// Member tables converge 8 periods after a heal (`TimeBoundChecker`), and a failed digest fetch is retried after
+    /// up to 8 more.
     private static let knownPeriodsMax = 20
-    /// The same while datagrams are lost: the slowest replica of 64 nodes at 30 % took more than 20 T.
+    /// The same bound under packet loss: the slowest replica among 64 nodes at 30 % loss took more than 20 periods.
     private static let knownPeriodsUnderLossMax = 40
-    /// A node that restarts is away for so long: most others have not heard of it when it is back.
+    /// The downtime of a restart: so short that most nodes have not detected it.
     private static let downPeriods = 1
-    /// Share of its keys that a restarted node has lost, in percent: they show who uses the digest of its dead boot.
+    /// The percentage of keys that a restarted node has lost.
+    ///
+    /// They reveal readers that still use its old digest.
     private static let lostPercent = 10
 
     private func knownWithin(_ simulation: CacheMapSimulation) -> Duration {
@@ -17,7 +21,7 @@ extension CacheMapExperiment {
             * (lossPercent > 0 ? Self.knownPeriodsUnderLossMax : Self.knownPeriodsMax)
     }
 
-    /// Cuts the cluster in halves, adds a key at each node in the middle of it, and heals it.
+    /// Partitions the cluster into halves, adds a key at each node halfway through, and heals the partition.
     func cutAndHeal(_ simulation: inout CacheMapSimulation, _ next: inout Int, _ report: inout CacheMapReport) {
         for node in stride(from: 1, to: nodes, by: 2) { simulation.network.setGroup(1, of: node) }
         let half = simulation.cluster.configuration.period * Double(cutPeriods) / 2
@@ -41,7 +45,7 @@ extension CacheMapExperiment {
         }
     }
 
-    /// Restarts nodes one after the other, each once all know what the one before it holds.
+    /// Restarts nodes one at a time, each after all nodes know the digest of the previous one.
     func restartNodes(_ simulation: inout CacheMapSimulation, _ report: inout CacheMapReport) throws {
         let checker = CacheMapChecker()
         let limit = knownWithin(simulation)

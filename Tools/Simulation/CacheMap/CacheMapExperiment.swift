@@ -2,35 +2,35 @@ package import CacheMap
 internal import ClusterModel
 internal import Gossip
 
-/// One run that measures a cluster's cache maps: formation, spread of new keys, a cut, restarts, collection, false
-/// hits, bytes.
+/// One run that measures a cluster's cache maps: formation, spread of new keys, a partition, restarts, GC, false hits
+/// and traffic.
 package struct CacheMapExperiment: Sendable {
     package var nodes = 64
     /// Keys that each node holds at the start.
     package var keys = 1_000
     /// New keys per second and node.
     package var rate = 1.0
-    /// Share of its keys that one node in eight collects, in percent.
+    /// The percentage of its keys that one node in eight evicts.
     package var gcPercent = 20
-    /// Share of datagrams that are lost, in percent.
+    /// The datagram loss rate in percent.
     package var lossPercent = 0
     package var seed: UInt64 = 1
     package var packetLimit = 1_200
     /// Seconds under load.
     package var seconds = 20
     package var encoding = DigestPage.Encoding.smaller
-    /// Two halves for so many periods, in which all nodes add keys, and then healed; 0 for none.
+    /// The length in periods of a partition into halves, during which all nodes add keys; 0 for none.
     package var cutPeriods = 0
-    /// Nodes that crash and start again under a new boot, one after the other; fewer than `nodes`.
+    /// The number of nodes that crash and restart, one at a time; fewer than `nodes`.
     package var restarts = 0
 
     package init() {}
 
-    /// Nodes start this long one after the other.
+    /// The interval between the starts of two nodes.
     private static let startInterval: Duration = .milliseconds(5)
-    private static let formationLimit: Duration = .seconds(120)
+    private static let formationTimeout: Duration = .seconds(120)
     private static let quietSeconds = 5
-    /// Seconds that a step took whose key is announced at once; and one whose key waits for others.
+    /// The run time in seconds of a step whose key is announced at once, and of one whose key is batched.
     static let costly = 20.0
     private static let cheap = 1.0
 
@@ -39,7 +39,7 @@ package struct CacheMapExperiment: Sendable {
         var configuration = GossipConfiguration()
         configuration.packetLimit = packetLimit
         var digest = CacheMapDigest.Settings()
-        // What is measured is the spread, not the choice of keys.
+        // A large budget, so that all keys are published and only their spread is measured.
         digest.budget = 4_000_000
         digest.encoding = encoding
         guard var simulation = CacheMapSimulation(seed: seed, configuration: configuration, digest: digest) else {
@@ -52,7 +52,7 @@ package struct CacheMapExperiment: Sendable {
             next += keys
             simulation.run(for: Self.startInterval)
         }
-        report.formedAfter = simulation.run(within: Self.formationLimit) { simulation in
+        report.formedAfter = simulation.run(within: Self.formationTimeout) { simulation in
             simulation.cluster.running.allSatisfy {
                 simulation.exchanges[$0].digests.usableCount >= nodes - 1
             } && simulation.isInStep
@@ -82,7 +82,7 @@ package struct CacheMapExperiment: Sendable {
         return report
     }
 
-    /// One second: each node's new keys at moments of their own, one key of a costly step among them.
+    /// Runs one second of load: each node adds keys at random times, and one key of a costly step is watched.
     private func load(_ simulation: inout CacheMapSimulation, _ next: inout Int, _ random: inout SplitMix64) {
         var moments: [(at: UInt64, node: Int)] = []
         for node in 0..<nodes {

@@ -2,16 +2,16 @@ internal import CacheMap
 internal import ClusterModel
 internal import GoFormats
 
-/// What a `CacheMapExperiment` measured.
+/// The measurements of a `CacheMapExperiment`.
 package struct CacheMapReport: Sendable {
-    /// Per node and second.
+    /// The traffic per node and second.
     struct Traffic: Sendable {
         var datagrams = 0.0
-        /// Plaintext of datagrams.
+        /// The plaintext bytes of datagrams.
         var bytes = 0.0
         var streamBytes = 0.0
 
-        /// With the envelope and the headers of IP and UDP.
+        /// All bytes, including the envelope and the IP and UDP headers.
         var wireBytes: Double { bytes + datagrams * Double(Self.overhead) + streamBytes }
         /// XChaCha20-Poly1305's header and tag, IPv4, UDP.
         private static let overhead = 44 + 28
@@ -24,11 +24,12 @@ package struct CacheMapReport: Sendable {
     var busy = Traffic()
     var collected = 0
     var removedStillSeen = CacheMapChecker.RemovedKeys()
-    /// From the heal of a cut until all knew the keys that both halves added; nil for no cut, or never.
+    /// The time from healing a partition until all nodes knew the keys of both halves; nil without a partition, or if
+    /// they never did.
     var healedAfter: Duration?
     var settledAfter: Duration?
     var falseHits = CacheMapChecker.FalseHits()
-    /// For each watched key when each node knew, and how many there were.
+    /// For each watched key, the time at which each node learned of it, and the number of nodes.
     var spread: [(known: [Duration], nodes: Int)] = []
     var counters: [MapCounters] = []
     package internal(set) var violations: [String] = []
@@ -36,7 +37,7 @@ package struct CacheMapReport: Sendable {
 
     init(experiment: CacheMapExperiment) { self.experiment = experiment }
 
-    /// Seconds until `percent` of the nodes knew each watched key; nil for one that never got there.
+    /// Returns the seconds until `percent` of the nodes knew each watched key; nil for a key that never got that far.
     private func seconds(_ percent: Int) -> [Double?] {
         spread.map { known, nodes in
             let wanted = (nodes * percent + 99) / 100

@@ -3,9 +3,9 @@ package import ClusterModel
 package import Gossip
 internal import OCI
 
-/// A cluster whose nodes keep cache maps: real memberships and real exchanges over one simulated network.
+/// A cluster whose nodes keep cache maps: real `Membership` and `MapExchange` state machines on one simulated network.
 package struct CacheMapSimulation: Sendable {
-    private enum Happening: Sendable {
+    private enum ScheduledEvent: Sendable {
         case wake(node: Int, number: UInt64)
         case request(requester: Int, MapExchange.FetchID, to: Int, [UInt8])
         case part(requester: Int, MapExchange.FetchID, [UInt8])
@@ -17,32 +17,34 @@ package struct CacheMapSimulation: Sendable {
         package let owner: Int
         package let key: CacheKey
         package let since: MonotonicInstant
-        /// When each other node knew, in order.
+        /// The time at which each other node learned of the key, in order.
         package fileprivate(set) var known: [Duration] = []
         fileprivate var missing: Set<Int>
     }
 
-    /// The network is looked at this often between two things that are due.
+    /// The maximum time between two deliveries of upcalls from the membership.
     private static let quantum: Duration = .microseconds(500)
-    /// Bytes per second of a stream: a tenth of a gigabit link.
+    /// The rate of a stream: a tenth of a gigabit link.
     private static let streamBytesPerSecond = 12_500_000.0
     private static let connectTimeout: Duration = .seconds(1)
-    /// The epoch of a node's first digest, and what a restart adds: in the product both are Unix seconds.
+    /// The epoch of a node's first digest, and its increment per restart.
+    ///
+    /// In the product, epochs are Unix seconds.
     private static let epochStep: UInt32 = 1_000
 
     package private(set) var cluster: ClusterSimulation
     package private(set) var exchanges: [MapExchange] = []
-    /// What each node holds, and since when it said so; apart from the protocol.
+    /// The keys that each node holds, with the time of their announcement; independent of the protocol's state.
     package private(set) var held: [[Int: MonotonicInstant]] = []
-    /// What each node removed, and when it said so.
+    /// The keys that each node removed, with the time of their removal.
     package private(set) var removed: [[Int: MonotonicInstant]] = []
-    /// The epoch with which the digest of each node's present boot began.
+    /// The first epoch of each node's digest in its current boot.
     package internal(set) var bootEpochs: [UInt32] = []
     package private(set) var watches: [Watch] = []
     package private(set) var streamBytes = 0
     package private(set) var notices: [MapWarning] = []
     private var wakes: [UInt64] = []
-    private var heap = EventHeap<Happening>()
+    private var heap = EventHeap<ScheduledEvent>()
     private let digestSettings: CacheMapDigest.Settings
     private let hashKey: MapHashKey
 
@@ -60,7 +62,7 @@ package struct CacheMapSimulation: Sendable {
         set { cluster.network = newValue }
     }
 
-    /// Distinct keys without hashing: digests of 32 mixed bytes.
+    /// Returns a distinct key for each number, without the cost of SHA-256.
     package static func key(_ number: Int) -> CacheKey {
         var bytes: [UInt8] = []
         for word in 0..<4 {
@@ -87,7 +89,9 @@ package struct CacheMapSimulation: Sendable {
         takeUpcalls()
     }
 
-    /// Starts a crashed node again under a new boot; it holds what it held, without the keys in `lost`.
+    /// Restarts a crashed node with a new boot id.
+    ///
+    /// It keeps its keys, except those in `lost`.
     package mutating func restart(
         _ node: Int, losing lost: [Int], clusterSize: Int
     ) throws(GossipConfigurationError) {
@@ -96,7 +100,7 @@ package struct CacheMapSimulation: Sendable {
         let fresh = exchange(of: node, holding: held[node].keys.sorted(), epoch: epoch, clusterSize: clusterSize)
         exchanges[node] = fresh.continuing(exchanges[node])
         bootEpochs[node] = epoch
-        // Wakes of the former process are not for this one.
+        // Invalidate the timers of the previous process.
         wakes[node] += 1
         try cluster.restart(node, seeds: [node == 0 ? 1 : 0])
         cluster.tell(node, .mapRootChanged(exchanges[node].mapRoot))
@@ -117,7 +121,7 @@ package struct CacheMapSimulation: Sendable {
             hashKey: hashKey, settings: exchange)
     }
 
-    /// Frame, origin, boot and number of a user record.
+    /// The frame, origin, boot id and sequence number of a user record.
     private static let recordOverhead = 3 + 20
 
     package mutating func add(_ keys: [Int], at node: Int, cost: Double, isWatched: Bool = false) {
@@ -136,10 +140,10 @@ package struct CacheMapSimulation: Sendable {
         handle(.removed(keys.map(Self.key)), by: node)
     }
 
-    /// For tests of the checker: a key that the node holds and does not speak of.
+    /// Adds a key without announcing it, to test the checker.
     package mutating func forgetToAnnounce(_ key: Int, at node: Int) { held[node][key] = cluster.now }
 
-    /// For tests of the checker: keys that the node removes, and goes on to speak of.
+    /// Removes keys without announcing it, to test the checker.
     package mutating func forgetToRemove(_ keys: [Int], at node: Int) {
         for key in keys where held[node].removeValue(forKey: key) != nil { removed[node][key] = cluster.now }
     }
@@ -152,11 +156,11 @@ package struct CacheMapSimulation: Sendable {
             let due = min(heap.nextAt ?? end, cluster.now + Self.quantum, end)
             cluster.run(for: max(.zero, due - cluster.now))
             takeUpcalls()
-            while let at = heap.nextAt, at <= cluster.now, let (_, happening) = heap.next() { happen(happening) }
+            while let at = heap.nextAt, at <= cluster.now, let (_, scheduled) = heap.next() { process(scheduled) }
         }
     }
 
-    /// Runs until the condition holds, looking each 50 ms; nil when it does not within `limit`.
+    /// Runs until the condition holds, checking every 50 ms; returns the time taken, or nil after `limit`.
     package mutating func run(within limit: Duration, until condition: (CacheMapSimulation) -> Bool) -> Duration? {
         let begin = cluster.now
         while !condition(self) {
@@ -168,10 +172,10 @@ package struct CacheMapSimulation: Sendable {
 
     // MARK: Views
 
-    /// Every running node knows where every other's digest stands.
+    /// Whether every running node knows the current position of every other node's digest.
     package var isInStep: Bool { cluster.running.allSatisfy { isInStep(with: $0) } }
 
-    /// Every other running node knows where the digest of `owner` stands.
+    /// Whether every other running node knows the current position of the digest of `owner`.
     package func isInStep(with owner: Int) -> Bool {
         let position = exchanges[owner].own.position
         if position.root == 0, position.sequence == 0 { return true }
@@ -179,7 +183,7 @@ package struct CacheMapSimulation: Sendable {
         return cluster.running.allSatisfy { $0 == owner || exchanges[$0].digests.position(of: id) == position }
     }
 
-    /// The digest of `owner` as a reader that has nothing and fetches all of it now would have it.
+    /// Returns the digest of `owner` as a new reader would fetch it now.
     func fetched(from owner: Int) -> PeerDigests {
         var own = exchanges[owner].own
         _ = own.flush(at: cluster.now)
@@ -197,7 +201,7 @@ package struct CacheMapSimulation: Sendable {
         exchanges[reader].digests.mayHold(ClusterSimulation.id(of: owner), key)
     }
 
-    // MARK: Machinery
+    // MARK: Events
 
     private mutating func takeUpcalls() {
         var upcalls = cluster.takeUpcalls()
@@ -213,7 +217,7 @@ package struct CacheMapSimulation: Sendable {
         switch upcall.kind {
         case .delivered(let bytes, let peer):
             handle(.delivered(bytes, from: peer), by: node)
-            look(node)
+            updateWatches(node)
         case .direct(let bytes, let peer): handle(.direct(bytes, from: peer), by: node)
         case .mapRootDiffers(let peer): handle(.rootDiffers(peer), by: node)
         case .changed(let change):
@@ -225,15 +229,15 @@ package struct CacheMapSimulation: Sendable {
         }
     }
 
-    private mutating func happen(_ happening: Happening) {
-        switch happening {
+    private mutating func process(_ scheduled: ScheduledEvent) {
+        switch scheduled {
         case .wake(let node, let number):
             guard wakes[node] == number else { return }
             handle(.timer, by: node)
         case .request(let requester, let id, let target, let bytes): serve(requester, id, target, bytes)
         case .part(let requester, let id, let bytes):
             handle(.fetched(id, bytes), by: requester)
-            look(requester)
+            updateWatches(requester)
         case .ended(let requester, let id): handle(.fetchEnded(id), by: requester)
         }
     }
@@ -279,8 +283,8 @@ package struct CacheMapSimulation: Sendable {
         heap.plan(.ended(requester: requester, id), at: at)
     }
 
-    /// Notes which watched keys `node` has learnt of.
-    private mutating func look(_ node: Int) {
+    /// Records which watched keys `node` has learned of.
+    private mutating func updateWatches(_ node: Int) {
         for index in watches.indices where watches[index].missing.contains(node) {
             guard mayHold(node, watches[index].owner, watches[index].key) else { continue }
             watches[index].missing.remove(node)

@@ -2,7 +2,7 @@ internal import CacheMap
 internal import ClusterModel
 package import GoFormats
 
-/// How long 100 keys take to look up among the digests of all nodes.
+/// Measures the time to look up 100 keys in the digests of all nodes.
 package struct LookupTiming: Sendable {
     let nodes: Int
     let keys: Int
@@ -14,7 +14,7 @@ package struct LookupTiming: Sendable {
         self.keys = keys
     }
 
-    /// `clock` gives nanoseconds.
+    /// Runs the measurement; `clock` returns nanoseconds.
     package func run(_ clock: () -> Int64) -> JSONValue {
         guard let hashKey = MapHashKey(bytes: [UInt8](repeating: 3, count: 16)) else { return .null }
         var settings = CacheMapDigest.Settings()
@@ -29,7 +29,7 @@ package struct LookupTiming: Sendable {
             for part in digest.answer(.everything, at: .zero) {
                 _ = digests.apply(part, from: PeerID(rawValue: UInt64(node)))
             }
-            // Some changes since the pages, as there are on a node that lives.
+            // Add some deltas on top of the pages, as on a running node.
             for number in 0..<100 {
                 digest.add(MapEntry(key: CacheMapSimulation.key(1 << 42 + node * 100 + number), cost: 1, lastUsed: 0))
             }
@@ -38,7 +38,7 @@ package struct LookupTiming: Sendable {
         var times: [Int64] = []
         var found = 0
         for round in 0..<Self.rounds {
-            // Half of the keys are held by somebody.
+            // Half of the keys are held by some node.
             let wanted = (0..<Self.asked).map { index in
                 CacheMapSimulation.key(
                     index.isMultiple(of: 2) ? (round * 7_919 + index * 104_729) % max(1, nodes * keys) : 1 << 43 + index

@@ -2,17 +2,17 @@ internal import ClusterKeys
 internal import ClusterModel
 internal import Gossip
 
-/// Invariant 11: keys that change under partitions leave one cluster with one ring and one key that seals; a removed key
-/// opens for its grace and no longer.
+/// Checks invariant 11: key rotations during partitions converge on one ring and one primary key, and a removed key
+/// decrypts only during its grace period.
 ///
-/// It goes by rings as they are and by what was opened, not by how they came to be.
+/// The checker only looks at the current rings and at what was decrypted, not at the rotation's state.
 package struct KeyChecker: Sendable {
-    /// For tests of the checker: beyond the grace of the settings, in seconds.
+    /// The tolerance beyond the grace period, in seconds; tests of the checker change it.
     package var slackSeconds: UInt64 = 1
     package var graceSeconds: UInt64 = 0
-    /// Steps of a node's wall clock, which lengthen its graces.
+    /// The jumps of each node's wall clock, which extend its grace periods.
     private var clockSteps: [Int: UInt64] = [:]
-    /// When a node's ring had a key out of service first, by the node's clock.
+    /// The time, by each node's clock, at which its ring first retired a key.
     private var retired: [Int: [KeyFingerprint: UInt64]] = [:]
 
     package init() {}
@@ -27,7 +27,7 @@ package struct KeyChecker: Sendable {
         for key in serving { retired[node]?[key] = nil }
     }
 
-    /// A node took something that `key` sealed; what is wrong with it, in words.
+    /// Checks that a node may still accept data sealed with `key`; returns the violation, if any.
     func accepted(_ key: KeyFingerprint, by node: Int, at seconds: UInt64) -> String? {
         guard let since = retired[node]?[key] else { return nil }
         let allowed = graceSeconds + slackSeconds + clockSteps[node, default: 0]
@@ -35,9 +35,9 @@ package struct KeyChecker: Sendable {
         return "key grace: n\(node) took what key \(key) sealed \(seconds - since) s after its removal"
     }
 
-    /// What is wrong now, in words, when partitions have healed and members had time to exchange their rings.
+    /// Returns the violations after partitions have healed and members have had time to exchange their rings.
     ///
-    /// `isLate`: as long as a grace ago nothing was rotated any more.
+    /// `isLate` means that the last rotation was at least a grace period ago.
     package func violations(_ cluster: ClusterSimulation, isLate: Bool) -> [String] {
         var found: [String] = []
         let holders = cluster.running.filter { cluster.nodes[$0].keys != nil }
@@ -51,7 +51,7 @@ package struct KeyChecker: Sendable {
             if cluster.nodes[index].keys?.kept != ring {
                 found.append("key disk: n\(index) would fall back at a restart")
             }
-            // A clock that was set back makes a grace longer.
+            // A clock that was set back extends the grace period.
             if isLate, clockSteps[index] == nil, ring.entries.contains(where: \.isRetired) {
                 found.append("key grace: n\(index) still opens with a removed key")
             }

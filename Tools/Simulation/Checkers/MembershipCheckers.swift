@@ -1,11 +1,11 @@
 internal import ClusterModel
 internal import Gossip
 
-/// At quiescence all running nodes see exactly the running nodes as alive, with one state hash.
+/// Checks that at quiescence all running nodes see exactly the running nodes as alive, and have the same state hash.
 package struct AgreementChecker: Sendable {
     package init() {}
 
-    /// What is wrong, in words; empty when nothing is.
+    /// Returns the violations.
     package func violations(_ cluster: ClusterSimulation) -> [String] {
         let running = cluster.running
         var found: [String] = []
@@ -25,9 +25,7 @@ package struct AgreementChecker: Sendable {
     }
 }
 
-/// (boot, incarnation) of a member never goes back at any observer; left is never followed by another state in one boot.
-///
-/// Looks at one observation after the other.
+/// Checks that a member's (boot, incarnation) never decreases at any observer, and that `left` is final within a boot.
 package struct OrderChecker: Sendable {
     private struct Pair: Hashable, Sendable {
         var observer: Int
@@ -44,12 +42,12 @@ package struct OrderChecker: Sendable {
 
     package init() {}
 
-    /// What is wrong with it, in words; nil when nothing is.
+    /// Checks the next observation; returns the violation, if any.
     package mutating func check(_ observation: ClusterSimulation.Observation) -> String? {
         let member = observation.change.member
         let pair = Pair(observer: observation.observer, subject: member.id)
         let seen = Seen(bootID: member.bootID, incarnation: member.incarnation, hasLeft: member.state == .left)
-        // A restarted observer begins anew; what it forgot it may learn again.
+        // A restarted observer starts over, and may learn old states again.
         guard let before = last.updateValue(seen, forKey: pair), observation.change.kind != .joined else { return nil }
         if (member.bootID, member.incarnation) < (before.bootID, before.incarnation) {
             return "order: n\(pair.observer) saw \(member.name) go back to incarnation \(member.incarnation)"
@@ -61,8 +59,8 @@ package struct OrderChecker: Sendable {
     }
 }
 
-/// At quiescence all running nodes have one state hash and count exactly the running nodes: what `AgreementChecker` says,
-/// without looking at every pair.
+/// A fast version of `AgreementChecker`: all running nodes have the same state hash and count exactly the running
+/// nodes.
 package struct ConvergenceChecker: Sendable {
     package init() {}
 
@@ -80,7 +78,7 @@ package struct ConvergenceChecker: Sendable {
     }
 }
 
-/// Datagrams keep the packet limit; traffic keeps a budget.
+/// Checks that datagrams respect the packet limit, and that traffic stays within a budget.
 package struct BudgetChecker: Sendable {
     /// Plaintext bytes per second and node.
     package var bytesPerSecondMax: Double

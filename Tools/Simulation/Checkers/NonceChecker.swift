@@ -1,7 +1,9 @@
 internal import ClusterModel
 
-/// No nonce is used twice under a key: a nonce is (identity, boot id, counter), each process counts for itself, so no two
-/// processes may seal under one boot id of one identity.
+/// Checks that no nonce is used twice with a key.
+///
+/// A nonce is (identity, boot id, counter), and each process has its own counter, so no two processes may seal under
+/// the same identity and boot id.
 package struct NonceChecker: Sendable {
     private struct Boot: Hashable, Sendable {
         var identity: Int
@@ -17,7 +19,7 @@ package struct NonceChecker: Sendable {
 
     package init() {}
 
-    /// Notes that a node seals a datagram; what is wrong with it, in words, once for each boot id.
+    /// Records that a node seals a datagram; returns the violation, if any, once per boot id.
     package mutating func sealed(by node: ClusterSimulation.Node, at index: Int) -> String? {
         let boot = Boot(identity: node.identity, bootID: node.boots)
         let process = Process(node: index, number: node.process)

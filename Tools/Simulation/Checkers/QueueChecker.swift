@@ -1,18 +1,19 @@
 internal import ClusterModel
 internal import Gossip
 
-/// Memory and traffic have bounds: the table is as large as the cluster ever was, everything else a multiple of it.
+/// Checks the bounds on memory and traffic: the member table is at most as large as the cluster ever was, and all else
+/// is a multiple of it.
 package struct QueueChecker: Sendable {
-    /// For tests of the checker: all bounds are so many times as high.
+    /// A factor for all bounds; tests of the checker change it.
     package var scale = 1.0
     private var sent: [Int] = []
 
-    /// What a node's budget allows in one period and a burst, and what its probes may take beside it.
+    /// The allowance for probes, in addition to a node's budget for one period and a burst.
     private static let probeBytesPerMember = 1_200
 
     package init() {}
 
-    /// What is over its bound, in words; called once each period.
+    /// Returns the exceeded bounds; call it once per period.
     package mutating func violations(_ cluster: ClusterSimulation) -> [String] {
         var found: [String] = []
         let identities = Set(cluster.nodes.map(\.identity)).count
@@ -27,8 +28,8 @@ package struct QueueChecker: Sendable {
             check("probes", kept.probes, 2 * kept.members + 8)
             check("probes for others", kept.relayedProbes, Membership.relayedProbesMax)
             check("exchanges", kept.exchanges, 16)
-            check("news of members", kept.membershipBroadcasts, 2 * kept.members)
-            check("news of load", kept.loadBroadcasts, kept.members)
+            check("membership broadcasts", kept.membershipBroadcasts, 2 * kept.members)
+            check("load broadcasts", kept.loadBroadcasts, kept.members)
             check("user records", kept.userBroadcasts, Membership.userBroadcastsMax)
             let before = sent.indices.contains(index) ? sent[index] : 0
             let bytes = node.bytesSent - before

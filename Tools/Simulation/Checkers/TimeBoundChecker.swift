@@ -1,11 +1,11 @@
 package import ClusterModel
 internal import Gossip
 
-/// The bounds in time of `gossip.md` 4.7: how long after the last disturbance a node may stay suspect (2), be dead though
-/// it answers (2), be up though it crashed (3), and how long two tables may differ (4).
+/// Checks the membership protocol's time bounds after the last disturbance.
 ///
-/// A disturbance is whatever the script does to nodes or network, its end included. It goes by what the simulation did,
-/// not by what the protocol says of it.
+/// They limit how long a node may stay suspect (bound 2), stay dead although it answers (2), or stay up although it
+/// crashed (3), and how long two member tables may differ (4). A disturbance is the start or end of any fault in the
+/// script. The checker uses the simulation's state, not the protocol's.
 package struct TimeBoundChecker: Sendable {
     private struct Pair: Hashable, Sendable {
         var observer: Int
@@ -19,15 +19,15 @@ package struct TimeBoundChecker: Sendable {
         var bootID: UInt64
     }
 
-    /// When the script did something last.
+    /// The time of the script's last action.
     package var disturbedAt: MonotonicInstant
-    /// For tests of the checker: all bounds are so many times as long.
+    /// A factor for all bounds; tests of the checker change it.
     package var scale = 1.0
     private var suspectSince: [Pair: MonotonicInstant] = [:]
 
-    /// A stopped process whose kernel answers is suspect for so long, in periods.
+    /// The periods for which a stopped process whose kernel answers may stay suspect.
     private static let stalledPeriods = 30.0
-    /// The longest wait of a member that often came back.
+    /// The longest flap-damping delay.
     private static let dampedPeriods = 16.0
     private static let slackPeriods = 4.0
     private static let deadThoughAlivePeriods = 30.0
@@ -36,15 +36,15 @@ package struct TimeBoundChecker: Sendable {
 
     package init(from now: MonotonicInstant) { disturbedAt = now }
 
-    /// The longest that a suspicion with too few accusers may last, in periods.
+    /// Returns the maximum length in periods of a suspicion with too few confirmations.
     static func suspicionPeriodsMax(_ cluster: ClusterSimulation) -> Double {
         let log2 = Double(Int.bitWidth - 1 - max(1, cluster.nodes.count).leadingZeroBitCount)
         return cluster.configuration.suspicionPeriodsMax + 2 * log2
     }
 
-    /// What is over its bound now, in words; called twice a period.
+    /// Returns the exceeded bounds; call it twice per period.
     package mutating func violations(_ cluster: ClusterSimulation) -> [String] {
-        checkSuspicions(cluster) + checkTheDead(cluster) + checkHashes(cluster)
+        checkSuspicions(cluster) + checkDeaths(cluster) + checkHashes(cluster)
     }
 
     private func periods(since instant: MonotonicInstant, _ cluster: ClusterSimulation) -> Double {
@@ -74,7 +74,7 @@ package struct TimeBoundChecker: Sendable {
         return found
     }
 
-    private func checkTheDead(_ cluster: ClusterSimulation) -> [String] {
+    private func checkDeaths(_ cluster: ClusterSimulation) -> [String] {
         var found: [String] = []
         let quiet = periods(since: disturbedAt, cluster)
         let crashLimit = Self.suspicionPeriodsMax(cluster) + Self.slackPeriods
@@ -95,7 +95,7 @@ package struct TimeBoundChecker: Sendable {
         return found
     }
 
-    /// Nothing changed for 6 T, nor did the script for 8: all tables are equal.
+    /// Checks that all tables are equal after 6 periods without a change and 8 without a disturbance.
     private mutating func checkHashes(_ cluster: ClusterSimulation) -> [String] {
         let hashes = Set(observers(cluster).map { cluster.nodes[$0].membership.stateHash })
         guard hashes.count > 1 else { return [] }

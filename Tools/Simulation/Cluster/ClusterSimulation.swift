@@ -2,9 +2,11 @@ package import ClusterKeys
 package import ClusterModel
 package import Gossip
 
-/// Many memberships in one thread on a virtual clock; the same seed and calls give the same trace.
+/// Runs many `Membership` state machines in one thread on a virtual clock.
 ///
-/// Node i is named `n`i, its address is 10.0.0.1 with port 1000 + i.
+/// The same seed and calls give the same trace.
+///
+/// Node i is named `n`i, and its address is 10.0.0.1 with port 1000 + i.
 package struct ClusterSimulation: Sendable {
     /// One simulated node.
     package struct Node: Sendable {
@@ -12,46 +14,46 @@ package struct ClusterSimulation: Sendable {
         package internal(set) var isRunning = true
         /// Nothing at this address answers, not even a kernel.
         package internal(set) var isHostDown = false
-        /// While paused: the kernel stands still too.
+        /// Whether the kernel is paused along with the process.
         package internal(set) var isFrozen = false
         package internal(set) var left = false
         package internal(set) var crashedAt: MonotonicInstant?
-        /// Runs again from this instant on.
+        /// The time at which a paused process resumes.
         package internal(set) var pausedUntil: MonotonicInstant?
-        /// What the names of its seeds mean.
+        /// The addresses to which its seeds resolve.
         package internal(set) var seeds: [PeerAddress] = []
         package internal(set) var snapshot: [MemberSnapshot] = []
         /// Its boot id.
         package internal(set) var boots: UInt64
-        /// Numbers the processes that ran at this address: what was meant for an earlier one is gone.
+        /// Numbers the processes that ran at this address, so that events for an earlier one are dropped.
         var process: UInt64 = 0
         package internal(set) var startedAt: MonotonicInstant
-        /// Datagrams with seal, UDP and IP headers, streams with an allowance for theirs.
+        /// The bytes sent, including the seal, UDP and IP headers and an allowance for TCP.
         package internal(set) var wireBytes = 0
         package internal(set) var bytesSent = 0
         package internal(set) var datagramsSent = 0
         package internal(set) var largestDatagram = 0
         package internal(set) var notices: [GossipNotice] = []
-        /// Whose identity it has: its own number, or that of the node that it is a clone of.
+        /// Its own index, or that of the node of which it is a clone.
         package internal(set) var identity: Int
         /// Unix time minus its monotonic clock.
         var wallClockOffset = Duration.zero
-        /// It found that another process has its identity, and takes no part any more.
+        /// Whether it has left the cluster because another process has its identity.
         package internal(set) var hasGivenUp = false
-        /// What its monotonic clock shows.
+        /// Its monotonic clock.
         package internal(set) var clock = SimulatedClock()
-        /// Boot ids that it asked for because another process has its identity.
+        /// The number of new boot ids that it took because another process has its identity.
         package internal(set) var renewals = 0
-        /// Counts the wakes, so that one that was replaced is told apart.
+        /// Numbers the timers, so that a replaced one is ignored.
         var wakes: UInt64 = 0
-        /// What arrived while it was paused.
+        /// The events that arrived while it was paused.
         var backlog: [Membership.Event] = []
         var hasDueTimer = false
         /// Nil in a cluster whose keys are not simulated.
         package internal(set) var keys: SimulatedKeys?
     }
 
-    /// One report of one node.
+    /// A membership change that one node reported.
     package struct Observation: Sendable {
         package var at: MonotonicInstant
         package var observer: Int
@@ -66,7 +68,7 @@ package struct ClusterSimulation: Sendable {
         package var bytes: [UInt8]
     }
 
-    /// What a node's membership has for the layer above it.
+    /// A notification from a node's membership to the layer above it.
     package struct Upcall: Sendable {
         package enum Kind: Sendable {
             case delivered([UInt8], from: PeerID)
@@ -85,14 +87,14 @@ package struct ClusterSimulation: Sendable {
         package var subject: Int
     }
 
-    enum Happening: Sendable {
+    enum ScheduledEvent: Sendable {
         case event(Membership.Event, node: Int, process: UInt64)
         case wake(node: Int, number: UInt64, process: UInt64)
         case request(requester: Int, Membership.ExchangeID, to: Int?, [UInt8], process: UInt64)
         case resume(node: Int)
         /// A datagram sealed with `key`.
         case sealed(Membership.Event, key: KeyFingerprint, from: Int, node: Int, process: UInt64)
-        case keys(KeyHappening, node: Int, process: UInt64)
+        case keys(KeyEvent, node: Int, process: UInt64)
     }
 
     /// A stream that cannot be opened fails after this long.
@@ -103,38 +105,40 @@ package struct ClusterSimulation: Sendable {
     package internal(set) var nodes: [Node] = []
     package internal(set) var observations: [Observation] = []
     package internal(set) var deliveries: [Delivery] = []
-    /// Filled only for a layer above, which takes them.
+    /// Whether upcalls are queued for a layer above, which must take them.
     package var keepsUpcalls = false
     var upcalls: [Upcall] = []
-    /// Members that were declared dead while they ran and the observer could reach them, in words.
+    /// Descriptions of members that were declared dead while they were running and reachable from the observer.
     package internal(set) var falseDeaths: [String] = []
-    /// The same, for a checker.
+    /// The same deaths, for a checker.
     package internal(set) var falseDeathPairs: [FalseDeath] = []
-    /// Effects that broke a rule at once, in words.
+    /// The invariant violations that were detected as they happened.
     package internal(set) var violations: [String] = []
     var order = OrderChecker()
-    /// Off in large runs, where reports by the million would fill the memory.
+    /// Disabled in large runs, where millions of observations would fill the memory.
     package var keepsObservations = true
     package let configuration: GossipConfiguration
-    var heap = EventHeap<Happening>()
+    var heap = EventHeap<ScheduledEvent>()
     var random: SplitMix64
     var trace = TraceHash()
-    /// Who waits for the answer of an exchange, by token; taken out when answered.
+    /// The requesters that wait for the reply to an exchange, by token.
     var pending: [UInt64: (requester: Int, id: Membership.ExchangeID, process: UInt64)] = [:]
     var tokens: UInt64 = 0
-    /// With these, nodes have keys and can rotate them; set before the first starts.
+    /// If set, nodes have keys and can rotate them.
+    ///
+    /// Set it before the first node starts.
     package var keySettings: KeyRotation<SimulatedKey>.Settings? {
         didSet { keyChecker.graceSeconds = keySettings?.graceSeconds ?? 0 }
     }
     package internal(set) var keyChecker = KeyChecker()
-    /// Keys made since the first.
+    /// The number of keys generated by rotations.
     var keysMade: UInt64 = 0
-    /// Rings that nodes answer with, by the token of the request, until they are sent.
+    /// The rings that nodes are about to reply with, by request token.
     var keyAnswers: [UInt64: KeyRing<SimulatedKey>] = [:]
-    /// Happenings in a row at the present instant.
-    var happenedAtOnce = 0
-    /// More than the largest simulated cluster has in one instant; a wake that asks for itself has no end.
-    static let atOnceMax = 1_000_000
+    /// The number of consecutive events at the current instant.
+    var eventsAtInstant = 0
+    /// More events than the largest simulated cluster has in one instant; reaching it indicates a livelock.
+    static let eventsPerInstantMax = 1_000_000
 
     package init(seed: UInt64, configuration: GossipConfiguration = GossipConfiguration()) {
         random = SplitMix64(seed: seed)
@@ -144,7 +148,7 @@ package struct ClusterSimulation: Sendable {
 
     package var traceHash: UInt64 { trace.value }
 
-    /// Events that a paused process finds when it goes on: what a socket's receive buffer holds.
+    /// The number of events that a paused process finds when it resumes, like a socket's receive buffer.
     static let backlogMax = 256
 
     package static func address(of node: Int) -> PeerAddress {
@@ -157,10 +161,10 @@ package struct ClusterSimulation: Sendable {
 
     /// UDP and IPv4 header.
     static let headerBytes = 28
-    /// A connection costs three segments there and back, and closing it as many.
+    /// A connection costs three segments to open and three to close.
     static let connectionBytes = 6 * 40
 
-    /// Starts all nodes in a cluster that has formed: each knows all.
+    /// Starts a cluster that has already formed: every node knows all others.
     package mutating func startFormed(_ count: Int) throws(GossipConfigurationError) {
         let sharedTable = SharedMemberTable(
             (0..<count).map { (id: Self.id(of: $0), bootID: 1, metadata: Self.metadata(of: $0)) }, at: now)
@@ -193,10 +197,9 @@ package struct ClusterSimulation: Sendable {
         return index
     }
 
-    /// Starts a copy of a node at another address: same identity and snapshot, the next boot id, as from a copied root
-    /// directory; or with the very boot id that the original has, as from a copied machine.
+    /// Starts a clone of a node at another address, with the same identity and member snapshot, and returns its index.
     ///
-    /// Returns its index.
+    /// The clone has the next boot id, as from a copied root directory, or the same one, as from a copied machine.
     package mutating func startClone(of original: Int, hasSameBoot: Bool) throws(GossipConfigurationError) -> Int {
         let index = nodes.count
         let identity = nodes[original].identity
@@ -212,14 +215,14 @@ package struct ClusterSimulation: Sendable {
         return index
     }
 
-    /// The next boot id of an identity.
+    /// Returns the next boot id of an identity.
     ///
-    /// Its time and random bits make it differ from those that copies took.
+    /// In the product, its time and random bits make it differ from those of clones.
     func advanceBootID(of identity: Int) -> UInt64 {
         nodes.filter { $0.identity == identity }.reduce(0) { max($0, $1.boots) } + 1
     }
 
-    /// Starts a stopped node again under a higher boot id, with its snapshot if it is to have one.
+    /// Restarts a stopped node with a higher boot id, optionally with its member snapshot.
     package mutating func restart(
         _ index: Int, seeds: [Int], withSnapshot: Bool = true
     ) throws(GossipConfigurationError) {
@@ -243,16 +246,16 @@ package struct ClusterSimulation: Sendable {
         handle(.join(seeds: seeds.map(Self.address)), by: index)
     }
 
-    /// Stops a node without a word: the process as SIGKILL does, or the whole host as a power cut does.
+    /// Stops a node without notice: its process, as SIGKILL does, or its whole host, as a power cut does.
     package mutating func crash(_ index: Int, isHostDown: Bool = false) {
         nodes[index].isRunning = false
         nodes[index].isHostDown = isHostDown
         nodes[index].crashedAt = now
     }
 
-    /// Stops a node's process for a while, as SIGSTOP does; what arrives waits.
+    /// Pauses a node's process, as SIGSTOP does; arriving events are queued.
     ///
-    /// With `isFrozen` its kernel stands still too.
+    /// With `isFrozen`, its kernel is paused too.
     package mutating func pause(_ index: Int, for duration: Duration, isFrozen: Bool = false) {
         nodes[index].pausedUntil = now + duration
         nodes[index].isFrozen = isFrozen
@@ -262,7 +265,7 @@ package struct ClusterSimulation: Sendable {
     /// Lets a node's monotonic clock run at another rate.
     package mutating func setClockRate(_ rate: Double, of index: Int) {
         nodes[index].clock.setRate(rate, at: now)
-        // What it waits for comes at another instant now.
+        // Its pending timer now fires at another simulated time.
         handle(.timer, by: index)
     }
 
@@ -273,7 +276,7 @@ package struct ClusterSimulation: Sendable {
         handle(.wallClockRead(offset: nodes[index].wallClockOffset), by: index)
     }
 
-    /// An event from the node's own process.
+    /// Delivers an event from the node's own process.
     package mutating func tell(_ index: Int, _ event: Membership.Event) { handle(event, by: index) }
 
     package mutating func run(for duration: Duration) {
@@ -282,9 +285,7 @@ package struct ClusterSimulation: Sendable {
         now = end
     }
 
-    /// Runs until the condition holds; false when it does not within `limit`.
-    ///
-    /// Looks each `interval`.
+    /// Runs until the condition holds, checking every `interval`; returns false after `limit`.
     package mutating func run(
         within limit: Duration, every interval: Duration = .milliseconds(50),
         until condition: (ClusterSimulation) -> Bool
@@ -297,7 +298,7 @@ package struct ClusterSimulation: Sendable {
         return true
     }
 
-    /// What has come up since the last call, in order.
+    /// Returns the upcalls since the last call, in order.
     package mutating func takeUpcalls() -> [Upcall] {
         defer { upcalls.removeAll(keepingCapacity: true) }
         return upcalls
@@ -307,11 +308,11 @@ package struct ClusterSimulation: Sendable {
 
     package var running: [Int] { nodes.indices.filter { nodes[$0].isRunning } }
 
-    /// Where each datagram comes from and goes, for a checker that counts nonces.
+    /// If set, checks every sealed datagram for nonce reuse.
     package var nonces: NonceChecker?
-    /// Hands some datagrams to a copy of their receiver once more.
+    /// If set, replays some datagrams to a copy of their receiver.
     package var replays: ReplayChecker?
-    /// When a node reported last that a member's state changed.
+    /// The last time at which a node reported a change of a member's state.
     package internal(set) var changedAt = MonotonicInstant.zero
 
     package func state(of subject: Int, seenBy observer: Int) -> Member.State? {

@@ -1,18 +1,18 @@
 package import ClusterModel
 
-/// A binary heap of things to happen, by instant and, among equals, by the order in which they were planned.
-package struct EventHeap<Happening> {
+/// A binary heap of scheduled events, ordered by time and then by insertion.
+package struct EventHeap<ScheduledEvent> {
     private struct Item: Sendable {
         var at: MonotonicInstant
         var order: UInt64
-        /// Its place in `happenings`: items move often, and happenings are large.
+        /// The index in `events`: items move often, and events are large.
         var place: Int
 
         func isBefore(_ other: Item) -> Bool { at == other.at ? order < other.order : at < other.at }
     }
 
     private var items: [Item] = []
-    private var happenings: [Happening?] = []
+    private var events: [ScheduledEvent?] = []
     private var free: [Int] = []
     private var planned: UInt64 = 0
 
@@ -20,11 +20,11 @@ package struct EventHeap<Happening> {
 
     var nextAt: MonotonicInstant? { items.first?.at }
 
-    /// Adds something that happens at `instant`, after what was planned for the same instant before.
-    package mutating func plan(_ happening: Happening, at instant: MonotonicInstant) {
+    /// Schedules an event at `instant`, after those already scheduled for that instant.
+    package mutating func plan(_ scheduled: ScheduledEvent, at instant: MonotonicInstant) {
         planned += 1
-        let place = free.popLast() ?? happenings.count
-        if place == happenings.count { happenings.append(happening) } else { happenings[place] = happening }
+        let place = free.popLast() ?? events.count
+        if place == events.count { events.append(scheduled) } else { events[place] = scheduled }
         items.append(Item(at: instant, order: planned, place: place))
         var child = items.count - 1
         while child > 0 {
@@ -35,17 +35,17 @@ package struct EventHeap<Happening> {
         }
     }
 
-    /// Removes the earliest happening; nil when nothing is planned.
-    package mutating func next() -> (at: MonotonicInstant, happening: Happening)? {
-        guard let first = items.first, let happening = happenings[first.place] else { return nil }
-        happenings[first.place] = nil
+    /// Removes and returns the earliest event; nil if there is none.
+    package mutating func next() -> (at: MonotonicInstant, scheduled: ScheduledEvent)? {
+        guard let first = items.first, let scheduled = events[first.place] else { return nil }
+        events[first.place] = nil
         free.append(first.place)
         let last = items.removeLast()
         if !items.isEmpty {
             items[0] = last
             sink()
         }
-        return (first.at, happening)
+        return (first.at, scheduled)
     }
 
     private mutating func sink() {
@@ -63,4 +63,4 @@ package struct EventHeap<Happening> {
     }
 }
 
-extension EventHeap: Sendable where Happening: Sendable {}
+extension EventHeap: Sendable where ScheduledEvent: Sendable {}

@@ -1,22 +1,24 @@
 internal import ClusterModel
 
-/// What the network does to a packet: delay, loss, duplicates, size limits and cuts, all from one seed.
+/// A seeded model of the network: latency, loss, duplicates, size limits and partitions.
 ///
-/// A corrupted packet fails its seal at the receiver, so corruption is a loss of its own kind.
+/// A corrupted packet fails authentication at the receiver, so corruption is another kind of loss.
 package struct SimulatedNetwork: Sendable {
-    /// How long a packet is under way.
+    /// The distribution of a packet's latency.
     package enum Delay: Sendable, Hashable {
-        /// Evenly spread.
+        /// Uniform.
         case even(Duration, Duration)
-        /// Evenly spread, but a share of the packets takes up to so many times as long: packets overtake each other.
+        /// Uniform, but a share of the packets takes up to `factor` times as long, which reorders them.
         case heavyTail(Duration, Duration, share: Double, factor: Double)
     }
 
-    package var delays = Self.delaysAtFirst
-    private static let delaysAtFirst = Delay.even(.microseconds(200), .milliseconds(1))
-    /// Share of datagrams that vanish, 0...1; streams lose segments and send them again.
+    package var delays = Self.defaultDelays
+    private static let defaultDelays = Delay.even(.microseconds(200), .milliseconds(1))
+    /// The share of lost datagrams, from 0 to 1.
+    ///
+    /// Streams retransmit lost segments.
     package var loss = 0.0
-    /// Share of datagrams that arrive damaged: the seal does not open.
+    /// The share of datagrams that arrive corrupted and fail authentication.
     package var corruption = 0.0
     /// Share of datagrams that arrive twice.
     package var duplication = 0.0
@@ -24,15 +26,15 @@ package struct SimulatedNetwork: Sendable {
     ///
     /// Gilbert's model: a link is good or bad, and loses everything while it is bad.
     package var burstLength = 1.0
-    /// UDP payloads above this vanish without a word, as behind a router that drops ICMP; nil: none do.
+    /// Larger UDP payloads are silently dropped, as behind a router that drops ICMP; nil for no limit.
     package var payloadMax: Int?
     /// Nodes whose datagrams are dropped both ways; streams pass.
     package var datagramBlocked: Set<Int> = []
-    /// Datagrams that arrived damaged.
+    /// The number of corrupted datagrams.
     package private(set) var corrupted = 0
-    /// Nodes that reach each other; nodes of different groups do not.
+    /// The partition of each node, initially 0.
     ///
-    /// All are in group 0 at first.
+    /// Nodes in different partitions cannot reach each other.
     private var groups: [Int: Int] = [:]
     /// One-way cuts, as sender and receiver.
     private var cuts: Set<Link> = []
@@ -54,14 +56,14 @@ package struct SimulatedNetwork: Sendable {
         datagramBlocked.removeAll()
         payloadMax = nil
     }
-    /// As it was at first, except for what goes by chance.
+    /// Removes all faults; the random state is kept.
     package mutating func clearFaults() {
         heal()
         loss = 0
         burstLength = 1
         corruption = 0
         duplication = 0
-        delays = Self.delaysAtFirst
+        delays = Self.defaultDelays
     }
     package mutating func cut(from sender: Int, to receiver: Int) {
         cuts.insert(Link(sender: sender, receiver: receiver))
@@ -102,7 +104,7 @@ package struct SimulatedNetwork: Sendable {
         guard loss > 0 else { return false }
         guard burstLength > 1 else { return unit() < loss }
         let link = Link(sender: sender, receiver: receiver)
-        // Mean run of bad 1/leave, share of bad enter/(enter + leave).
+        // The mean burst length is 1/leave, and the share of bad time is enter/(enter + leave).
         let leave = 1 / burstLength
         let enter = leave * loss / max(0.01, 1 - loss)
         if badLinks.contains(link) {

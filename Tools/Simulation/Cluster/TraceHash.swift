@@ -1,7 +1,9 @@
 internal import ClusterModel
 internal import Gossip
 
-/// A running hash of all effects of all nodes: equal for two runs only if they did the same at the same instants.
+/// A running hash of all nodes' effects.
+///
+/// Two runs have the same hash only if they did the same things at the same times.
 struct TraceHash: Sendable {
     private(set) var value: UInt64 = 0x9AE1_6A3B_2F90_404F
 

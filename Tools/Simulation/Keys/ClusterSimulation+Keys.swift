@@ -2,27 +2,27 @@ internal import ClusterKeys
 internal import ClusterModel
 internal import Gossip
 
-// Keys of simulated nodes: what seals and opens datagrams and links, and the machine that changes it. Only for clusters
-// that have key settings; others do nothing here.
+// The cluster keys of simulated nodes, which seal datagrams and links, and their rotation. This only applies to
+// clusters with `keySettings`.
 extension ClusterSimulation {
-    enum KeyHappening: Sendable {
+    enum KeyEvent: Sendable {
         case event(KeyRotation<SimulatedKey>.Event)
         case wake(number: UInt64)
         case request(requester: Int, number: UInt64, of: PeerID, KeyRing<SimulatedKey>, process: UInt64)
     }
 
     /// Unix time of a simulation's start.
-    private static let unixSecondsAtFirst: Int64 = 1_700_000_000
+    private static let startUnixSeconds: Int64 = 1_700_000_000
 
-    /// What a node's wall clock shows, in Unix seconds.
+    /// Returns a node's wall-clock time in Unix seconds.
     func unixSeconds(of index: Int) -> UInt64 {
         let passed = Duration.nanoseconds(now.nanoseconds) + nodes[index].wallClockOffset
-        return UInt64(max(0, Self.unixSecondsAtFirst + Int64(passed.inSeconds.rounded(.down))))
+        return UInt64(max(0, Self.startUnixSeconds + Int64(passed.inSeconds.rounded(.down))))
     }
 
-    // MARK: Life
+    // MARK: Rotation
 
-    /// Gives a node that starts its keys: what its disk has, else the cluster's first.
+    /// Gives a starting node its persisted keys, or else the cluster's first key.
     mutating func startKeys(of index: Int, kept: KeyRing<SimulatedKey>? = nil) {
         guard let keySettings else { return }
         let first = SimulatedKey(0)
@@ -35,20 +35,20 @@ extension ClusterSimulation {
         planKeys(.event(.timer([])), of: index, at: now)
     }
 
-    /// Orders a node to rotate; nothing while it stands still.
+    /// Tells a node to rotate the keys; it has no effect while the node is stopped or paused.
     package mutating func rotateKeys(of index: Int) {
         guard nodes[index].isRunning, nodes[index].pausedUntil == nil else { return }
         keysMade += 1
         handleKeys(.ordered(token: keysMade, .rotate(fresh: SimulatedKey(keysMade))), by: index)
     }
 
-    mutating func planKeys(_ happening: KeyHappening, of index: Int, at instant: MonotonicInstant) {
-        heap.plan(.keys(happening, node: index, process: nodes[index].process), at: instant)
+    mutating func planKeys(_ scheduled: KeyEvent, of index: Int, at instant: MonotonicInstant) {
+        heap.plan(.keys(scheduled, node: index, process: nodes[index].process), at: instant)
     }
 
-    mutating func stepKeys(_ happening: KeyHappening, of index: Int) {
-        if let until = nodes[index].pausedUntil { return planKeys(happening, of: index, at: max(until, now)) }
-        switch happening {
+    mutating func stepKeys(_ scheduled: KeyEvent, of index: Int) {
+        if let until = nodes[index].pausedUntil { return planKeys(scheduled, of: index, at: max(until, now)) }
+        switch scheduled {
         case .event(.timer): handleKeys(.timer(keyPeers(of: index)), by: index)
         case .event(let event): handleKeys(event, by: index)
         case .wake(let number):
@@ -72,7 +72,7 @@ extension ClusterSimulation {
             now: nodes[index].clock[now], unixSeconds: unixSeconds(of: index))
         let before = nodes[index].keys?.rotation.keySet
         for effect in nodes[index].keys?.rotation.handle(event, at: moment) ?? [] { perform(effect, by: index) }
-        // A node opens what its ring opens; the checker looks at the ring apart from how it came to be.
+        // The checker tracks the ring independently of the rotation's state machine.
         if nodes[index].keys?.rotation.keySet != before { ringChanged(of: index) }
     }
 
@@ -101,9 +101,9 @@ extension ClusterSimulation {
                 .keys(
                     .request(requester: index, number: number, of: peer, ring, process: nodes[index].process), node: target,
                     process: nodes[target].process), at: now + delay)
-            // A requester whose request meets no process any more does not wait for ever.
+            // Time out a request whose target process is gone.
             planKeys(
-                .event(.exchangeFailed(number: number, wasReached: false)), of: index, at: now + Self.keyExchangeLimit)
+                .event(.exchangeFailed(number: number, wasReached: false)), of: index, at: now + Self.keyExchangeTimeout)
         case .answer(let token, let ring): keyAnswers[token] = ring
         case .adopt(let ring, _):
             nodes[index].keys?.kept = ring
@@ -125,7 +125,7 @@ extension ClusterSimulation {
         guard nodes[requester].process == process, nodes[index].isRunning else { return }
         let delay = network.delay()
         var answer = KeyRotation<SimulatedKey>.Event.exchangeFailed(number: number, wasReached: true)
-        if shakeHands(requester, index), Self.id(of: nodes[index].identity) == expected {
+        if handshake(requester, index), Self.id(of: nodes[index].identity) == expected {
             tokens += 1
             handleKeys(.exchangeRequested(token: tokens, ring), by: index)
             if let theirs = keyAnswers.removeValue(forKey: tokens), network.connects(index, to: requester) {
@@ -135,34 +135,37 @@ extension ClusterSimulation {
         planKeys(.event(answer), of: requester, at: now + delay)
     }
 
-    /// A stream that says nothing is given up after this long.
-    private static let keyExchangeLimit: Duration = .seconds(5)
+    /// The timeout of a key exchange without a reply.
+    private static let keyExchangeTimeout: Duration = .seconds(5)
 
     // MARK: Seals
 
-    /// What seals a node's datagrams; nil without keys.
+    /// Returns the key that seals a node's datagrams; nil without keys.
     func sealingKey(of index: Int) -> KeyFingerprint? { nodes[index].keys?.rotation.ring.entries[0].fingerprint }
 
-    /// Whether what was sealed with `key` opens at a node, who hears of it if it would seal with another.
+    /// Whether a node can decrypt data sealed with `key`.
+    ///
+    /// The node is notified if that is not its own primary key.
     mutating func opens(_ key: KeyFingerprint, at index: Int, from sender: Int) -> Bool {
         guard let ring = nodes[index].keys?.rotation.ring, nodes[index].isRunning else { return false }
         let seconds = unixSeconds(of: index)
         guard ring.entries.contains(where: { $0.fingerprint == key && $0.opens(at: seconds) }) else { return false }
         if let broken = keyChecker.accepted(key, by: index, at: seconds) { violations.append(broken) }
-        hear(key, at: index, of: sender)
+        observeKey(key, at: index, of: sender)
         return true
     }
 
-    private mutating func hear(_ key: KeyFingerprint, at index: Int, of other: Int) {
+    private mutating func observeKey(_ key: KeyFingerprint, at index: Int, of other: Int) {
         guard let sealing = sealingKey(of: index), key != sealing else { return }
         nodes[index].keys?.dial.heard(key, at: Self.address(of: other), sealing: sealing)
         planKeys(
             .event(.keyMismatch(Self.id(of: nodes[other].identity), Self.address(of: other))), of: index, at: now)
     }
 
-    /// A link's handshake, with the key that the dialer takes for this address; both may find that the other one seals
-    /// with another key than they.
-    mutating func shakeHands(_ dialer: Int, _ listener: Int) -> Bool {
+    /// Performs a link's handshake with the dialer's key for this address.
+    ///
+    /// Either side may find that the other has another primary key.
+    mutating func handshake(_ dialer: Int, _ listener: Int) -> Bool {
         guard let keys = nodes[dialer].keys else { return true }
         let seconds = unixSeconds(of: dialer)
         let opening = keys.rotation.ring.entries.filter { $0.opens(at: seconds) }.map(\.fingerprint)
@@ -174,7 +177,7 @@ extension ClusterSimulation {
             return false
         }
         nodes[dialer].keys?.dial.heard(key, at: address, sealing: sealing)
-        hear(key, at: dialer, of: listener)
+        observeKey(key, at: dialer, of: listener)
         return true
     }
 }

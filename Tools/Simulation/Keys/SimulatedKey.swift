@@ -1,7 +1,9 @@
 package import ClusterKeys
 internal import ClusterModel
 
-/// A key of a simulated cluster: a number; what it seals is marked with its name instead.
+/// A key of a simulated cluster.
+///
+/// Nothing is encrypted: sealed data is only tagged with the key's fingerprint.
 package struct SimulatedKey: RingKey, Hashable {
     package let number: UInt64
 
@@ -10,15 +12,15 @@ package struct SimulatedKey: RingKey, Hashable {
     package var fingerprint: KeyFingerprint { KeyFingerprint(rawValue: SplitMix64.mix(number ^ 0x6B65_7920)) }
 }
 
-/// What a simulated node does about keys.
+/// The key state of a simulated node.
 package struct SimulatedKeys: Sendable {
     package internal(set) var rotation: KeyRotation<SimulatedKey>
     var dial: DialKeys
-    /// What its disk has.
+    /// The persisted key ring.
     package internal(set) var kept: KeyRing<SimulatedKey>
-    /// How the orders given to it ended.
+    /// The results of the key commands that it received.
     package internal(set) var finished: [KeyCommandError?] = []
-    /// Counts the wakes, so that one that was replaced is told apart.
+    /// Numbers the timers, so that a replaced one is ignored.
     var wakes: UInt64 = 0
 
     init(ring: KeyRing<SimulatedKey>, settings: KeyRotation<SimulatedKey>.Settings) {

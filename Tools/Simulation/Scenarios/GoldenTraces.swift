@@ -1,11 +1,12 @@
-/// Traces of some seeds, written down: what a debug build of the tests and a release build of `scripts/simulate` both do.
+/// The recorded traces of some seeds, which both the tests' debug build and the release build of `scripts/simulate`
+/// must reproduce.
 ///
-/// Whoever changes what nodes send or when changes them; `scripts/simulate golden` prints the new ones.
+/// Any change to what nodes send, or when, changes them; `scripts/simulate golden` prints the new values.
 package enum GoldenTraces {
     package struct Trace: Hashable, Sendable {
         package var name: String
         package var value: UInt64
-        /// Invariants that the run broke, in words.
+        /// The invariants that the run violated.
         package var violations: [String] = []
     }
 
@@ -18,7 +19,7 @@ package enum GoldenTraces {
         "cachemap 5": 0xAA6E_A9A8_7774_F50C,
     ]
 
-    /// Runs them all.
+    /// Runs all golden scenarios.
     package static func run() throws -> [Trace] {
         var traces: [Trace] = []
         for seed in UInt64(1)...2 {
@@ -52,7 +53,7 @@ package enum GoldenTraces {
         return traces
     }
 
-    /// Those of `traces` that differ from what is written down, and the invariants that their runs broke, in words.
+    /// Describes the traces that differ from the recorded ones, and the invariants that their runs violated.
     package static func differences(_ traces: [Trace]) -> [String] {
         traces.flatMap { trace -> [String] in
             let broken = trace.violations.map { "\(trace.name): violated: \($0)" }

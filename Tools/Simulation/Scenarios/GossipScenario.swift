@@ -1,7 +1,7 @@
 internal import ClusterModel
 package import Gossip
 
-/// One measured life of a cluster: form, stay quiet, be joined, lose members, stall, fall apart and heal.
+/// One measured run of a cluster: bootstrap, steady state with stalls, a join, crashes, and a partition that heals.
 package struct GossipScenario: Sendable {
     package enum Forming: Sendable { case known, bootstrap }
 
@@ -11,29 +11,29 @@ package struct GossipScenario: Sendable {
     package var loss = 0.0
     package var burstLength = 1.0
     package var crashes = 0
-    /// All crashes in one moment instead of one after the other.
+    /// Whether all crashes happen at once rather than one after another.
     package var isMassCrash = false
-    /// Crashed processes on hosts that live: the kernel answers.
+    /// Whether the hosts of crashed processes stay up, so that their kernels refuse connections.
     package var hostLives = false
-    /// Periods of quiet in which bytes and false deaths are counted.
+    /// The periods of steady state in which bytes and false deaths are counted.
     package var periods = 20
-    /// So many nodes stop for `stallPeriods`, run for one, and stop again, all through the quiet periods.
+    /// This many nodes repeatedly stop for `stallPeriods` and run for one period, throughout the steady state.
     package var stalledNodes = 0
     package var stallPeriods = 0
-    /// The kernel of a stalled node stands still too.
+    /// Whether the kernel of a stalled node stops too.
     package var isFrozen = false
-    /// Two halves for so many periods; 0 for none.
+    /// The length in periods of a partition into halves; 0 for none.
     package var partitionPeriods = 0
     package var forming = Forming.known
     package var measuresJoin = true
     package var configuration = GossipConfiguration()
 
-    /// What is waited for at most, in periods.
+    /// The timeout of each phase, in periods.
     private static let timeoutPeriods = 120.0
 
     package init() {}
 
-    /// What one run showed; times in periods.
+    /// The results of one run; times are in periods.
     package struct Outcome: Sendable {
         package var seed: UInt64
         package var bootstrapPeriods: Double?
@@ -54,7 +54,7 @@ package struct GossipScenario: Sendable {
         try form(&cluster, &outcome)
         cluster.network.loss = loss
         cluster.network.burstLength = burstLength
-        beQuiet(&cluster, &outcome)
+        runSteadyState(&cluster, &outcome)
         if measuresJoin { try join(&cluster, &outcome) }
         crash(&cluster, &outcome)
         splitAndHeal(&cluster, &outcome)
@@ -62,7 +62,7 @@ package struct GossipScenario: Sendable {
         return outcome
     }
 
-    // MARK: Acts
+    // MARK: Phases
 
     private func form(_ cluster: inout ClusterSimulation, _ outcome: inout Outcome) throws(GossipConfigurationError) {
         if case .bootstrap = forming {
@@ -87,7 +87,7 @@ package struct GossipScenario: Sendable {
         cluster.run(for: period * 3)
     }
 
-    private func beQuiet(_ cluster: inout ClusterSimulation, _ outcome: inout Outcome) {
+    private func runSteadyState(_ cluster: inout ClusterSimulation, _ outcome: inout Outcome) {
         let before = cluster.nodes.reduce(0) { $0 + $1.wireBytes }
         let end = cluster.now + period * Double(periods)
         if stalledNodes > 0, stallPeriods > 0 {

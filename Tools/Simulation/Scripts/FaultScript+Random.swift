@@ -3,14 +3,14 @@ internal import ClusterModel
 extension FaultScript {
     /// Tenths of a period in which faults begin.
     private static let span = 600
-    private static let entriesAtMost = 10
+    private static let randomEntriesMax = 10
 
-    /// A script for `nodes` nodes, drawn from a seed.
+    /// Generates a random script for `nodes` nodes.
     ///
-    /// Node 0, through which all join, meets no end that lasts, so that there is always a cluster to come back to.
+    /// Node 0, through which all nodes join, is never stopped permanently, so that there is always a cluster to rejoin.
     package static func random(seed: UInt64, nodes: Int) -> FaultScript {
         var draw = Draw(random: SplitMix64(seed: SplitMix64.mix(seed ^ 0x5C21_97F0)))
-        let count = 1 + draw.below(entriesAtMost)
+        let count = 1 + draw.below(randomEntriesMax)
         let entries = (0..<count).map { _ in
             let lasts = 5 + draw.below(draw.below(4) == 0 ? 400 : 100)
             let (fault, mayLast) = fault(&draw, nodes: nodes)
@@ -20,18 +20,19 @@ extension FaultScript {
         return FaultScript((entries + rotations(seed, nodes: nodes)).sorted { $0.at < $1.at })
     }
 
-    private static let rotationsAtMost = 4
+    private static let rotationsMax = 4
 
-    /// Rotations for half of the seeds, drawn apart so that the other faults of a seed stay what they were.
+    /// Generates key rotations for half of the seeds, from a separate random stream so that a seed's other faults stay
+    /// the same.
     private static func rotations(_ seed: UInt64, nodes: Int) -> [Entry] {
         var draw = Draw(random: SplitMix64(seed: SplitMix64.mix(seed ^ 0x207A_7E00)))
         guard draw.below(2) == 0 else { return [] }
-        return (0...draw.below(rotationsAtMost)).map { _ in
+        return (0...draw.below(rotationsMax)).map { _ in
             Entry(at: draw.below(span), fault: .rotate(draw.below(nodes)), lasts: 0)
         }
     }
 
-    /// One fault, and whether it may last for ever.
+    /// Draws one fault, and returns whether it may be permanent.
     private static func fault(_ draw: inout Draw, nodes: Int) -> (Fault, Bool) {
         let node = draw.below(nodes)
         let other = 1 + draw.below(nodes - 1)

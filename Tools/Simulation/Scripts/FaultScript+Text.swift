@@ -1,7 +1,7 @@
 extension FaultScript: CustomStringConvertible {
     package var description: String { entries.map(\.description).joined(separator: "; ") }
 
-    /// Nil when an entry is none, names a node outside `0..<nodes`, or is out of range.
+    /// Parses a script; nil if an entry is malformed, names a node outside `0..<nodes`, or is out of range.
     package init?(_ text: String, nodes: Int) {
         var entries: [Entry] = []
         for part in text.split(separator: ";") {

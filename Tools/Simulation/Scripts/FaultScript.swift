@@ -1,33 +1,37 @@
-/// What befalls a simulated cluster, and when: a value that can be written down, drawn at random and cut down.
+/// The faults of a simulated cluster and their times.
 ///
-/// In text, entries are separated by `;`: the tenth of a period at which it begins, the fault, and `for` how many tenths
-/// it lasts, as `120 crash 3 host for 200 snapshot; 50 split 0,2,5 for 80`.
+/// A script can be printed, generated at random and shrunk.
+///
+/// In text, entries are separated by `;`. Each has its start in tenths of a period, the fault, and `for` its duration,
+/// as in `120 crash 3 host for 200 snapshot; 50 split 0,2,5 for 80`.
 package struct FaultScript: Hashable, Sendable {
     package enum Fault: Hashable, Sendable {
-        /// Killed; on a host that lives on, or with the host. Started again at the end, if there is one.
+        /// The process is killed, with or without its host.
+        ///
+        /// It restarts when the entry ends.
         case crash(Int, withHost: Bool, keepsSnapshot: Bool)
         case leave(Int)
-        /// The process stands still, its kernel answers; or the host stands still.
+        /// The process is paused while its kernel answers, or the whole host is paused.
         case stall(Int, withHost: Bool)
-        /// These reach each other and none of the others.
+        /// A partition between these nodes and the rest.
         case split([Int])
-        /// Nothing gets from the first to the second.
+        /// All traffic from the first node to the second is dropped.
         case oneWay(Int, Int)
         /// Datagrams of this node are dropped both ways.
         case blocked(Int)
-        /// Larger UDP payloads vanish.
+        /// Larger UDP payloads are dropped.
         case sizeLimit(Int)
-        /// In percent, in runs of this mean length.
+        /// Datagram loss in bursts of this mean length.
         case loss(percent: Int, burst: Int)
         case corruption(percent: Int)
         case duplication(percent: Int)
-        /// So many percent of the datagrams arrive up to 30 s late.
+        /// This percentage of the datagrams arrives up to 30 s late.
         case late(percent: Int)
         /// A second process with this node's identity and snapshot.
         case clone(Int)
         /// The wall clock is set forward or back, in seconds.
         case clockJump(Int, seconds: Int)
-        /// The monotonic clock gains, in parts per thousand.
+        /// The monotonic clock drifts by this many parts per thousand.
         case drift(Int, perMille: Int)
         /// An operator tells this node to rotate the cluster keys.
         case rotate(Int)
@@ -37,7 +41,7 @@ package struct FaultScript: Hashable, Sendable {
         /// In tenths of a period.
         package var at: Int
         package var fault: Fault
-        /// In tenths of a period; 0 for a crash or clone that lasts.
+        /// The duration in tenths of a period; 0 for a permanent crash or clone.
         package var lasts: Int
     }
 
@@ -45,7 +49,7 @@ package struct FaultScript: Hashable, Sendable {
 
     package init(_ entries: [Entry]) { self.entries = entries }
 
-    /// Whether it takes nodes with keys to play it.
+    /// Whether the script needs nodes with keys.
     var rotates: Bool { self != withoutRotations }
 
     var withoutRotations: FaultScript {

@@ -2,7 +2,7 @@ internal import ClusterKeys
 internal import ClusterModel
 package import Gossip
 
-/// One cluster that lives through a script and is then left alone; the invariants are checked all the while.
+/// Runs a cluster through a fault script and a quiet phase, checking the invariants throughout.
 package struct ScriptRun: Sendable {
     package var nodes = 8
     package var seed: UInt64 = 1
@@ -13,17 +13,18 @@ package struct ScriptRun: Sendable {
     package struct Outcome: Sendable {
         package var violations: [String] = []
         package var trace: UInt64 = 0
-        /// Members that were declared dead while the observer reached them.
+        /// The number of members that were declared dead while the observer could reach them.
         package var falseDeaths = 0
         package var deaths: UInt64 = 0
     }
 
-    /// Periods that the cluster has to itself after the script: the longest bound, 30 T, and a stalled suspect's 30.
+    /// The periods without faults after the script: more than the longest bound (30) plus a stalled suspect's 30.
     private static let quietPeriods = 70
 
-    /// Longer than a script can keep a node away after a rotation: what is away longer than a grace is not let in again.
+    /// Longer than a script can keep a node away after a rotation, because a node that misses the grace period cannot
+    /// rejoin.
     private static let gracePeriods = 120
-    /// A sweep of expired keys, and what a drifting clock makes of a grace.
+    /// The periods for one sweep of expired keys, plus the effect of clock drift on the grace period.
     private static let expiryPeriods = 15
 
     package func run(_ script: FaultScript) throws(GossipConfigurationError) -> Outcome {
@@ -38,18 +39,18 @@ package struct ScriptRun: Sendable {
             _ = try cluster.start(seeds: index == 0 ? [] : [0])
             cluster.run(for: .milliseconds(20))
         }
-        var life = ScriptedLife(script, cluster: cluster)
-        life.run(for: configuration.period * 5)
-        try life.play()
-        life.run(for: configuration.period * Self.quietPeriods)
-        life.checkTheEnd()
+        var player = ScriptPlayer(script, cluster: cluster)
+        player.run(for: configuration.period * 5)
+        try player.play()
+        player.run(for: configuration.period * Self.quietPeriods)
+        player.checkFinalState()
         if script.rotates {
-            life.run(for: configuration.period * (Self.gracePeriods + Self.expiryPeriods))
-            life.checkKeysLate()
+            player.run(for: configuration.period * (Self.gracePeriods + Self.expiryPeriods))
+            player.checkKeysLate()
         }
         return Outcome(
-            violations: life.violations + life.cluster.violations, trace: life.cluster.traceHash,
-            falseDeaths: life.cluster.falseDeaths.count,
-            deaths: life.cluster.nodes.reduce(0) { $0 + $1.membership.counters.deaths })
+            violations: player.violations + player.cluster.violations, trace: player.cluster.traceHash,
+            falseDeaths: player.cluster.falseDeaths.count,
+            deaths: player.cluster.nodes.reduce(0) { $0 + $1.membership.counters.deaths })
     }
 }

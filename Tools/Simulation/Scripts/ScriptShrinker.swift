@@ -1,12 +1,12 @@
-/// Cuts a script that fails down to what it needs to fail: first entries, then how long they last and when they begin.
+/// Shrinks a failing script to what it needs to fail: first its entries, then their durations and start times.
 package struct ScriptShrinker: Sendable {
-    /// Runs that the search may take.
+    /// The maximum number of runs.
     package var runsMax = 300
     package private(set) var runs = 0
 
     package init() {}
 
-    /// `fails` is asked about ever smaller scripts; the answer is one that fails, as `script` does.
+    /// Returns the smallest script found for which `fails` still holds.
     package mutating func shrink(_ script: FaultScript, fails: (FaultScript) -> Bool) -> FaultScript {
         var best = script
         var isBetter = true
@@ -23,7 +23,9 @@ package struct ScriptShrinker: Sendable {
         return fails(script)
     }
 
-    /// Takes out halves, quarters … single entries, as long as the rest `fails`; one entry always stays.
+    /// Removes halves, quarters and finally single entries as long as the rest `fails`.
+    ///
+    /// At least one entry remains.
     package mutating func fewest<Entry>(of entries: [Entry], fails: ([Entry]) -> Bool) -> [Entry] {
         var best = entries
         var size = max(1, best.count / 2)
@@ -49,7 +51,7 @@ package struct ScriptShrinker: Sendable {
         return best.entries.count < before.entries.count
     }
 
-    /// Halves what lasts, lets all begin sooner, and takes nodes out of splits.
+    /// Halves durations and start times, and removes nodes from partitions.
     private mutating func shorten(_ best: inout FaultScript, _ fails: (FaultScript) -> Bool) -> Bool {
         var isBetter = false
         for index in best.entries.indices {

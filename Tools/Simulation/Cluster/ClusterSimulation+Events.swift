@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import Gossip
 
-// How events reach the nodes and effects the network.
+// Delivers events to the nodes, and their effects to the network.
 extension ClusterSimulation {
     mutating func membership(
         of index: Int, as identity: Int, boot: UInt64, remembered: [MemberSnapshot], sharedTable: SharedMemberTable? = nil
@@ -17,11 +17,11 @@ extension ClusterSimulation {
     }
 
     mutating func step() {
-        guard let (at, happening) = heap.next() else { return }
-        happenedAtOnce = at == now ? happenedAtOnce + 1 : 0
+        guard let (at, scheduled) = heap.next() else { return }
+        eventsAtInstant = at == now ? eventsAtInstant + 1 : 0
         now = at
-        guard happenedAtOnce < Self.atOnceMax else { return noteLivelock(happening) }
-        switch happening {
+        guard eventsAtInstant < Self.eventsPerInstantMax else { return recordLivelock(scheduled) }
+        switch scheduled {
         case .event(let event, let node, let process):
             guard nodes[node].process == process else { return }
             if case .datagram = event, nodes[node].isFrozen { return }
@@ -37,16 +37,16 @@ extension ClusterSimulation {
                 return
             }
             handle(event, by: node)
-        case .keys(let happening, let node, let process):
+        case .keys(let scheduled, let node, let process):
             guard nodes[node].process == process else { return }
-            stepKeys(happening, of: node)
+            stepKeys(scheduled, of: node)
         }
     }
 
-    /// Drops what keeps time from going on, so that the run ends and names it.
-    private mutating func noteLivelock(_ happening: Happening) {
-        happenedAtOnce = 0
-        violations.append("livelock: at \(now.nanoseconds) there is no end of \(happening)")
+    /// Reports a livelock and drops its event, so that the run can end.
+    private mutating func recordLivelock(_ scheduled: ScheduledEvent) {
+        eventsAtInstant = 0
+        violations.append("livelock: at \(now.nanoseconds) there is no end of \(scheduled)")
     }
 
     mutating func resume(_ node: Int) {
@@ -94,17 +94,17 @@ extension ClusterSimulation {
         case .lookUpSeeds: handle(.seedsResolved(nodes[index].seeds), by: index)
         case .connect(let token, let address, _, let limit):
             connect(token, from: index, to: node(at: address), within: limit)
-        case .mapRootDiffers(let peer): callUp(index, .mapRootDiffers(peer))
-        case .deliverDirect(let bytes, let peer): callUp(index, .direct(bytes, from: peer))
+        case .mapRootDiffers(let peer): queueUpcall(index, .mapRootDiffers(peer))
+        case .deliverDirect(let bytes, let peer): queueUpcall(index, .direct(bytes, from: peer))
         case .answerExchange(let token, let bytes): answer(token, bytes, by: index)
         case .report(let change):
-            if change.kind != .load, change.kind != .cacheSummary { callUp(index, .changed(change)) }
+            if change.kind != .load, change.kind != .cacheSummary { queueUpcall(index, .changed(change)) }
             observe(change, by: index)
         case .notice(let notice): note(notice, of: index)
         case .bootIDNeeded(let above): renewBoot(of: index, above: above)
         case .deliver(let bytes, let peer):
             if keepsUpcalls {
-                callUp(index, .delivered(bytes, from: peer))
+                queueUpcall(index, .delivered(bytes, from: peer))
             } else {
                 deliveries.append(Delivery(at: now, node: index, from: peer, bytes: bytes))
             }
@@ -129,7 +129,7 @@ extension ClusterSimulation {
         handle(.bootIDAdvanced(nodes[index].boots), by: index)
     }
 
-    mutating func callUp(_ node: Int, _ kind: Upcall.Kind) {
+    mutating func queueUpcall(_ node: Int, _ kind: Upcall.Kind) {
         if keepsUpcalls { upcalls.append(Upcall(node: node, kind: kind)) }
     }
 
@@ -149,11 +149,11 @@ extension ClusterSimulation {
                 bytes, from: Self.address(of: index), sender: Self.id(of: nodes[index].identity),
                 bootID: nodes[index].boots)
             let process = nodes[target].process
-            let happening: Happening =
+            let scheduled: ScheduledEvent =
                 if let key = sealingKey(of: index) {
                     .sealed(event, key: key, from: index, node: target, process: process)
                 } else { .event(event, node: target, process: process) }
-            heap.plan(happening, at: now + delay)
+            heap.plan(scheduled, at: now + delay)
         }
     }
 
@@ -171,7 +171,9 @@ extension ClusterSimulation {
         falseDeaths.append("n\(index) declared n\(subject) dead at \(now.nanoseconds)")
     }
 
-    /// A kernel answers for a stopped process; a stopped process says nothing.
+    /// Simulates a TCP probe.
+    ///
+    /// The kernel of a stopped process accepts the connection, but the process does not reply.
     mutating func connect(_ token: UInt64, from requester: Int, to target: Int?, within limit: Duration) {
         let delay = network.connectDelay()
         nodes[requester].wireBytes += Self.connectionBytes / 2
@@ -181,13 +183,13 @@ extension ClusterSimulation {
         {
             if !nodes[target].isRunning {
                 outcome = .refused
-            } else if nodes[target].pausedUntil != nil || !shakeHands(requester, target) {
+            } else if nodes[target].pausedUntil != nil || !handshake(requester, target) {
                 outcome = .accepted
             } else {
                 outcome = .answered(bootID: nodes[target].boots)
             }
         }
-        // The shell waits for the process's answer as long as it may.
+        // The shell waits for the process's reply until the timeout.
         let isAtOnce = outcome != .silent && outcome != .accepted
         heap.plan(
             .event(.connectFinished(token: token, outcome), node: requester, process: nodes[requester].process),
@@ -208,7 +210,7 @@ extension ClusterSimulation {
             return heap.plan(.event(.exchangeFailed(id), node: requester, process: process), at: now + delay)
         }
         nodes[requester].wireBytes += bytes.count + Self.connectionBytes
-        guard shakeHands(requester, target) else {
+        guard handshake(requester, target) else {
             return heap.plan(.event(.exchangeFailed(id), node: requester, process: process), at: now + network.delay())
         }
         tokens += 1

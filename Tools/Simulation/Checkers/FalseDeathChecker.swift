@@ -1,17 +1,18 @@
 internal import ClusterModel
 internal import Gossip
 
-/// Nobody dies for what befell others: a member is not declared dead by an observer that reached it all the while, unless
-/// its own host, the way between the two, or 40 % of all datagrams were in trouble not long before.
+/// Checks that no member is declared dead because of faults that hit other nodes.
 ///
-/// A stopped process whose kernel answers is innocent for 30 periods, and one whose datagrams are blocked for ever.
-struct InnocentChecker: Sendable {
+/// An observer that could reach a member may only declare it dead after a recent fault of either host, of the path
+/// between them, or a loss of over 40 % of all datagrams. A stopped process whose kernel still answers must survive 30
+/// periods, and a member whose datagrams are blocked must survive indefinitely.
+struct FalseDeathChecker: Sendable {
     private let script: FaultScript
     private let period: Duration
     var start = MonotonicInstant.zero
     private var seen = 0
 
-    /// What was in trouble stays suspicious for so long, in tenths of a period.
+    /// The time for which a past fault still explains a death, in tenths of a period.
     private static let after = 200
     private static let stallTenthsMax = 290
     private static let lossPercentMax = 40
@@ -28,14 +29,14 @@ struct InnocentChecker: Sendable {
             let causes = script.entries.filter { entry in
                 entry.at <= tenths && (entry.lasts == 0 || tenths <= entry.at + entry.lasts + Self.after)
             }
-            /// A copy shares the fate of the node that it was made from.
+            /// The faults of a node also apply to its clones.
             func of(_ index: Int) -> Int { cluster.nodes[index].identity }
             let loss = causes.reduce(0) { $0 + $1.fault.lossPercent }
             guard loss <= Self.lossPercentMax,
                 !causes.contains(where: { Self.explains($0, of(death.observer), of(death.subject)) }),
                 stalls(of: death.subject, until: tenths) < Self.stallTenthsMax
             else { return nil }
-            return "innocent: n\(death.observer) declared n\(death.subject) dead for nothing"
+            return "false death: n\(death.observer) declared n\(death.subject) dead without a fault that explains it"
         }
     }
 
@@ -49,7 +50,7 @@ struct InnocentChecker: Sendable {
         }
     }
 
-    /// Tenths of a period that the subject stood still lately.
+    /// Returns the tenths of a period for which the subject was recently stalled.
     private func stalls(of subject: Int, until tenths: Int) -> Int {
         script.entries.reduce(0) { sum, entry in
             guard case .stall(subject, withHost: false) = entry.fault, entry.at <= tenths,

@@ -6,8 +6,10 @@ internal import Sodium
 internal import Transfer
 internal import Wire
 
-/// Every decoder that reads what a peer, a registry or a disk may have made up; a new one is one line here.
-enum Registry {
+/// The list of all decoders that read untrusted data from a peer, a registry or a disk.
+///
+/// Add new decoders here.
+enum FuzzTargets {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }
         return try links() + members(seed: seed) + cacheMap(keys) + transfers()
@@ -17,14 +19,14 @@ enum Registry {
         var wire = try WireDecoding()
         let link = wire
         return [
-            .survivor("datagram seal", corpus: wire.datagrams) { bytes in
+            .crashOnly("datagram seal", corpus: wire.datagrams) { bytes in
                 guard wire.openDatagram(bytes) else { throw Refused() }
             },
-            .survivor("handshake hello", corpus: wire.hellos) { try link.hello($0) },
-            .survivor("handshake reply", corpus: wire.replies) { try link.reply($0) },
-            .survivor("handshake proof", corpus: wire.proofs) { try link.proof($0) },
-            .survivor("link frames", corpus: wire.records) { try link.frames($0) },
-            .survivor("multicast DNS", corpus: linkMessages) { _ = try DNSMessage(decoding: $0) },
+            .crashOnly("handshake hello", corpus: wire.hellos) { try link.hello($0) },
+            .crashOnly("handshake reply", corpus: wire.replies) { try link.reply($0) },
+            .crashOnly("handshake proof", corpus: wire.proofs) { try link.proof($0) },
+            .crashOnly("link frames", corpus: wire.records) { try link.frames($0) },
+            .crashOnly("multicast DNS", corpus: linkMessages) { _ = try DNSMessage(decoding: $0) },
         ]
     }
 

@@ -4,19 +4,19 @@ internal import ClusterModel
 internal import Snapshots
 internal import Transfer
 
-/// What comes of the messages of a transfer, and layer archives.
-extension Registry {
-    /// Chunks of which a puller has an old version, and what it asks for.
+/// Targets for transfer messages and layer archives.
+extension FuzzTargets {
+    /// Chunks of which the puller has an old version.
     private struct Outlined {
         let lengths: [Int]
         let known: KnownPieces
-        /// A holder's answers: the outline, and the pieces that the old version has not.
+        /// The holder's replies: the outline, and the pieces that the old version lacks.
         let answers: [[UInt8]]
 
         init() throws {
-            let chunks = [Registry.noise(3_000, seed: 1), Registry.noise(800, seed: 2)]
+            let chunks = [FuzzTargets.noise(3_000, seed: 1), FuzzTargets.noise(800, seed: 2)]
             var known = KnownPieces()
-            let old = Array(chunks[0][..<1_200]) + Registry.noise(300, seed: 3) + Array(chunks[0][1_600...])
+            let old = Array(chunks[0][..<1_200]) + FuzzTargets.noise(300, seed: 3) + Array(chunks[0][1_600...])
             old.withUnsafeBytes { known.add($0) }
             let pieces = chunks.flatMap { chunk in chunk.withUnsafeBytes { ChunkOutline.pieces(of: $0) } }
             lengths = chunks.map(\.count)
@@ -38,7 +38,7 @@ extension Registry {
         return (0..<count).map { _ in UInt8(truncatingIfNeeded: random.next()) }
     }
 
-    /// Packs of one holder, put together and decompressed: each has as many bytes as were asked for.
+    /// Assembles and decompresses one holder's packs; each must have the requested size.
     static func packs() throws -> FuzzTarget {
         let text = [UInt8](repeating: 65, count: 600)
         let frame = try SnapshotDecoding.frame(of: text)
@@ -80,8 +80,9 @@ extension Registry {
         return messages.map { $0.encoded() }
     }
 
-    /// Chunks put together of a holder's outline, old pieces and new ones: none is longer than it should be, and none
-    /// shorter when all pieces have come.
+    /// Merges chunks from an outline, old pieces and new pieces.
+    ///
+    /// No chunk may be too long, nor too short once all pieces have arrived.
     static func outlineMerge() throws -> FuzzTarget {
         let outlined = try Outlined()
         let lengths = outlined.lengths
@@ -101,7 +102,7 @@ extension Registry {
         }
     }
 
-    /// Layer archives, from their compression to the layer that they make: its manifest can be sent and read.
+    /// Decompresses and unpacks layer archives; the resulting manifest must survive a round trip.
     static func archives() -> FuzzTarget {
         FuzzTarget(name: "layer archive", corpus: ArchiveSamples.all()) { bytes in
             var mended = bytes

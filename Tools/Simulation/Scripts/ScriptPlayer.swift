@@ -1,8 +1,8 @@
 internal import ClusterModel
 internal import Gossip
 
-/// A cluster, the script that it lives through, and the checkers that watch it.
-struct ScriptedLife: Sendable {
+/// Plays a fault script on a cluster, and runs the checkers meanwhile.
+struct ScriptPlayer: Sendable {
     private struct Turn {
         var at: Int
         var isEnd: Bool
@@ -14,11 +14,11 @@ struct ScriptedLife: Sendable {
     private let script: FaultScript
     private let began: MonotonicInstant
     private var active: Set<Int> = []
-    /// Index of the copy that an entry started.
+    /// The index of the clone that each entry started.
     private var clones: [Int: Int] = [:]
     private var bounds: TimeBoundChecker
     private var queues = QueueChecker()
-    private var innocents: InnocentChecker
+    private var innocents: FalseDeathChecker
     private var ticks = 0
 
     private static let violationsMax = 20
@@ -28,7 +28,7 @@ struct ScriptedLife: Sendable {
         self.cluster = cluster
         began = cluster.now
         bounds = TimeBoundChecker(from: cluster.now)
-        innocents = InnocentChecker(script, period: cluster.configuration.period)
+        innocents = FalseDeathChecker(script, period: cluster.configuration.period)
     }
 
     private var period: Duration { cluster.configuration.period }
@@ -52,7 +52,7 @@ struct ScriptedLife: Sendable {
         setNetwork()
     }
 
-    /// Looks at the bounds twice a period.
+    /// Runs the cluster, checking the bounds twice per period.
     mutating func run(for duration: Duration) {
         let end = cluster.now + duration
         while cluster.now < end {
@@ -77,8 +77,8 @@ struct ScriptedLife: Sendable {
         violations += found.prefix(max(0, room)).map { "\($0) (at \(text) T)" }
     }
 
-    /// One process for each identity, and all see exactly these.
-    mutating func checkTheEnd() {
+    /// Checks that each identity has one process, and that all nodes see exactly those.
+    mutating func checkFinalState() {
         var holders: [Int: Int] = [:]
         for index in cluster.running {
             let identity = cluster.nodes[index].identity
@@ -100,14 +100,14 @@ struct ScriptedLife: Sendable {
             }
         }
         note(cluster.keyChecker.violations(cluster, isLate: false))
-        // A copy alone is no danger to the node that it was made from.
+        // A clone alone must not make the original node leave.
         for (entry, clone) in clones where script.entries.count == 1 {
             guard case .clone(let original) = script.entries[entry].fault else { continue }
             if !cluster.nodes[original].isRunning { note(["end: n\(original) gave way to its copy n\(clone)"]) }
         }
     }
 
-    /// As long after the end as a removed key opens.
+    /// Checks the keys one grace period after the end of the script.
     mutating func checkKeysLate() { note(cluster.keyChecker.violations(cluster, isLate: true)) }
 
     // MARK: Faults
@@ -148,7 +148,7 @@ struct ScriptedLife: Sendable {
         }
     }
 
-    /// What all faults of the network that are under way make of it.
+    /// Applies all network faults that are currently active.
     private mutating func setNetwork() {
         cluster.network.clearFaults()
         for index in active.sorted() { apply(script.entries[index].fault) }
@@ -171,7 +171,7 @@ struct ScriptedLife: Sendable {
         case .corruption(let percent): cluster.network.corruption = Double(percent) / 100
         case .duplication(let percent): cluster.network.duplication = Double(percent) / 100
         case .late(let percent):
-            // A thousandth of a second takes up to 30 s.
+            // A latency of 1 ms becomes up to 30 s.
             cluster.network.delays = .heavyTail(
                 .microseconds(200), .milliseconds(1), share: Double(percent) / 100, factor: 30_000)
         case .crash, .leave, .stall, .clone, .clockJump, .drift, .rotate: break

@@ -3,9 +3,9 @@ internal import ClusterKeys
 internal import ClusterModel
 internal import Sodium
 
-/// State machines that are given what has passed the decoders.
-extension Registry {
-    /// When rings are merged, in Unix seconds, and how long a removed key opens.
+/// Targets that feed decoded messages to state machines.
+extension FuzzTargets {
+    /// The time of each merge in Unix seconds, and the grace period of a removed key.
     private static let now: UInt64 = 1_800_000_000
     private static let graceSeconds: UInt64 = 3_600
 
@@ -25,7 +25,7 @@ extension Registry {
                 case .moved(let position): _ = digests.observe(position, of: owner)
                 case .summaries(let summaries):
                     for summary in summaries { _ = digests.observe(summary.position, of: summary.owner) }
-                // Messages that an owner gets: here they stand for the beginning and the end of a fetch.
+                // An owner receives these messages; here they stand for the start and the end of a fetch.
                 case .request: digests.beginFetch(from: owner)
                 case .summaryRequest: digests.endFetch(from: owner)
                 case .buckets, .have, .haveAnswer: continue
@@ -36,7 +36,7 @@ extension Registry {
         }
     }
 
-    /// Rings of other members, merged into the first one.
+    /// Merges key rings of other members into the first one.
     static func ringMerge() throws -> FuzzTarget {
         FuzzTarget(name: "key ring merge", corpus: try ringSequences()) { bytes in
             let rings = MessageSequence.split(bytes).compactMap { try? ClusterKeyRing(decoding: $0) }
@@ -44,7 +44,7 @@ extension Registry {
             for other in rings.dropFirst() {
                 ring.merge(other, at: now, graceSeconds: graceSeconds)
                 guard !ring.entries.isEmpty else { return .failed("no key is left") }
-                // Members tell it to each other, and a node that starts again reads it.
+                // Members exchange the encoding, and a node reads it when it restarts.
                 guard let again = try? ClusterKeyRing(decoding: ring.encoded()) else {
                     return .failed("the merged ring's own encoding is refused")
                 }
@@ -74,15 +74,15 @@ extension Registry {
         let end = DigestMessage.summaryRequest.encoded()
         let conversations: [[[UInt8]]] = [
             whole + added + removed + [moved], whole + changes, whole + removed + added, first + whole,
-            // Deltas that come during a fetch.
+            // Deltas that arrive during a fetch.
             [begin] + added + whole + removed + [end, moved],
-            // Where an epoch has no sequences left.
+            // An epoch that has run out of sequence numbers.
             whole.map { with(sequence: .max - 1, $0) } + added.map { with(sequence: .max, $0) },
         ]
         return conversations.map { MessageSequence.joined($0) }
     }
 
-    /// A delta or pages with another sequence: it is behind the tag and the epoch.
+    /// Replaces the sequence number of a delta or pages message, which follows the tag and the epoch.
     private static func with(sequence: UInt32, _ message: [UInt8]) -> [UInt8] {
         var bytes = message
         let place = DigestMessage.tagBytes + MemoryLayout<UInt32>.size
@@ -103,7 +103,7 @@ extension Registry {
                 [.init(key: keys[2], generation: 2), .init(key: keys[0], generation: 1, retiredUntil: now + 60)],
                 removed: [removedFirst]),
         ]
-        // All that a ring can remember of removed keys, each of which outranks the only key that is left.
+        // The maximum number of removed keys, each of which outranks the only remaining key.
         let many = (0..<ClusterKeyRing.removedMax).map {
             KeyRank(fingerprint: KeyFingerprint(rawValue: UInt64($0) + 1), generation: UInt64($0) + 10)
         }

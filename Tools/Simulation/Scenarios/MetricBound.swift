@@ -1,28 +1,28 @@
-/// The most that a figure of `scripts/simulate gossip` may be over all runs, as `detectionPeriodsMean=3.5`.
-package struct FigureBound: Hashable, Sendable {
-    /// Figures by their names in the report's sum.
-    package enum Figure: String, CaseIterable, Sendable {
+/// An upper bound on a metric of `scripts/simulate gossip` over all runs, such as `detectionPeriodsMean=3.5`.
+package struct MetricBound: Hashable, Sendable {
+    /// The metrics, by their names in the report's `sum`.
+    package enum Metric: String, CaseIterable, Sendable {
         case detectionPeriodsMean, detectionPeriodsWorst, falseDeaths, joinPeriods, bootstrapPeriods
         case bytesPerNodePerPeriod, healPeriods
     }
 
-    package let figure: Figure
-    /// In the figure's own unit; 0 or more.
+    package let figure: Metric
+    /// The bound in the metric's unit; not negative.
     package let most: Double
 
-    /// Takes `FIGURE=VALUE`; nil for anything else.
+    /// Parses `METRIC=VALUE`; nil for other text.
     package init?(_ text: String) {
         let parts = text.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-        guard parts.count == 2, let figure = Figure(rawValue: String(parts[0])), let most = Double(parts[1]),
+        guard parts.count == 2, let figure = Metric(rawValue: String(parts[0])), let most = Double(parts[1]),
             most.isFinite, most >= 0
         else { return nil }
         self.figure = figure
         self.most = most
     }
 
-    /// What is wrong with what was measured, in words; nil when it keeps the bound.
+    /// Describes how the measured value violates the bound; nil if it does not.
     ///
-    /// A figure that was not measured (nil) keeps none: a gate that measures nothing would hold for ever.
+    /// An unmeasured value (nil) is a violation, because otherwise a check that measures nothing would always pass.
     package func failure(_ measured: Double?) -> String? {
         guard let measured else {
             return "\(figure.rawValue) was not measured, at most \(most) is allowed; "

@@ -5,7 +5,7 @@ internal import Transfer
 internal import Wire
 
 /// Valid messages of the cache map and of transfers.
-extension Registry {
+extension FuzzTargets {
     static var digestHashKey: MapHashKey? { MapHashKey(bytes: [UInt8](repeating: 7, count: 16)) }
 
     static func digestMessages(_ keys: [CacheKey]) -> [[UInt8]] {
@@ -29,7 +29,7 @@ extension Registry {
         return messages.map { $0.encoded() }
     }
 
-    /// Pages in each encoding, and an empty one.
+    /// Returns pages in each encoding, including empty ones.
     static func digestPages(_ keys: [CacheKey]) -> [[UInt8]] {
         guard let hashKey = digestHashKey else { return [] }
         let entries = keys.map { MapEntry(key: $0, cost: 3, lastUsed: 1_700_000_000) }
@@ -51,7 +51,7 @@ extension Registry {
         }
     }
 
-    /// What a node of a link sends: a question and an announcement.
+    /// The mDNS messages that a node sends: a query and an announcement.
     static var linkMessages: [[UInt8]] {
         let addresses = ["10.0.0.7", "fd00::7"].map { PeerAddress(host: $0, port: 7_946) }
         var beacon = MDNSResponder(id: PeerID(rawValue: 7), addresses: addresses, random: SplitMix64(seed: 7))
