@@ -16,19 +16,19 @@ struct DrainStateTests {
         return sights.map { course.actions(for: $1, after: .seconds($0)) }
     }
 
-    @Test func `an idle node ends after one pass, and a busy one after a pass without work`() {
+    @Test func `a drain ends after the first replication pass during which the node had no work`() {
         let done: [DrainState.Action] = [.end(timedOut: false)]
         #expect(Self.actions([(0, Self.status()), (0, Self.status())]) == [[.replicate], done])
         let busy = Self.actions([
             (0, Self.status(builds: 1)), (1, Self.status(builds: 1)), (2, Self.status(steps: 1)),
-            // The work ends during a pass, and a short step comes and goes during the next one.
+            // The work ends during a pass, and a short step starts and ends during the next one.
             (3, Self.status(resultCount: 1, isReplicating: true)), (3, Self.status(resultCount: 1)), (3, Self.status(resultCount: 2)),
             (3, Self.status(resultCount: 2)),
         ])
         #expect(busy == [[.replicate], [], [.replicate], [], [.replicate], [.replicate], done])
     }
 
-    @Test func `builds are handed over after half of the limit or ten seconds, if a node takes them`() {
+    @Test func `builds migrate after half the timeout or ten seconds, if another node is in service`() {
         let (busy, alone) = (
             Self.status(builds: 1, isReplicating: true), Self.status(builds: 1, hasTargets: false, isReplicating: true)
         )
@@ -36,7 +36,7 @@ struct DrainStateTests {
         #expect(actions == [[], [], [.migrateBuilds], [], [.migrateBuilds]])
     }
 
-    @Test func `steps move shortly before the limit if a node takes them, and the limit ends all`() {
+    @Test func `steps are evicted shortly before the timeout, which then ends the drain`() {
         let late = Self.actions([
             (54, Self.status(steps: 1, isReplicating: true)), (55, Self.status(steps: 1, hasTargets: false, isReplicating: true)),
             (55, Self.status(steps: 1, isReplicating: true)), (60, Self.status(isReplicating: true)),

@@ -5,7 +5,7 @@ import Scheduler
 import Solver
 import Testing
 
-/// How a step gets the right to run, or the result of another run.
+/// The ways in which a step obtains a claim, or the result of another run.
 @Suite struct ExecutionStateTests {
     private let key = CacheKey(Digest.of([1]))
     private let coordinator = PeerID(rawValue: 1)
@@ -17,7 +17,7 @@ import Testing
 
     // MARK: Claims
 
-    @Test func `arbiters are asked in the order of their weights, then the step runs without a claim`() {
+    @Test func `arbiters are tried in rendezvous order, and then the step runs without a claim`() {
         var search = ClaimSearch(key: key, claimant: coordinator)
         var effect = search.handle(.started(members: peers))
         var left = [coordinator] + peers
@@ -30,14 +30,14 @@ import Testing
         #expect(effect == .runUnclaimed)
     }
 
-    @Test func `a node alone asks itself again when it has turned its own claim away`() {
+    @Test func `a single node retries its own arbiter after a refused claim`() {
         var search = ClaimSearch(key: key, claimant: coordinator)
         #expect(search.handle(.started(members: [])) == .ask(coordinator))
         for _ in 1..<ClaimSearch.attemptsMax { #expect(search.handle(.unanswered(members: [])) == .ask(coordinator)) }
         #expect(search.handle(.unanswered(members: [])) == .runUnclaimed)
     }
 
-    @Test func `waiting claims are told which node has the key, also when it passes on`() {
+    @Test func `waiting claims are notified of the key's holder, also when it changes`() {
         var arbiter = ClaimArbiter()
         let ids = (0..<3).map { ClaimID(number: $0) }
         #expect(arbiter.claim(key, by: ids[0], from: peers[0]) == [.grant(ids[0])])
@@ -48,7 +48,7 @@ import Testing
 
     // MARK: Steps
 
-    @Test func `the own record comes first, then the claim, whose outcome a holder has to confirm`() {
+    @Test func `a step uses a local record first, then a claim whose outcome a holder confirms`() {
         var state = ExecutionState()
         #expect(state.handle(.started) == .lookUp)
         #expect(state.handle(.lookedUp(nil)) == .claim(rejecting: nil))
@@ -57,7 +57,7 @@ import Testing
         #expect(state.handle(.confirmed(record(on: peers[1]))) == .take(record(on: peers[1])))
     }
 
-    @Test func `a step whose outcomes nobody confirms runs without a claim`() {
+    @Test func `a step runs without a claim after repeated unconfirmed outcomes`() {
         var state = ExecutionState()
         var effect = state.handle(.started)
         for rejection in 0..<ExecutionState.rejectionsMax {
@@ -69,7 +69,7 @@ import Testing
         #expect(effect == .runUnclaimed)
     }
 
-    @Test func `the failure of another node's run is this one's too`() {
+    @Test func `a step fails when another node's run of it has failed`() {
         var state = ExecutionState()
         _ = state.handle(.started)
         _ = state.handle(.lookedUp(nil))
@@ -79,7 +79,7 @@ import Testing
 
     // MARK: Records
 
-    @Test func `the least busy peer gives its record, and the others that have the key hold it too`() {
+    @Test func `the record comes from the least busy peer and lists the other holders too`() {
         var search = RecordSearch()
         #expect(search.handle(.hinted(peers)) == .ask(Array(peers.prefix(RecordSearch.queriedMax))))
         let answers: [PeerID: RecordSearch.Answer] = [
@@ -91,7 +91,7 @@ import Testing
         #expect(found == .found(record(on: peers[1], peers[2])))
     }
 
-    @Test func `a search ends without a record when there is no hint, or no peer has the key`() {
+    @Test func `a record search misses without a digest hit, or when no peer has the key`() {
         var search = RecordSearch()
         #expect(search.handle(.hinted([])) == .missed)
         #expect(search.handle(.hinted([peers[0], peers[1]])) == .ask([peers[0], peers[1]]))

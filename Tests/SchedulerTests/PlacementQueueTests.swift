@@ -34,7 +34,7 @@ import Testing
         Candidate(peer: peer(number), slots: 2, running: running, queued: 0, bytesToPull: 0)
     }
 
-    /// Takes one request to the point where the nodes are known.
+    /// Runs one request up to the point where the nodes are listed.
     private func actions(
         _ request: PlacementRequest, coordinator: NodeInfo? = nil, _ peers: [NodeInfo]
     ) -> (PlacementQueue, [PlacementQueue.Action]) {
@@ -56,7 +56,7 @@ import Testing
         return try #require(decision)
     }
 
-    @Test func `the home node and the three best peers are asked, and the best offer wins`() throws {
+    @Test func `the coordinator and the three best peers are queried, and the best offer wins`() throws {
         var (queue, actions) = actions(
             request(holders: [peer(5)]), (2...6).map { known($0, running: $0 == 6 ? 0 : 2) })
         let query = try query(actions)
@@ -69,7 +69,7 @@ import Testing
         #expect(effects.count == 1 && decision.node == peer(5) && decision.candidates.count == 2)
     }
 
-    @Test func `among hundreds of idle peers a busy holder is asked, and then the node that got a sibling`() throws {
+    @Test func `a busy holder and the node of a sibling step are queried among hundreds of idle peers`() throws {
         var peers = (2...300).map { known($0) }
         (peers[200].running, peers[200].queued) = (2, 500)
         let (holder, step) = (peers[200].peer, request(holders: [peers[200].peer]))
@@ -81,15 +81,15 @@ import Testing
         actions = queue.handle(.nodesListed(placement(2), coordinator: known(1), peers: peers)).map(\.action)
         let second = try query(actions).peers
         #expect(second.suffix(2) == [holder, first[0]])
-        // Both are full and lack the input, but the one fetches it anyway.
+        // Both are full and lack the input, but one of them is fetching it anyway.
         var offers = [offer(second[0].rawValue, running: 2), offer(first[0].rawValue, running: 2)]
         (offers[0].bytesToPull, offers[1].bytesToPull) = (900_000_000, 1_000_000_000)
         #expect(try decision(queue.handle(.offered(placement(2), offers))).node == first[0])
     }
 
-    @Test func `concurrent steps of a build with a shared mount go to one node, unless that node fails them`() throws {
+    @Test func `concurrent steps that share a cache mount go to one node, unless it fails them`() throws {
         var (queue, count) = (PlacementQueue(coordinator: Self.coordinator), 0)
-        /// Places a step; a free choice is the node `idle`.
+        /// Places a step; without affinity it goes to the node `idle`.
         func place(
             _ name: String, build: BuildID = "b", mount: String = "m", excluding: [PeerID] = [], idle: UInt64
         ) throws -> String {
@@ -113,20 +113,20 @@ import Testing
         #expect(try place("later", idle: 1) == "1")
     }
 
-    @Test func `segments are placed one at a time, and what was given away counts as load`() throws {
+    @Test func `segments are placed one at a time, and placed vertices count as load`() throws {
         var (queue, _) = actions(request(), [known(2)])
         #expect(queue.handle(.requested(placement(2), request())) == [])
         let effects = queue.handle(.offered(placement(1), [offer(1, running: 2), offer(2)]))
         #expect(effects.map(\.placement) == [placement(1), placement(2)])
         #expect(effects.last?.action == .listNodes)
         _ = queue.handle(.nodesListed(placement(2), coordinator: known(1), peers: [known(2)]))
-        // The peer's own word does not count the vertex that is on its way.
+        // The peer's offer does not include the vertex that was just sent to it.
         let second = try decision(queue.handle(.offered(placement(2), [offer(1, running: 1), offer(2)])))
         #expect(second.candidates.map(\.candidate.running) == [1, 1])
         #expect(second.node == Self.coordinator)
     }
 
-    @Test func `a segment stays where it began, unless that node failed it or is gone`() throws {
+    @Test func `a segment stays on its node, unless that node failed it or is gone`() throws {
         let stays = actions(request(node: peer(2)), [known(2), known(3)]).1
         #expect(stays == [.finish(PlacementDecision(node: peer(2)))])
         for request in [request(node: peer(2), excluding: [peer(2)]), request(node: peer(4))] {
@@ -134,7 +134,7 @@ import Testing
         }
     }
 
-    @Test func `strained nodes are asked when no well one offers, and the best silent one is tried last`() throws {
+    @Test func `degraded nodes are queried after healthy ones, and an unresponsive node is the last resort`() throws {
         var (queue, first) = actions(request(excluding: [Self.coordinator]), [known(2, .degraded), known(3)])
         #expect(try query(first).peers == [peer(3)])
         let second = queue.handle(.offered(placement(1), [])).map(\.action)
@@ -142,7 +142,7 @@ import Testing
         #expect(try decision(queue.handle(.offered(placement(1), []))).node == peer(3))
     }
 
-    @Test func `draining and suspect peers, and those of another platform, are not asked`() throws {
+    @Test func `draining peers, suspect peers and peers of another platform are not queried`() throws {
         var suspect = known(3)
         suspect.isSuspect = true
         var other = known(4)
@@ -157,7 +157,7 @@ import Testing
         #expect(!found.includesCoordinator && found.peers == [peer(5)])
     }
 
-    @Test func `a segment leaves a home that drains`() throws {
+    @Test func `a segment moves away from a draining coordinator`() throws {
         let asked = try query(actions(request(node: Self.coordinator), coordinator: known(1, .draining), [known(2)]).1)
         #expect(!asked.includesCoordinator && asked.peers == [peer(2)])
     }
@@ -166,19 +166,19 @@ import Testing
         NodeInfo(peer: peer, platforms: [Platform(os: "linux", architecture: "arm64")], slots: 2)
     }
 
-    @Test func `when all nodes have failed a vertex there is no decision`() throws {
+    @Test func `a vertex that has failed on all nodes is unplaceable`() throws {
         let actions = actions(request(excluding: [Self.coordinator, peer(2)]), [known(2)]).1
         #expect(actions == [.finish(nil)])
     }
 
-    @Test func `work that stays at home needs no question`() throws {
+    @Test func `a coordinator-only vertex is placed without a query`() throws {
         let wanted = request(node: peer(2), isCoordinatorOnly: true)
         let first = actions(wanted, coordinator: known(1, .draining), [known(2)]).1
         #expect(first == [.finish(PlacementDecision(node: Self.coordinator, constraints: wanted.constraints))])
         #expect(actions(request(excluding: [Self.coordinator], isCoordinatorOnly: true), [known(2)]).1 == [.finish(nil)])
     }
 
-    @Test func `a suspect node is asked when it is the only one that qualifies`() throws {
+    @Test func `a suspect node is queried when it is the only eligible one`() throws {
         var wanted = request()
         wanted.constraints.labels = [try #require(LabelConstraint(flag: "gpu=yes"))]
         var suspect = known(3)
@@ -189,7 +189,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<200)
-    func `in a random cluster, exactly the suitable nodes can get a step`(seed: UInt64) throws {
+    func `in a random cluster, exactly the nodes that satisfy the constraints can get a step`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         let (native, foreign) = (Platform.host, Platform(os: "linux", architecture: "s390x"))
         let nodes = (1...6).map { (number: UInt64) in
@@ -201,7 +201,7 @@ import Testing
                 emulators: random.next() % 2 == 0 ? [] : ["s390x"])
             return node
         }
-        // The segment began on some node, which may not suit this step.
+        // The segment started on some node, which may not satisfy this step's constraints.
         var wanted = request(node: peer(1 + random.next() % 6), platform: foreign)
         wanted.constraints.entitlements = ["security.insecure"]
         wanted.constraints.labels = [try #require(LabelConstraint(flag: "zone!=a"))]
@@ -221,20 +221,20 @@ import Testing
         #expect(chosen.isEmpty == suitable.isEmpty)
     }
 
-    @Test func `a vertex that comes back from a node that has none ends the process`() async {
+    @Test func `ending a vertex on a node that has none violates a precondition`() async {
         await #expect(processExitsWith: .failure) {
             var queue = PlacementQueue(coordinator: PeerID(rawValue: 1))
             _ = queue.handle(.ended(on: PeerID(rawValue: 2)))
         }
     }
 
-    @Test func `an offer from outside is priced by what steps took and how fast downloads were`() {
+    @Test func `a remote cache hit gets the measured run time and download rate`() {
         var queue = PlacementQueue(coordinator: Self.coordinator)
         let offer = RemoteCacheHit(place: "cache", bytes: 40_000_000)
         #expect(queue.withEstimates(offer, step: "RUN make 1") == offer)
         _ = queue.handle(.ran("RUN make 2", seconds: 3))
         _ = queue.handle(.downloaded(bytes: 10_000_000, seconds: 1))
-        // Too little to tell a rate.
+        // Too small to measure a rate.
         _ = queue.handle(.downloaded(bytes: 1_000, seconds: 1))
         let withEstimates = queue.withEstimates(offer, step: "RUN make 1")
         #expect(withEstimates.runSeconds == 3 && withEstimates.fetchSeconds == 4 && !withEstimates.isRunFaster)

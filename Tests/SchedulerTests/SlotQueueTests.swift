@@ -5,12 +5,12 @@ import Testing
 @testable import Solver
 
 struct SlotQueueTests {
-    /// A queue whose tickets count from 1, with a clock.
+    /// A slot queue with a clock and tickets that count from 1.
     private struct Bench {
         var queue: SlotQueue
         var now = MonotonicInstant.zero
         var tickets = 0
-        /// Tickets in the order in which they started; negative in a spare slot.
+        /// The tickets in start order; negative for a spare slot.
         var started: [Int] = []
         var refused: [Int] = []
 
@@ -48,7 +48,7 @@ struct SlotQueueTests {
         }
     }
 
-    @Test func `one high-priority build at a time starts on a full node, which names the builds in its slots`() {
+    @Test func `one high-priority build at a time gets the priority slot of a full node`() {
         var bench = Bench(slots: 1)
         bench.queue = SlotQueue(slots: 1, hasPrioritySlot: true)
         bench.ask(SlotRequest(build: "hung"))
@@ -64,7 +64,7 @@ struct SlotQueueTests {
         #expect(bench.started == [1, -3, -4, -5, 2])
     }
 
-    @Test func `the priority slot passes a step that runs alone, and is not for a build that has a slot`() {
+    @Test func `the priority slot is granted beside an exclusive step, but not to a build that has a slot`() {
         var bench = Bench(slots: 1)
         bench.queue = SlotQueue(slots: 1, hasPrioritySlot: true)
         bench.ask(SlotRequest(build: "wide", priority: .high, isExclusive: true))
@@ -73,7 +73,7 @@ struct SlotQueueTests {
         #expect(bench.started == [1, -3])
     }
 
-    @Test func `a small build gets a spare slot at once beside a wide one, which loses nothing by it`() {
+    @Test func `a small build gets a spare slot at once beside a wide build, which keeps its slots`() {
         var bench = Bench(slots: 2, spare: 1)
         bench.ask(SlotRequest(build: "big", isFromPeer: true), times: 4)
         #expect(
@@ -83,18 +83,18 @@ struct SlotQueueTests {
         #expect(bench.started == [1, 2, -5, -6, 3])
     }
 
-    @Test func `equal builds keep to the slots until a step turns out long`() {
+    @Test func `equal builds get no spare slot until a running step becomes long`() {
         var bench = Bench(slots: 1, spare: 1)
         for build: BuildID in ["a", "b", "c"] { bench.ask(SlotRequest(build: build)) }
         bench.pass(seconds: 2)
         #expect(bench.started == [1])
         bench.pass(seconds: 5)
-        // The second is long too, and takes the slot over.
+        // The second step is long too, and takes over the regular slot.
         bench.end(1)
         #expect(bench.started == [1, -2, -3])
     }
 
-    @Test func `priority goes before turns, and a limit before priority`() {
+    @Test func `priority overrides turns, and a build's parallelism limit overrides priority`() {
         var bench = Bench(slots: 2, spare: 1)
         bench.ask(SlotRequest(build: "low", priority: .low), times: 3)
         bench.ask(SlotRequest(build: "high", priority: .high, stepsMax: 2), times: 3)
@@ -105,7 +105,7 @@ struct SlotQueueTests {
         #expect(bench.started == [1, 2, -4, 5, 7, 6, 3])
     }
 
-    @Test func `steps that do not fit together wait, and others pass only as far as they leave room`() {
+    @Test func `a step waits until its memory fits, and is overtaken only by steps that leave room for it`() {
         var bench = Bench(slots: 8, memory: 100, peaks: ["link": 70, "test": 20, "huge": 500])
         bench.ask(SlotRequest(build: "a", name: "link"))
         bench.ask(SlotRequest(build: "b", name: "link"))
@@ -117,7 +117,7 @@ struct SlotQueueTests {
         #expect(bench.started == [1, 3, 5, 2, 4, 6])
     }
 
-    @Test func `a step that holds more than was expected counts with that`() {
+    @Test func `actual memory use counts when it exceeds the estimates`() {
         var bench = Bench(slots: 2, memory: 100, peaks: ["link": 70])
         bench.ask(SlotRequest(build: "a", name: "new"))
         bench.send(.memoryHeld(bytes: 40))
@@ -125,7 +125,7 @@ struct SlotQueueTests {
         #expect(bench.queue.wait(of: 2) == .memory(bytes: 70))
     }
 
-    @Test func `nobody passes or joins a step that runs alone, and a full queue refuses others`() {
+    @Test func `no step overtakes or joins an exclusive step, and a full queue refuses other steps`() {
         var bench = Bench(slots: 4, spare: 2, waitingMax: 2)
         bench.ask(SlotRequest(build: "a"))
         bench.ask(SlotRequest(build: "b", isExclusive: true))
@@ -135,7 +135,7 @@ struct SlotQueueTests {
     }
 
     @Test(arguments: UInt64(0)..<32)
-    func `all steps start, within slots, limits and memory`(seed: UInt64) {
+    func `every step eventually starts, within the slot, parallelism and memory limits`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         func pick(_ count: Int) -> Int { Int(random.next() % UInt64(count)) }
         let (slots, spare) = (1 + pick(4), pick(3))
@@ -162,7 +162,7 @@ struct SlotQueueTests {
                 bench.ask(request)
                 requests[bench.tickets] = request
             } else if !running.isEmpty {
-                // Sometimes one that waits, or has gone.
+                // Sometimes a ticket that is waiting or has already left.
                 let ticket = pick(5) == 0 ? 1 + pick(bench.tickets) : running[pick(running.count)]
                 gone.insert(ticket)
                 bench.end(ticket)

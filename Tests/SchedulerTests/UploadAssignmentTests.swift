@@ -11,7 +11,7 @@ import Testing
         UploadAssignment.Layer(id: Digest.of([number]), bytes: bytes, holders: holders.map(PeerID.init(rawValue:)))
     }
 
-    @Test func `each layer goes once, from the home if that has it, and from the least burdened holder else`() {
+    @Test func `each layer is uploaded once, by the coordinator if it has it, else by the least loaded holder`() {
         let layers = [
             layer(1, 2, 1), layer(2, bytes: 100, 3, 2), layer(3, bytes: 10, 2, 3), layer(4, bytes: 10, 3, 2),
             layer(5, 3),

@@ -5,7 +5,7 @@ import Solver
 import Testing
 
 @Suite struct BuildForecastTests {
-    @Test func `a chain counts from its step to the end of the build, and a new step counts as long`() throws {
+    @Test func `a critical path runs from its step to the end of the build, and unknown steps count as long`() throws {
         var (builder, world) = (GraphBuilder(), SolverHarness(seed: 1))
         let first = builder.run("first", on: builder.source("docker-image://base"))
         let (known, new) = (builder.run("known", on: first), builder.run("new", on: first))
@@ -15,7 +15,7 @@ import Testing
         let id = VertexID(digest: first.vertex)
         #expect(
             world.solver.estimate(of: id) == DurationEstimate(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
-        // A keeper answers.
+        // The estimate's owner replies.
         world.send(.expected(build: "b", [new.vertex: 8]))
         #expect(world.solver.estimate(of: id) == DurationEstimate(seconds: 1, chainSeconds: 9, buildSeconds: 14))
     }

@@ -39,7 +39,7 @@ import Testing
         for run in runs(of: command) { world.records[run.key] = nil }
     }
 
-    @Test mutating func `a result without a record is taken from the layers of one that grew from it`() throws {
+    @Test mutating func `a result without a record is inferred from the layers of a result built on it`() throws {
         try build("first", builder.run("left", on: shared))
         world.send(.released(build: "first"))
         let left = try #require(world.records[runs(of: "left")[0].key])
@@ -50,7 +50,7 @@ import Testing
         #expect(sharedResults == [left.result.outputs[0]?.layers[1].id] && runs(of: "left").count == 1)
     }
 
-    @Test mutating func `a stage of a result that nobody gives any more is made anew with it`() throws {
+    @Test mutating func `a stage is rebuilt together with its base when no holder delivers the base`() throws {
         world.held = ["right"]
         try build("b", diamond())
         dropRecords(of: "shared")
@@ -62,7 +62,7 @@ import Testing
         #expect(sharedResults.count == 1 && world.fulfilled["b"]?.count == 1)
     }
 
-    @Test mutating func `of two records that grew from two results one counts, and the other step runs again`() throws {
+    @Test mutating func `of two records built on different results of one key, one is used and the other step reruns`() throws {
         for stage: BuildID in ["left", "right"] {
             try build(stage, builder.run(stage.rawValue, on: shared))
             world.send(.released(build: stage))
@@ -73,7 +73,7 @@ import Testing
         #expect(runs(of: "left").count + runs(of: "right").count == 3)
     }
 
-    @Test mutating func `a step that reads the content of a remade result gets the key of that content`() throws {
+    @Test mutating func `a step that reads a rebuilt result is keyed by the new content`() throws {
         world.held = ["last"]
         try build("b", builder.run("last", on: builder.source("docker-image://other"), reading: [shared]))
         dropRecords(of: "shared")

@@ -4,7 +4,7 @@ import OCI
 import Solver
 import Testing
 
-/// Whose fault a failure is, and what the solver makes of it.
+/// The solver's handling of failures, by their cause.
 @Suite struct RefusalTests {
     private func graph() throws -> DefinitionGraph {
         var builder = GraphBuilder()
@@ -20,7 +20,7 @@ import Testing
         return world
     }
 
-    /// The node that has the held step gives it back.
+    /// Makes the node that has the held step refuse it.
     private func refuse(_ world: inout SolverHarness, _ cause: FailureCause, _ number: Int) throws {
         let held = try #require(world.holding.last)
         let node = PeerID(rawValue: UInt64(number))
@@ -31,7 +31,7 @@ import Testing
         world.settle()
     }
 
-    @Test func `what is a node's fault runs elsewhere, and the build never hears of it`() throws {
+    @Test func `a step that fails because of its node reruns elsewhere without failing the build`() throws {
         var world = try world()
         for number in 11..<14 { try refuse(&world, .node(.cgroups), number) }
         let last = try #require(world.runs.last)
@@ -41,7 +41,7 @@ import Testing
         #expect(world.failed.isEmpty && world.fulfilled["b1"]?.count == 1)
     }
 
-    @Test func `when all nodes are unable the build fails with each one's reason`() throws {
+    @Test func `when no node can run a step, the build fails with each node's reason`() throws {
         var world = try world()
         try refuse(&world, .node(.cgroups), 11)
         try refuse(&world, .node(.disk), 12)
@@ -53,7 +53,7 @@ import Testing
         #expect(message.contains("n12: the disk"), "\(message)")
     }
 
-    /// A step with an optional device, which is held.
+    /// Returns a harness with a held step that has an optional device.
     private func deviceWorld() throws -> SolverHarness {
         var world = SolverHarness(seed: 1)
         world.held = ["a"]
@@ -65,7 +65,7 @@ import Testing
         return world
     }
 
-    @Test func `a device is sought at more nodes than run other steps`() throws {
+    @Test func `a step that needs a device is tried on more nodes than other steps are`() throws {
         var world = try world()
         for number in 11..<111 { try refuse(&world, .node(.device), number) }
         #expect(world.failed.isEmpty && world.runs.last?.excluded.count == 100)
@@ -83,7 +83,7 @@ import Testing
         let last = try #require(world.runs.last)
         #expect(world.failed.isEmpty && !last.requiresOptionalDevices)
         #expect(last.excluded == [PeerID(rawValue: 11)])
-        // The search is not made twice.
+        // The search for the device is not repeated.
         try refuse(&world, .node(.device), 12)
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
@@ -98,7 +98,7 @@ import Testing
         #expect(world.runs.last?.requiresOptionalDevices == false)
     }
 
-    @Test func `a step runs without an optional device after as many nodes as are asked`() throws {
+    @Test func `a step runs without an optional device after the maximum number of refusals`() throws {
         var world = try deviceWorld()
         for number in 0..<Solver.deviceRefusalsMax { try refuse(&world, .node(.device), 11 + number) }
         #expect(world.failed.isEmpty && world.runs.last?.requiresOptionalDevices == false)
@@ -106,7 +106,7 @@ import Testing
         #expect(world.fulfilled["b1"]?.count == 1)
     }
 
-    @Test func `a failure that nobody can explain is tried on one more node`() throws {
+    @Test func `a failure with an unknown cause is retried on one more node`() throws {
         var world = try world()
         try refuse(&world, .unknown, 11)
         #expect(world.failed.isEmpty)
@@ -115,7 +115,7 @@ import Testing
         #expect(world.ran.count { $0 == "a" } == 2)
     }
 
-    @Test func `where there is one node its reason stands alone`() throws {
+    @Test func `on a single node the build fails with just that node's error`() throws {
         var world = try world()
         try refuse(&world, .unknown, 11)
         world.send(.unplaceable(try #require(world.holding.last).vertex))
@@ -136,13 +136,13 @@ import Testing
         #expect(world.runs.last?.excluded.count == 5)
     }
 
-    @Test func `a result that its holder does not give is sought elsewhere, then made anew`() throws {
+    @Test func `a result that its holder fails to deliver is looked up elsewhere, then rebuilt`() throws {
         var world = SolverHarness(seed: 1)
         try world.request("b1", try graph())
         world.settle()
         let target = try #require(try graph().target)
         let count = { (world: SolverHarness) in world.ran.count { $0 == "b" } }
-        // The record still names the holder that did not give it: it is not believed.
+        // The record still names the holder that failed to deliver, which is ignored.
         for times in 2..<4 {
             world.send(.resultLost(build: "b1", target))
             try world.request("b1", try graph())
@@ -153,7 +153,7 @@ import Testing
         #expect(world.runs.last?.ignoresCache == true)
     }
 
-    @Test func `a result that is lost again and again fails the build`() throws {
+    @Test func `a result that is lost repeatedly fails the build`() throws {
         var world = SolverHarness(seed: 1)
         try world.request("b1", try graph())
         world.settle()

@@ -6,11 +6,11 @@ import Solver
 import SwiftProtobuf
 import Testing
 
-/// Results that a cache outside the cluster has.
+/// The solver's use of remote cache hits.
 @Suite struct RemoteCacheHitTests {
     private static func result(_ name: String) -> VertexResult { SolverHarness.result(name, on: SolverHarness.coordinator) }
 
-    /// base → a → b, and a file of b on scratch's stand-in.
+    /// base → a → b, and a copy of a file of b onto an empty base.
     private func graph() throws -> DefinitionGraph {
         var builder = GraphBuilder()
         let base = builder.source("docker-image://base@1")
@@ -21,7 +21,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `only the result that is wanted is loaded`(seed: UInt64) throws {
+    func `only the requested result is loaded from a remote cache`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         world.offered = ["a": Self.result("a"), "b": Self.result("b"), "copy /out /": Self.result("copy")]
         try world.request("b1", try graph())
@@ -32,7 +32,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `steps after the last offered one run on it`(seed: UInt64) throws {
+    func `steps after the last remote cache hit run on top of it`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         world.offered = ["a": Self.result("a")]
         try world.request("b1", try graph())
@@ -43,7 +43,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `a step runs when its offered result cannot be loaded`(seed: UInt64) throws {
+    func `a step runs when its remote cache hit cannot be loaded`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         world.offered = ["a": nil, "b": Self.result("b")]
         var builder = GraphBuilder()
@@ -55,7 +55,7 @@ import Testing
         #expect(world.failed.isEmpty)
     }
 
-    @Test func `a look-up in a cache looks at new steps only, not at all that they are made of`() throws {
+    @Test func `a remote cache lookup visits only new steps, not all their ancestors`() throws {
         var world = SolverHarness(seed: 1)
         var builder = GraphBuilder()
         var last = builder.source("docker-image://base@1")
@@ -74,7 +74,7 @@ import Testing
     }
 
     @Test(arguments: [true, false])
-    func `a spared step runs only if somebody wants its result all the same`(isNextThere: Bool) throws {
+    func `a skipped step runs only if its result is needed after all`(isNextThere: Bool) throws {
         var world = SolverHarness(seed: 1)
         world.skipped = ["copy /out /"]
         if isNextThere { world.offered = ["c": Self.result("c")] }
@@ -111,7 +111,7 @@ import Testing
         #expect(world.fulfilled["b2"]?.count == 1)
     }
 
-    @Test func `a step runs for an output that its offered result lacks`() throws {
+    @Test func `a step runs for an output that its remote cache hit lacks`() throws {
         var world = SolverHarness(seed: 1)
         var whole = Self.result("two")
         whole.outputs = [nil, whole.outputs[0]]
@@ -142,7 +142,7 @@ import Testing
         #expect(world.fulfilled["b2"]?.count == 1)
     }
 
-    /// base → a → b, all of whose results are offered.
+    /// base → a → b, all of whose results are in the remote cache.
     private func offering(
         _ seconds: [String: Double], bytes: Int64, failing: Set<String> = []
     ) throws -> SolverHarness {
@@ -158,7 +158,7 @@ import Testing
         return world
     }
 
-    @Test func `a step that is done before its layer would be here runs, on what the cache has`() throws {
+    @Test func `a step that is faster than its download runs on top of the cached input`() throws {
         let world = try offering(["b": 0.5], bytes: 20_000_000)
         #expect(world.ran == ["b"])
         #expect(world.loaded == ["a"])
@@ -166,14 +166,14 @@ import Testing
         #expect(world.fulfilled["b1"]?.count == 1)
     }
 
-    @Test func `a step that was to be sooner than its download, and fails, costs no build`() throws {
+    @Test func `a step that replaced its download and fails falls back to the remote cache hit`() throws {
         let world = try offering(["b": 0.5], bytes: 20_000_000, failing: ["b"])
         #expect(world.ran == ["b"] && world.loaded == ["a", "b"])
         #expect(world.fellBack["b"]?.exitCode == 3)
         #expect(world.failed.isEmpty && world.fulfilled["b1"] == Self.result("b").outputs.compactMap(\.self))
     }
 
-    @Test func `a step that fails, and whose cached result is gone, fails its build with its own failure`() throws {
+    @Test func `a step that fails and whose remote cache hit is gone fails the build with its own error`() throws {
         var world = try offering(["b": 0.5], bytes: 20_000_000)
         world.offered = ["a": Self.result("a"), "b": nil, "c": nil]
         world.runSeconds = ["c": 0.5]
@@ -191,17 +191,17 @@ import Testing
 
     @Test(
         arguments: [
-            // Nobody has seen it run; it is slower than the download; it would save less than a second.
+            // The step is unknown; it is slower than the download; it would save less than a second.
             ([:], 1_000_000_000), (["b": 21], 20_000_000), (["b": 0.1], 1_000_000),
         ] as [([String: Double], Int64)])
-    func `a result is fetched unless running its step is known to be sooner`(
+    func `a remote cache hit is loaded unless running its step is known to be faster`(
         seconds: [String: Double], bytes: Int64
     ) throws {
         let world = try offering(seconds, bytes: bytes)
         #expect(world.ran == [] && world.loaded == ["b"])
     }
 
-    @Test func `a fast step does not run when what it reads would have to be made for it`() throws {
+    @Test func `a fast step does not replace its download if its inputs would have to be built`() throws {
         var world = SolverHarness(seed: 1)
         world.offered = ["b": Self.result("b"), "copy /out /": Self.result("copy")]
         world.runSeconds = ["copy /out /": 0.01]

@@ -4,14 +4,14 @@ import OCI
 import Solver
 import Testing
 
-/// Which work of several builds is one piece of work, and which must not be.
+/// The sharing of vertices between builds.
 @Suite struct SharingTests {
     private static func sources(asked world: SolverHarness) -> [VertexID] {
         world.pending.compactMap { if case .identifySource(let id) = $0 { id } else { nil } }
     }
 
     @Test(arguments: ["local://context", "oci-layout://store/image@sha256:1"])
-    func `a source that names its session is one vertex, whichever build's graph has it`(identifier: String) throws {
+    func `a source that names its session is one vertex in every build that contains it`(identifier: String) throws {
         var world = SolverHarness(seed: 1)
         let attribute = identifier.hasPrefix("local") ? "local.session" : "oci.session"
         func graph(session: String) throws -> DefinitionGraph {
@@ -20,7 +20,7 @@ import Testing
             return try builder.graph(for: builder.run("use", on: context))
         }
         try world.request("web", try graph(session: "w"), session: "w")
-        // The other build has the first one's graph inside its own, and a directory of the same name.
+        // The second build contains the first one's graph, and has a directory of the same name.
         try world.request("api", try graph(session: "w"), session: "a")
         #expect(Set(Self.sources(asked: world)).count == 1)
         try world.request("api", try graph(session: "a"), session: "a")
@@ -29,7 +29,7 @@ import Testing
         #expect(world.fulfilled["api"]?.count == 2)
     }
 
-    @Test func `what comes of two sessions' directories is apart from what comes of one`() throws {
+    @Test func `a vertex that reads two sessions' directories is distinct from one that reads only one`() throws {
         var world = SolverHarness(seed: 1)
         func graph() throws -> DefinitionGraph {
             var builder = GraphBuilder()
@@ -37,7 +37,7 @@ import Testing
             let uncached = builder.run("make", on: builder.source("docker-image://base@1"), ignoreCache: true)
             return try builder.graph(for: builder.copy("/f", from: plain, onto: uncached))
         }
-        // The marks of both inputs count, whichever sorts first.
+        // The salts of both inputs count, whichever sorts first.
         for session in ["a", "z"] { try world.request(BuildID(session), try graph(), session: session) }
         world.settle()
         #expect(world.ran.filter { $0 == "make" }.count == 1)
@@ -52,9 +52,9 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<8)
-    func `builds that ignore the cache share a step, early and late, and have its one result`(seed: UInt64) throws {
+    func `concurrent builds that ignore the cache share one run of a step, even if one joins late`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
-        // A record from before counts for none of them.
+        // None of them uses an earlier record.
         try world.request("before", try Self.uncachedGraph(ignoring: false))
         world.settle()
         world.send(.released(build: "before"))
@@ -67,19 +67,19 @@ import Testing
         #expect(world.ran.filter { $0 == "make id" }.count == 2)
         #expect(world.fulfilled["web"] == world.fulfilled["api"])
         #expect(world.fulfilled["web"] == world.fulfilled["late"])
-        // Who takes records does not wait for such a run.
+        // A build that uses the cache does not wait for such a run.
         world.held = []
         try world.request("cached", try Self.uncachedGraph(ignoring: false))
         world.settle()
         #expect(world.ran.filter { $0 == "make id" }.count == 2)
-        // Once all of them are over, it runs again.
+        // After all of them have ended, the step runs again.
         for build: BuildID in ["web", "api", "late", "cached"] { world.send(.released(build: build)) }
         try world.request("next", try Self.uncachedGraph())
         world.settle()
         #expect(world.ran.filter { $0 == "make id" }.count == 3)
     }
 
-    /// A step over a file of a directory of which each target reads others too.
+    /// Returns a step that reads one file of a directory, of which each target also reads other files.
     private static func target(_ name: BuildID, step: String = "make id") throws -> DefinitionGraph {
         var builder = GraphBuilder()
         let context = builder.source("local://context", ["local.session": "s", "local.followpaths": name.rawValue])
@@ -90,7 +90,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<16, [false, true])
-    func `a step that two uncached targets share runs once though their sources differ`(
+    func `a step that two uncached targets share runs once although their sources differ`(
         seed: UInt64, firstLeaves: Bool
     ) throws {
         var world = SolverHarness(seed: seed)
@@ -100,7 +100,7 @@ import Testing
         world.settle()
         if firstLeaves {
             let running = try #require(world.holding.first?.vertex)
-            // The one that it runs for; the other one waits for it.
+            // The build for which the step runs; the other one waits for it.
             let owner = world.solver.builds(of: running)[0]
             world.send(.released(build: owner))
             world.settle()
@@ -113,7 +113,7 @@ import Testing
         #expect(world.solver.vertexCount == 0)
     }
 
-    @Test func `a build that came late to a waiting step has it run when those before it have left`() throws {
+    @Test func `a build that joined a waiting duplicate runs it when the earlier builds have ended`() throws {
         var world = SolverHarness(seed: 1)
         world.contents["/src"] = "the same for both"
         world.held = ["make id"]
@@ -129,7 +129,7 @@ import Testing
         #expect(world.fulfilled["late"]?.count == 1)
     }
 
-    @Test func `a shared uncached step that fails fails both targets, and may be tried again`() throws {
+    @Test func `a shared uncached step that fails fails both targets, and can be retried`() throws {
         var world = SolverHarness(seed: 1)
         world.contents["/src"] = "the same for both"
         world.held = ["make id"]
@@ -145,7 +145,7 @@ import Testing
         #expect(world.fulfilled["again"]?.count == 1)
     }
 
-    @Test func `branches run at once when the whole build ignores the cache`() throws {
+    @Test func `branches run in parallel when the whole build ignores the cache`() throws {
         var world = SolverHarness(seed: 1)
         let branches = ["one", "two", "three", "four"]
         world.held = Set(branches)
@@ -164,7 +164,7 @@ import Testing
         #expect(world.ran.count == Set(world.ran).count)
     }
 
-    @Test func `a build that comes to work of another is told of it once`() throws {
+    @Test func `a build that joins another build's vertex is notified once`() throws {
         var world = SolverHarness(seed: 1)
         world.held = ["make id"]
         try world.request("first", try Self.uncachedGraph())

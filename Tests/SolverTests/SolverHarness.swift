@@ -4,9 +4,9 @@ import LLB
 import OCI
 import Solver
 
-/// A world around a solver: records, contents, nodes.
+/// A fake environment for a solver, with records, contents and nodes.
 ///
-/// It answers effects until nothing is left to do, in an order that a seed chooses.
+/// It answers effects until none is left, in an order that a seed chooses.
 struct SolverHarness {
     static let coordinator = PeerID(rawValue: 1)
     static let peers = (1...3).map { PeerID(rawValue: UInt64($0)) }
@@ -14,23 +14,23 @@ struct SolverHarness {
     var solver = Solver()
     var random: SplitMix64
     var records: [CacheKey: FoundRecord] = [:]
-    /// Content digests by source identifier and path; what is not here is derived from the tree's name.
+    /// Content digests by source identifier and path; other digests are derived from the snapshot's name.
     var contents: [String: String] = [:]
-    /// What a cache outside the cluster has, by command; nil where its blobs are gone.
+    /// The results in the remote cache, by command; nil if their blobs are gone.
     var offered: [String: VertexResult?] = [:]
-    /// Steps of which caches outside have no result, and all that is made of them, by command.
+    /// The commands whose results the remote cache lacks, although it has those of all their consumers.
     var skipped: Set<String> = []
-    /// The size of each offered layer; a million bytes take a second.
+    /// The size of each layer in the remote cache; a million bytes take one second.
     var offeredBytes: Int64 = 1
-    /// What is known of steps that have run before, by command.
+    /// The run times of known steps, by command.
     var runSeconds: [String: Double] = [:]
-    /// Offers that were taken or refused for a price, by command.
+    /// The remote cache hits that were compared with running their step, by command.
     var compared: [String: RemoteCacheHit] = [:]
-    /// Longest runs of steps, in seconds, by command.
+    /// The timeouts of runs in seconds, by command.
     var limits: [String: Double] = [:]
-    /// Steps whose offered result was loaded after their run had failed, by command.
+    /// The commands whose remote cache hit was loaded after their run had failed.
     var fellBack: [String: VertexFailure] = [:]
-    /// Offered results that were loaded, by command, in order.
+    /// The commands whose remote cache hit was loaded, in order.
     var loaded: [String] = []
     /// Steps that ran, by command, in order.
     var ran: [String] = []
@@ -38,18 +38,18 @@ struct SolverHarness {
     var fulfilled: [BuildID: [LayerChain]] = [:]
     var failed: [BuildID: VertexFailure] = [:]
     var cancelled: [VertexID] = []
-    /// Builds that came to vertices that others had.
+    /// The builds that joined existing vertices.
     var joined: [(VertexID, BuildID)] = []
     var outcomes: [VertexID: VertexOutcome] = [:]
-    /// Commands that fail by themselves.
+    /// The commands that fail on any node.
     var failing: Set<String> = []
-    /// Commands that wait until somebody calls `finish`.
+    /// The commands that run until the test calls `finish`.
     var held: Set<String> = []
-    /// Whether a step adds a layer to its root file system, and each run another one, as on real nodes.
+    /// Whether each run of a step adds a distinct layer to its root filesystem, as on real nodes.
     var growsLayers = false
     /// Whether results name the runs that they derive from, as on real nodes.
     var tracksLineage = false
-    /// The run behind each layer that was grown.
+    /// The run that produced each layer.
     var madeLayers: [Digest: (command: String, inputs: [LayerChain])] = [:]
     private var runCount: Int64 = 100
     private(set) var pending: [SolverEffect] = []
@@ -65,7 +65,7 @@ struct SolverHarness {
 
     mutating func send(_ event: SolverEvent) { pending += solver.handle(event) }
 
-    /// Works off effects in random order.
+    /// Handles all pending effects in random order.
     mutating func settle() {
         while !pending.isEmpty {
             let index = Int(random.next() % UInt64(pending.count))
@@ -179,7 +179,7 @@ struct SolverHarness {
         send(.finished(assignment.vertex, result, .executed(on: node)))
     }
 
-    /// A dead node's records are gone, and the solver hears of it.
+    /// Drops a dead node's records and notifies the solver.
     mutating func kill(_ node: PeerID) {
         records = records.filter { !$0.value.result.holders.contains(node) }
         holding = holding.filter { self.node(of: $0) != node }

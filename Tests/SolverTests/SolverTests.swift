@@ -36,7 +36,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<32)
-    func `branches are segments of their own and the join goes on with its base`(seed: UInt64) throws {
+    func `each branch is its own segment, and the join continues the segment of its base`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         try world.request("b1", try diamond())
         world.settle()
@@ -52,7 +52,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `the same build again runs nothing`(seed: UInt64) throws {
+    func `repeating a build runs nothing`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         try world.request("b1", try diamond())
         world.settle()
@@ -67,7 +67,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<32)
-    func `two builds at once run each vertex once`(seed: UInt64) throws {
+    func `two concurrent builds run each vertex once`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         try world.request("b1", try diamond())
         try world.request("b2", try diamond(), session: "other")
@@ -76,7 +76,7 @@ import Testing
         #expect(world.fulfilled["b1"] == world.fulfilled["b2"])
     }
 
-    @Test func `a copy hits on equal content whatever made it`() throws {
+    @Test func `a copy is a cache hit for equal content, regardless of what produced it`() throws {
         var world = SolverHarness(seed: 1)
         world.contents["/out"] = "same bytes"
         var first = GraphBuilder()
@@ -97,7 +97,7 @@ import Testing
         #expect(world.fulfilled["b2"] == world.fulfilled["b1"])
     }
 
-    @Test func `a changed file that nobody reads does not miss`() throws {
+    @Test func `changing a file that no step reads causes no cache miss`() throws {
         var world = SolverHarness(seed: 1)
         world.contents["/used"] = "u"
         let graph = {
@@ -138,7 +138,7 @@ import Testing
         #expect(world.failed.isEmpty)
     }
 
-    @Test func `ignoring the cache runs the vertex once more and records it`() throws {
+    @Test func `ignoring the cache reruns the vertex and records its result`() throws {
         var world = SolverHarness(seed: 1)
         try world.request("b1", try chain())
         world.settle()
@@ -147,7 +147,7 @@ import Testing
         try world.request("b2", try chain(ignoring: true))
         world.settle()
         #expect(world.ran == ["a"] || world.ran == [])
-        // The target's key does not depend on who made its inputs, so only a wanted result runs.
+        // The target's key does not depend on what produced its inputs, so only a wanted result runs.
         world.send(.released(build: "b2"))
         var builder = GraphBuilder()
         let again = builder.run("a", on: builder.source("docker-image://base@1"), ignoreCache: true)
@@ -157,7 +157,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `a step that fails fails its builds once and is not tried again`(seed: UInt64) throws {
+    func `a failing step fails its builds once and is not retried`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         world.failing = ["left"]
         try world.request("b1", try diamond())
@@ -169,7 +169,7 @@ import Testing
         #expect(world.fulfilled.isEmpty)
     }
 
-    @Test func `the loss of an executor runs only what it was running`() throws {
+    @Test func `losing an executor reruns only the step that it was running`() throws {
         var world = SolverHarness(seed: 3)
         world.held = ["right2"]
         try world.request("b1", try diamond())
@@ -177,7 +177,7 @@ import Testing
         let held = try #require(world.holding.first)
         let node = world.node(of: held)
         let before = world.ran
-        // What the dead node had made before is with others here: only the step under way is lost.
+        // The dead node's earlier results have other holders here, so only the running step is lost.
         let key = held.key
         world.send(.lost(held.vertex, on: node))
         world.held = []
@@ -190,7 +190,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `results that others wait to read are awaited, and the end of a build`(seed: UInt64) throws {
+    func `unread inputs and a build's final result count as needed`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         world.held = ["right2"]
         try world.request("b1", try diamond())
@@ -199,12 +199,12 @@ import Testing
             let run = try #require(world.runs.last { world.command($0.vertex) == command })
             return SolverHarness.result("\(run.key)", on: world.node(of: run))
         }
-        // The other branch waits for this one, and this one's input is being read.
+        // The other branch waits for this one, whose input is being read.
         let waiting = try [result(of: "left2"), result(of: "right")]
         let awaited = world.solver.neededResults
         #expect(awaited.count == 2 && waiting.allSatisfy(awaited.contains), "\(awaited)")
         world.finish("right2")
-        // Nobody reads them any more; the build's own result is exported.
+        // No step reads them any more; the build's own result is being exported.
         let join = try #require(world.runs.last)
         #expect(world.solver.neededResults == [SolverHarness.result("\(join.key)", on: world.node(of: join))])
         world.send(.released(build: "b1"))
@@ -212,7 +212,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `what a build was given is awaited until it ends, also when others have read it`(seed: UInt64) throws {
+    func `a result delivered to a build stays needed until that build ends`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         var builder = GraphBuilder()
         let first = builder.run("first", on: builder.source("docker-image://base@1"))
@@ -228,7 +228,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<16)
-    func `a build that comes while a failed one is still there tries again`(seed: UInt64) throws {
+    func `a new build retries a vertex that a failed build still holds`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         world.failing = ["a"]
         try world.request("b1", try chain())
@@ -244,7 +244,7 @@ import Testing
         #expect(world.solver.segmentCountHeld == 0)
     }
 
-    @Test func `an input that does not exist cannot be lost`() throws {
+    @Test func `a report of a lost input with an invalid index is ignored`() throws {
         var world = SolverHarness(seed: 1)
         world.held = ["c"]
         try world.request("b1", try chain())
@@ -269,7 +269,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<64)
-    func `a holder's death recomputes what is still needed and nothing else`(seed: UInt64) throws {
+    func `a holder's death rebuilds only the results that are still needed`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         world.held = ["left2"]
         try world.request("b1", try diamond())
@@ -286,7 +286,7 @@ import Testing
         if isLeftThere == false { #expect(world.ran.filter { $0 == "left2" }.count == 1) }
     }
 
-    @Test func `branches that meet in copies one after the other run at once`() throws {
+    @Test func `branches that are joined by consecutive copies run in parallel`() throws {
         var world = SolverHarness(seed: 1)
         world.held = ["left", "right", "slow base"]
         var builder = GraphBuilder()
@@ -303,7 +303,7 @@ import Testing
         #expect(world.ran.count == Set(world.ran).count)
     }
 
-    @Test func `releasing the last build stops its work`() throws {
+    @Test func `releasing the last build cancels its work`() throws {
         var world = SolverHarness(seed: 1)
         world.held = ["a"]
         try world.request("b1", try chain())
@@ -318,7 +318,7 @@ import Testing
         #expect(world.solver.vertexCount == 0)
     }
 
-    @Test func `an input that cannot be pulled is made again`() throws {
+    @Test func `an input that cannot be pulled is rebuilt`() throws {
         var world = SolverHarness(seed: 1)
         world.held = ["c"]
         try world.request("b1", try chain())
@@ -333,7 +333,7 @@ import Testing
         #expect(world.fulfilled["b1"]?.count == 1)
     }
 
-    @Test func `a late word of a lost input leaves the result that was made since`() throws {
+    @Test func `a late report of a lost input keeps the result that was rebuilt since`() throws {
         var world = SolverHarness(seed: 1)
         world.held = ["left", "right"]
         var builder = GraphBuilder()

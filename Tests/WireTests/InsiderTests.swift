@@ -5,7 +5,7 @@ import Testing
 
 @testable import Wire
 
-/// A dialer that has the cluster's key and says who it is in its own way: the handshake by hand, as its comment has it.
+/// A dialer that has the cluster key but can lie about its identity; it implements the documented handshake by hand.
 private struct Insider {
     let key: ClusterKey
     let ephemeral: EphemeralKeyPair
@@ -20,19 +20,19 @@ private struct Insider {
     }
 
     mutating func hello() -> [UInt8] {
-        var message = Array("PBL2".utf8) + [3, key.id, 0, 0] + ephemeral.publicKey
+        var message = Array("PBL3".utf8) + [3, key.id, 1, 1] + ephemeral.publicKey
         message += KeyedHash.hash(
             Array("peerbuild link 2 hello ".utf8) + name + [0] + message, key: key.secret, count: 32)
         transcript += message
         return message
     }
 
-    /// Answers `reply` as the node of `publicKey`, with what `sign` makes of the right statement and its parts.
+    /// Answers `reply` as the node of `publicKey`; `sign` produces the signature from the statement.
     mutating func proof(
         after reply: [UInt8], publicKey: [UInt8], boot: UInt64, role: UInt8 = 1, isFresh: Bool = true,
         signedBoot: UInt64? = nil, sign: ([UInt8]) -> [UInt8]
     ) throws -> [UInt8] {
-        let opening = reply.prefix(33)
+        let opening = reply.prefix(35)
         transcript += reply
         func numbered(_ boot: UInt64) -> [UInt8] {
             var bytes = publicKey
@@ -43,7 +43,7 @@ private struct Insider {
             Array("peerbuild link 2 identity ".utf8) + [role] + KeyedHash.hash(isFresh ? transcript : [])
             + numbered(signedBoot ?? boot)
         var message = numbered(boot) + sign(statement)
-        let shared = try #require(try ephemeral.exchange(with: Array(opening.dropFirst())))
+        let shared = try #require(try ephemeral.exchange(with: Array(opening.dropFirst(3))))
         let mixed = try KeyedHash.derive(
             from: shared,
             label: KeyedHash.hash(Array("peerbuild link 2 mix".utf8) + KeyedHash.hash(transcript), key: key.secret))
@@ -60,7 +60,7 @@ private struct Insider {
 @Suite struct `An insider at the handshake` {
     private enum Lie: CaseIterable { case none, otherSigner, listenersRole, otherExchange, otherBoot, garbage }
 
-    @Test func `who has the cluster's key still has to prove its identity, for this exchange, its role and its boot`()
+    @Test func `a holder of the cluster key must still prove its identity for this exchange, role and boot`()
         throws
     {
         let key = try ClusterKey.generate()

@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import Gossip
 
-/// Exposes the gossip decoders to the fuzzer.
+/// Entry points to gossip's decoders, for fuzzing.
 enum GossipDecoding {
     /// Decodes a datagram's records and encodes them again.
     static func reencoded(datagram bytes: [UInt8]) throws(CodecError) -> [UInt8] {
@@ -42,7 +42,7 @@ enum GossipDecoding {
                     case .send(let bytes, _):
                         datagrams.append(bytes)
                         let other = PeerID(rawValue: UInt64(node) + 1)
-                        // Drop every fifth datagram, to provoke suspicions and indirect probes.
+                        // Every fifth datagram is lost, which produces suspicions and indirect probes.
                         guard datagrams.count % 5 != 0 else { continue }
                         pending.append(
                             (1 - node, .datagram(bytes, from: addresses[node], sender: other, bootID: 1 << 32)))

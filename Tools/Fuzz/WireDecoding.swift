@@ -2,16 +2,16 @@ internal import ClusterModel
 internal import Sodium
 internal import Wire
 
-/// Exposes the decoders of the peer transport to the fuzzer.
+/// Entry points to the decoders of the peer transport, for fuzzing.
 struct WireDecoding {
-    /// Valid datagrams, handshake messages and records of frames for this key ring.
+    /// Valid datagrams, handshake messages and records, as the corpus.
     private(set) var datagrams: [[UInt8]] = []
     private(set) var hellos: [[UInt8]] = []
     private(set) var replies: [[UInt8]] = []
     private(set) var proofs: [[UInt8]] = []
     private(set) var records: [[UInt8]] = []
     private var seal: DatagramCipher
-    /// Link machines that wait for a hello, a reply and a proof; each input goes to a copy.
+    /// Machines that wait for a hello, for a reply and for a proof; each input is given to a copy.
     private let listening: LinkMachine
     private let dialing: LinkMachine
     private let proving: LinkMachine
@@ -68,25 +68,25 @@ struct WireDecoding {
         return true
     }
 
-    /// Feeds bytes to a listener that waits for a hello.
+    /// Gives bytes to a listener that waits for a hello.
     func hello(_ bytes: [UInt8]) throws {
         var listener = listening
         _ = try listener.receive(bytes)
     }
 
-    /// Feeds bytes to a dialer that waits for the listener's proof.
+    /// Gives bytes to a dialer that waits for the listener's proof.
     func reply(_ bytes: [UInt8]) throws {
         var dialer = dialing
         _ = try dialer.receive(bytes)
     }
 
-    /// Feeds bytes to a listener that waits for the dialer's proof.
+    /// Gives bytes to a listener that waits for the dialer's proof.
     func proof(_ bytes: [UInt8]) throws {
         var listener = proving
         _ = try listener.receive(bytes)
     }
 
-    /// Feeds a decrypted record to a new multiplexer and lets it reply.
+    /// Gives a decrypted record to a new multiplexer and lets it answer.
     func frames(_ bytes: [UInt8]) throws {
         var streams = StreamMultiplexer(isDialer: false)
         _ = try bytes.withUnsafeBytes { (raw: UnsafeRawBufferPointer) throws -> Int in try streams.receive(raw).count }

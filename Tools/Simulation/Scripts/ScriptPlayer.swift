@@ -60,7 +60,7 @@ struct ScriptPlayer: Sendable {
             guard next <= end else { return cluster.run(for: end - cluster.now) }
             cluster.run(for: next - cluster.now)
             ticks += 1
-            // A bad network and a process that stands still disturb as long as they do.
+            // A network fault or a stall counts as a disturbance for as long as it lasts.
             let isDisturbed =
                 active.contains { script.entries[$0].fault.isOfNetwork }
                 || cluster.running.contains { cluster.nodes[$0].pausedUntil != nil }
