@@ -12,22 +12,22 @@ import Testing
     }
 
     /// Returns the start order of steps that are queued behind a running one for the only slot.
-    private func action(_ steps: [SlotRequest]) -> [Int] {
-        var (queue, action) = (SlotQueue(slots: 1), [-1])
+    private func order(_ steps: [SlotRequest]) -> [Int] {
+        var (queue, order) = (SlotQueue(slots: 1), [-1])
         _ = queue.handle(.requested(-1, SlotRequest(build: "first")), at: .zero)
         for (ticket, step) in steps.enumerated() { _ = queue.handle(.requested(ticket, step), at: .zero) }
-        while case .grant(let ticket, _) = queue.handle(.left(action[action.count - 1]), at: .zero).first {
-            action.append(ticket)
+        while case .grant(let ticket, _) = queue.handle(.left(order[order.count - 1]), at: .zero).first {
+            order.append(ticket)
         }
-        return Array(action.dropFirst())
+        return Array(order.dropFirst())
     }
 
     @Test func `small builds start first and long critical paths next, without starving other steps`() {
         let (short, long) = (step("short", chain: 20), step("long", chain: 1e9))
         let small = step("small", chain: 1, isSmall: true)
-        #expect(action([short, step("long", chain: 90), long, small]) == [3, 2, 1, 0])
-        #expect(action([short] + Array(repeating: small, count: 9)).firstIndex(of: 0) == SlotQueue.smallStreakMax)
-        #expect(action([short] + Array(repeating: long, count: 300)).prefix(258).contains(0))
+        #expect(order([short, step("long", chain: 90), long, small]) == [3, 2, 1, 0])
+        #expect(order([short] + Array(repeating: small, count: 9)).firstIndex(of: 0) == SlotQueue.smallStreakMax)
+        #expect(order([short] + Array(repeating: long, count: 300)).prefix(258).contains(0))
     }
 
     @Test func `a step's expected wait includes the running step and more urgent ones`() {

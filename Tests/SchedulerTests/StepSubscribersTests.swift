@@ -70,7 +70,7 @@ import Testing
         subscribers.started()
         var present = [subscribers.join()].compactMap(\.self)
         // Only the newest grace period counts.
-        var vigils: [Int] = []
+        var gracePeriods: [Int] = []
         var (isExclusive, isStopped) = (false, false)
         for _ in 0..<60 {
             let effect: StepSubscribers.Effect
@@ -89,18 +89,18 @@ import Testing
                 isExclusive = present.isEmpty && isLost
                 #expect((effect == .stop) == (present.isEmpty && !isLost))
             default:
-                guard !vigils.isEmpty else { continue }
-                let counts = isExclusive && vigils.count == 1
-                effect = subscribers.gracePeriodExpired(vigils.removeFirst())
+                guard !gracePeriods.isEmpty else { continue }
+                let counts = isExclusive && gracePeriods.count == 1
+                effect = subscribers.gracePeriodExpired(gracePeriods.removeFirst())
                 #expect((effect == .stop) == counts)
             }
-            if case .startGracePeriod(let gracePeriod) = effect { vigils.append(gracePeriod) }
+            if case .startGracePeriod(let gracePeriod) = effect { gracePeriods.append(gracePeriod) }
             if effect == .stop { (isExclusive, isStopped) = (false, true) }
         }
         for number in present {
-            if case .startGracePeriod(let gracePeriod) = subscribers.leave(number, isLost: true) { vigils.append(gracePeriod) }
+            if case .startGracePeriod(let gracePeriod) = subscribers.leave(number, isLost: true) { gracePeriods.append(gracePeriod) }
         }
-        for gracePeriod in vigils { _ = subscribers.gracePeriodExpired(gracePeriod) }
+        for gracePeriod in gracePeriods { _ = subscribers.gracePeriodExpired(gracePeriod) }
         #expect(subscribers.join() == nil, "nobody is left, and all waits are over")
     }
 }

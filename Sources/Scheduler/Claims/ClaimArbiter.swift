@@ -74,7 +74,7 @@ package struct ClaimArbiter: Sendable {
     package mutating func claim(
         _ key: CacheKey, by id: ClaimID, from node: PeerID? = nil, rejecting rejected: PeerID? = nil
     ) -> [Effect] {
-        precondition(claims[id] == nil, "claim \(id.number) is open and came again for \(key)")
+        precondition(claims[id] == nil, "claim \(id.number) is already open and was repeated for \(key)")
         if let rejected, let known = finished[key], known.result.holders.contains(rejected) { finished[key] = nil }
         if let record = finished[key] { return [.answer(id, .record(record))] }
         guard var entry = entries[key] else {
@@ -111,7 +111,7 @@ package struct ClaimArbiter: Sendable {
     /// Ends a claim whose stream closed without an outcome.
     package mutating func release(_ id: ClaimID) -> [Effect] {
         guard let key = claims.removeValue(forKey: id)?.key else { return [] }
-        guard var entry = entries[key] else { preconditionFailure("claim \(id.number) is open for the free \(key)") }
+        guard var entry = entries[key] else { preconditionFailure("claim \(id.number) is open for \(key), which nobody holds") }
         guard entry.holder == id else {
             entry.waiters.removeAll { $0 == id }
             entries[key] = entry

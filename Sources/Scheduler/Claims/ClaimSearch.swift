@@ -38,7 +38,7 @@ package struct ClaimSearch: Sendable {
         let members: [PeerID]
         switch event {
         case .started(let others):
-            precondition(queried.isEmpty, "the claim of \(key) began again after \(queried.count) arbiters")
+            precondition(queried.isEmpty, "the claim of \(key) was restarted after \(queried.count) arbiters")
             members = others
         case .unanswered(let others):
             precondition(!queried.isEmpty, "no arbiter was asked for \(key), so none can fail to answer")

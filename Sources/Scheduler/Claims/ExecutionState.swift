@@ -42,7 +42,7 @@ package struct ExecutionState: Sendable {
 
     /// Handles an event and returns the next action.
     package mutating func handle(_ event: Event) -> Effect {
-        precondition(rejections < Self.rejectionsMax, "a step goes on after \(rejections) rejected records")
+        precondition(rejections < Self.rejectionsMax, "an event arrived after \(rejections) rejected records")
         switch event {
         case .started: return .lookUp
         case .lookedUp(let record): return record.map { .take($0) } ?? .claim(rejecting: rejected)

@@ -132,17 +132,17 @@ package struct PlacementQueue: Sendable {
             pending.append((id, request))
             return pending.count == 1 ? begin() : []
         case .nodesListed(let id, let coordinator, let peers):
-            precondition(coordinator.peer == self.coordinator, "\(coordinator.peer) answers for the home node \(self.coordinator)")
+            precondition(coordinator.peer == self.coordinator, "\(coordinator.peer) was listed as the coordinator instead of \(self.coordinator)")
             return choose(for: id, coordinator, peers)
         case .offered(let id, let candidates):
             _ = turn(of: id)
             guard let action = search?.offered(candidates, outstanding) else {
-                preconditionFailure("placement \(id.number) has offers and has asked nobody")
+                preconditionFailure("placement \(id.number) received offers without a query")
             }
             return follow(action, for: id)
         case .ended(let node):
             let count = outstanding[node] ?? 0
-            precondition(count > 0, "a vertex came back from \(node), which has \(count)")
+            precondition(count > 0, "a vertex ended on \(node), which has \(count)")
             outstanding[node] = count > 1 ? count - 1 : nil
             return []
         case .ran(let name, let seconds):
@@ -186,7 +186,7 @@ package struct PlacementQueue: Sendable {
 
     private func turn(of id: PlacementID) -> PlacementRequest {
         guard let first = pending.first, first.id == id else {
-            preconditionFailure("placement \(id.number) spoke in the turn of \(pending.first?.id.number ?? 0)")
+            preconditionFailure("placement \(id.number) received an event during placement \(pending.first?.id.number ?? 0)")
         }
         return first.request
     }
@@ -197,7 +197,7 @@ package struct PlacementQueue: Sendable {
     private mutating func choose(for id: PlacementID, _ coordinator: NodeInfo, _ peers: [NodeInfo]) -> [Effect] {
         var request = turn(of: id)
         request.assignment.node = affinity.node(for: request) ?? request.assignment.node
-        precondition(search == nil, "placement \(id.number) was told twice which nodes are there")
+        precondition(search == nil, "placement \(id.number) received its list of nodes twice")
         let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.normalize($1)) }
         let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
         var choice = PlacementSearch(request, coordinator: coordinator, peers: peers, receivers: near, runSeconds: seconds)

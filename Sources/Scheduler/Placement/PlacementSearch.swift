@@ -94,7 +94,7 @@ struct PlacementSearch: Sendable {
     /// Chooses the best offer, or queries the next group if there is none.
     mutating func offered(_ candidates: [Candidate], _ outstanding: [PeerID: Int]) -> PlacementQueue.Action {
         for candidate in candidates {
-            precondition(queried.contains(candidate.peer), "\(candidate.peer) made an offer and was not asked")
+            precondition(queried.contains(candidate.peer), "\(candidate.peer) made an offer without being queried")
         }
         let ranked = rank(
             candidates.map { offer in

@@ -12,7 +12,7 @@ extension Solver {
         guard let vertex = live[id], vertex.excluded.count - vertex.refusals.count < Self.executorsLostMax else {
             fail(
                 id,
-                VertexFailure("the step lost \(Self.executorsLostMax) executors in a row; look at those nodes' logs"))
+                VertexFailure("the step lost \(Self.executorsLostMax) executors in a row; check those nodes' logs"))
             return
         }
         live[id]?.state = .awaitingInputs
@@ -68,13 +68,13 @@ extension Solver {
     private mutating func loseResult(of id: VertexID) {
         guard let vertex = live[id], vertex.state == .done else { return }
         precondition(
-            vertex.resultsLost <= Self.resultsLostMax, "\(id.digest) is made again after \(vertex.resultsLost) losses")
+            vertex.resultsLost <= Self.resultsLostMax, "\(id.digest) is rebuilt after \(vertex.resultsLost) losses")
         live[id]?.failedHolders += (vertex.result?.holders ?? []).filter { !vertex.failedHolders.contains($0) }
         live[id]?.resultsLost += 1
         guard vertex.resultsLost < Self.resultsLostMax else {
             live[id]?.result = nil
             live[id]?.state = .awaitingInputs
-            fail(id, VertexFailure("the nodes that make this result lose it again and again; look at their logs"))
+            fail(id, VertexFailure("the nodes that built this result lost it repeatedly; check their logs"))
             return
         }
         forgetResult(of: id)
@@ -136,7 +136,7 @@ extension Solver {
     mutating func restart(_ id: VertexID) {
         guard let vertex = live[id] else { return }
         let isOver = if case .failed = vertex.state { true } else { vertex.state == .done }
-        precondition(isOver, "\(id.digest) begins again while it is \(vertex.state)")
+        precondition(isOver, "\(id.digest) restarted while it is \(vertex.state)")
         if let result = vertex.result, !vertex.isSource {
             live[id]?.inferredResult = VertexResult(outputs: result.outputs, holders: [], lineage: result.lineage)
         }

@@ -71,7 +71,7 @@ extension [Refusal] {
     /// The first failure, extended with the nodes that refused and what each lacks.
     fileprivate var failure: VertexFailure {
         guard var failure = first?.failure else {
-            return VertexFailure("no node is left to run the step; look at the logs of those that had it")
+            return VertexFailure("no node is left to run the step; check the logs of the nodes that tried it")
         }
         var faults: [(fault: NodeFault, names: [String])] = []
         for refusal in self {

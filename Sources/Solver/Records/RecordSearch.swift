@@ -47,15 +47,15 @@ package struct RecordSearch: Sendable {
     package mutating func handle(_ event: Event) -> Effect {
         switch event {
         case .hinted(let peers):
-            precondition(queried.isEmpty, "the search began again after \(queried.count) peers were asked")
+            precondition(queried.isEmpty, "the search was restarted after \(queried.count) peers were queried")
             queried = Array(peers.prefix(Self.queriedMax))
             return queried.isEmpty ? .missed : .ask(queried)
         case .answered(let answers):
-            precondition(answers.count == queried.count, "\(answers.count) answers to \(queried.count) questions")
+            precondition(answers.count == queried.count, "\(answers.count) answers to \(queried.count) queries")
             rank(answers)
             return confirmNext()
         case .confirmed(let record):
-            guard let peer = confirming else { preconditionFailure("a record came that no peer was asked for") }
+            guard let peer = confirming else { preconditionFailure("a record arrived without a request") }
             guard var record else { return confirmNext() }
             // The other holders of the key can each serve a share of a pull. One that has another result of the key
             // refuses, which costs a round trip.
