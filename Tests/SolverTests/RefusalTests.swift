@@ -166,6 +166,6 @@ import Testing
         #expect(world.failed.isEmpty)
         world.send(.resultLost(build: "b1", target))
         world.settle()
-        #expect(world.failed["b1"]?.message.contains("again and again") == true)
+        #expect(world.failed["b1"]?.message.contains("lost it repeatedly") == true)
     }
 }
