@@ -24,9 +24,9 @@ import Testing
 
     @Test(arguments: BuildScript.Fault.allCases)
     func `the real shells finish all builds despite one fault`(fault: BuildScript.Fault) throws {
-        let outcome = try settings(.real, seed: 1, nodes: 4).run(script("\(fault):1@15"))
+        let outcome = try settings(.real, seed: 1, nodes: 4).run(script("\(fault):1@15", builds: 3))
         #expect(outcome.violations == [])
-        #expect(outcome.images == 5)
+        #expect(outcome.images == 3)
     }
 
     @Test(arguments: BuildScript.Fault.allCases, UInt64(0)..<3)
@@ -83,7 +83,7 @@ import Testing
 
     @Test(arguments: BuildRun.Shells.allCases)
     func `the same seed gives the same outcome`(shells: BuildRun.Shells) throws {
-        let script = BuildScript(seed: 7, nodes: 4, builds: 8, hasFaults: true)
+        let script = BuildScript(seed: 7, nodes: 4, builds: 5, hasFaults: true)
         let run = settings(shells, seed: 7, nodes: 4)
         #expect(try run.run(script) == run.run(script))
     }

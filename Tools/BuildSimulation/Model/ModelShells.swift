@@ -85,10 +85,8 @@ final class ModelShells: NodeShells {
             offer.holdsPrimaryInput =
                 query.primary > 0 && query.layers.prefix(query.primary).allSatisfy(node.store.holds)
         }
-        if let step = query.step {
-            offer.offersSpareSlot = !step.build.rawValue.isEmpty && slots.wouldGrantSpareSlot(to: step)
-            offer.waitSeconds = step.estimate.map { slots.expectedWait(of: $0, isWaiting: isWaiting) }
-        }
+        if let step = query.step { offer.offersSpareSlot = slots.wouldGrantSpareSlot(to: step) }
+        offer.waitSeconds = query.estimate.map { slots.expectedWait(of: $0, isWaiting: isWaiting) }
         return offer
     }
 }
