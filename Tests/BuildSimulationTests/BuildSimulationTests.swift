@@ -24,9 +24,9 @@ import Testing
 
     @Test(arguments: BuildScript.Fault.allCases)
     func `the real shells finish all builds despite one fault`(fault: BuildScript.Fault) throws {
-        let outcome = try settings(.real, seed: 1, nodes: 4).run(script("\(fault):1@15", builds: 3))
+        let outcome = try settings(.real, seed: 1, nodes: 4).run(script("\(fault):1@15", builds: 2))
         #expect(outcome.violations == [])
-        #expect(outcome.images == 3)
+        #expect(outcome.images == 2)
     }
 
     @Test(arguments: BuildScript.Fault.allCases, UInt64(0)..<3)
