@@ -166,7 +166,7 @@ struct PeerBoundsTests {
         #expect(outcomes == [.applied, .applied, .unusable(.full)])
     }
 
-    @Test func `a reported position is compared with the replica`() throws {
+    @Test func `a reported position shows whether the replica is current, behind or corrupt`() throws {
         var view = PeerDigests(hashKey: try hashKey())
         let position = MapPosition(epoch: 5, sequence: 2, root: 9)
         func observe(_ epoch: UInt32, _ sequence: UInt32, _ root: UInt64) -> PeerDigests.Outcome {
@@ -254,20 +254,20 @@ struct PeerBoundsTests {
     }
 
     @Test(arguments: [(195, 5, true), (196, 4, false), (194, 5, false), (976, 24, false), (975, 25, true)])
-    func `every 200 responses are checked, tolerating three times the rate plus 2 percent`(
+    func `a peer is unreliable if its denials exceed three times the false hit rate plus 2 percent`(
         confirmed: Int, denied: Int, isTooMuch: Bool
     ) throws {
         var owner = try digest(keys: 0..<5)
         var view = PeerDigests(hashKey: try hashKey())
         try view.repair(from: &owner, .everything)
         #expect(owner.rate.oneIn == 640)
-        let verdict = view.note(confirmed: confirmed, denied: denied, by: peer)
+        let verdict = view.record(confirmed: confirmed, denied: denied, by: peer)
         #expect(verdict == isTooMuch)
         // The count restarts after each check and after a whole digest.
-        let rest = view.note(confirmed: 0, denied: confirmed + denied < 200 ? 1 : 199, by: peer)
+        let rest = view.record(confirmed: 0, denied: confirmed + denied < 200 ? 1 : 199, by: peer)
         #expect(rest == (confirmed + denied < 200))
         try view.repair(from: &owner, .everything)
-        let fresh = view.note(confirmed: 0, denied: 199, by: peer)
+        let fresh = view.record(confirmed: 0, denied: 199, by: peer)
         #expect(!fresh)
     }
 

@@ -24,14 +24,14 @@ struct ReplicationPlanTests {
             }
         }
         let possible = min(copies, nodes.count - unwilling.count)
-        for (result, keepers) in zip(results, plan.keepers) {
+        for (result, keepers) in zip(results, plan.confirmedBy) {
             let holders = result.hinted.count { !unwilling.contains($0) }
             let moved = keepers.count { !result.hinted.contains($0) }
             #expect([keepers.count, Set(keepers).count, moved] == [possible, possible, max(0, possible - holders)])
         }
     }
 
-    @Test func `the top holders, as many as the required replicas, rely on no other node`() {
+    @Test func `of a layer's holders, only as many as the required replicas rely on no other node`() {
         let nodes = Set((UInt64(1)...5).map(PeerID.init(rawValue:)))
         for copies in 1...5 {
             let keeping = nodes.count {

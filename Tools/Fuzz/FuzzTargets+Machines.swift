@@ -28,7 +28,7 @@ extension FuzzTargets {
                 // An owner receives these messages; here they stand for the start and the end of a fetch.
                 case .request: digests.beginFetch(from: owner)
                 case .summaryRequest: digests.endFetch(from: owner)
-                case .buckets, .have, .haveAnswer: continue
+                case .buckets, .have, .haveResponse: continue
                 }
                 _ = digests.holders(of: keys)
             }
