@@ -5,16 +5,16 @@ import Testing
 /// The conditions that make the simulations of `scripts/test` fail.
 struct GateTests {
     @Test func `a metric above its bound is reported with its value and the bound`() throws {
-        let bound = try #require(FigureBound("detectionPeriodsWorst=5"))
+        let bound = try #require(MetricBound("detectionPeriodsWorst=5"))
         #expect(bound.figure == .detectionPeriodsWorst && bound.most == 5)
         #expect(bound.failure(4.38) == nil && bound.failure(5) == nil)
         #expect(bound.failure(5.01) == "detectionPeriodsWorst is 5.01, at most 5.0 is allowed")
-        let none = try #require(FigureBound("falseDeaths=0"))
+        let none = try #require(MetricBound("falseDeaths=0"))
         #expect(none.failure(0) == nil && none.failure(1) != nil)
     }
 
     @Test func `a bound on a metric that was not measured fails`() throws {
-        let bound = try #require(FigureBound("healPeriods=4"))
+        let bound = try #require(MetricBound("healPeriods=4"))
         #expect(bound.failure(nil)?.hasPrefix("healPeriods was not measured, at most 4.0 is allowed") == true)
     }
 
@@ -23,7 +23,7 @@ struct GateTests {
         "detectionPeriodsMean=nan", "detectionPeriodsMean=inf", "suspicions=1", "=3",
     ])
     func `a malformed bound or an unknown metric is refused`(text: String) {
-        #expect(FigureBound(text) == nil)
+        #expect(MetricBound(text) == nil)
     }
 
     @Test func `a golden run fails on a broken invariant even if its trace matches`() throws {

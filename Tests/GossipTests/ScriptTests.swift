@@ -237,7 +237,7 @@ struct CheckerTests {
     ])
     func `the checker reports a declared death that the script's faults do not justify`(text: String, isInnocent: Bool) throws {
         var cluster = try formed(4, seed: 7)
-        var checker = InnocentChecker(
+        var checker = FalseDeathChecker(
             try #require(FaultScript(text, nodes: 4)), period: cluster.configuration.period)
         checker.start = cluster.now
         #expect(checker.violations(cluster).isEmpty)

@@ -13,7 +13,7 @@ import Testing
 
     private func claim(_ number: UInt64) -> ClaimID { ClaimID(number: number) }
 
-    @Test func `the second claimant waits and gets the record of the first`() {
+    @Test func `a second claim waits and receives the first claim's record`() {
         var arbiter = ClaimArbiter()
         #expect(arbiter.claim(key, by: claim(1)) == [.grant(claim(1))])
         #expect(arbiter.claim(key, by: claim(2)) == [])
@@ -22,7 +22,7 @@ import Testing
         #expect(arbiter.heldCount == 0)
     }
 
-    @Test func `a claimant that dies hands the key to the next in line`() {
+    @Test func `the next waiting claim is granted when the holder's stream ends`() {
         var arbiter = ClaimArbiter()
         _ = arbiter.claim(key, by: claim(1))
         _ = arbiter.claim(key, by: claim(2))
@@ -33,7 +33,7 @@ import Testing
         #expect(arbiter.heldCount == 0)
     }
 
-    @Test func `a failure is told to those who wait and not remembered`() {
+    @Test func `a failure is sent to waiting claims but is not cached`() {
         var arbiter = ClaimArbiter()
         _ = arbiter.claim(key, by: claim(1))
         _ = arbiter.claim(key, by: claim(2))
@@ -42,7 +42,7 @@ import Testing
         #expect(arbiter.claim(key, by: claim(3)) == [.grant(claim(3))])
     }
 
-    @Test func `a record that cannot be confirmed is forgotten`() {
+    @Test func `a cached record that cannot be confirmed is dropped`() {
         var arbiter = ClaimArbiter()
         _ = arbiter.claim(key, by: claim(1))
         _ = arbiter.finish(claim(1), with: .record(record))
@@ -54,7 +54,7 @@ import Testing
         #expect(arbiter.claim(key, by: claim(4)) == [.grant(claim(4))])
     }
 
-    @Test func `an outcome of somebody who does not hold the key is ignored`() {
+    @Test func `an outcome from a claim that does not hold the key is ignored`() {
         var arbiter = ClaimArbiter()
         _ = arbiter.claim(key, by: claim(1))
         _ = arbiter.claim(key, by: claim(2))
@@ -64,7 +64,7 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<200)
-    func `at most one live claim holds a key, and every claim ends`(seed: UInt64) {
+    func `at most one claim holds a key, and every claim ends`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         var arbiter = ClaimArbiter()
         var holders: [CacheKey: ClaimID] = [:]

@@ -11,26 +11,26 @@ import Testing
             build: build, estimate: DurationEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
     }
 
-    /// The order in which steps start that wait behind a running one for the only slot.
-    private func action(_ steps: [SlotRequest]) -> [Int] {
-        var (queue, action) = (SlotQueue(slots: 1), [-1])
+    /// Returns the start order of steps that are queued behind a running one for the only slot.
+    private func order(_ steps: [SlotRequest]) -> [Int] {
+        var (queue, order) = (SlotQueue(slots: 1), [-1])
         _ = queue.handle(.requested(-1, SlotRequest(build: "first")), at: .zero)
         for (ticket, step) in steps.enumerated() { _ = queue.handle(.requested(ticket, step), at: .zero) }
-        while case .grant(let ticket, _) = queue.handle(.left(action[action.count - 1]), at: .zero).first {
-            action.append(ticket)
+        while case .grant(let ticket, _) = queue.handle(.left(order[order.count - 1]), at: .zero).first {
+            order.append(ticket)
         }
-        return Array(action.dropFirst())
+        return Array(order.dropFirst())
     }
 
-    @Test func `small builds go first and long chains next, and neither passes others for ever`() {
+    @Test func `small builds start first and long critical paths next, without starving other steps`() {
         let (short, long) = (step("short", chain: 20), step("long", chain: 1e9))
         let small = step("small", chain: 1, isSmall: true)
-        #expect(action([short, step("long", chain: 90), long, small]) == [3, 2, 1, 0])
-        #expect(action([short] + Array(repeating: small, count: 9)).firstIndex(of: 0) == SlotQueue.smallStreakMax)
-        #expect(action([short] + Array(repeating: long, count: 300)).prefix(258).contains(0))
+        #expect(order([short, step("long", chain: 90), long, small]) == [3, 2, 1, 0])
+        #expect(order([short] + Array(repeating: small, count: 9)).firstIndex(of: 0) == SlotQueue.smallStreakMax)
+        #expect(order([short] + Array(repeating: long, count: 300)).prefix(258).contains(0))
     }
 
-    @Test func `a step expects to wait for the running one and for those that are more urgent`() {
+    @Test func `a step's expected wait includes the running step and more urgent ones`() {
         var queue = SlotQueue(slots: 1)
         for (ticket, chain) in [10.0, 20, 90].enumerated() {
             _ = queue.handle(.requested(ticket, step("\(ticket)", chain: chain)), at: .zero)
@@ -41,7 +41,7 @@ import Testing
         #expect(waits == [26, 16, 26])
     }
 
-    @Test func `a long queue gives away steps behind its most urgent one, and asks their taker again`() {
+    @Test func `a long queue moves steps behind its most urgent one, and reuses their target`() {
         let steps = (0..<40).map {
             RebalancePolicy.Step(
                 number: $0, since: .zero, inputs: [], estimate: DurationEstimate(seconds: 10, chainSeconds: Double(99 - $0)))
@@ -67,7 +67,7 @@ import Testing
         #expect(takers.count > 1 && Set(takers).count == 1, "\(takers)")
     }
 
-    @Test func `all homes ask the same keeper, each once`() throws {
+    @Test func `all coordinators query the same estimate owner, and only once per name`() throws {
         let peers = (1...9).map { PeerID(rawValue: $0) }
         var owners = EstimateOwners()
         let asked = (0..<2).map { _ in

@@ -17,12 +17,12 @@ import Testing
         return node
     }
 
-    /// The names of the nodes that satisfy the constraints, as they are enforced in a cluster of these nodes.
+    /// Returns the names of the nodes that satisfy the constraints, as resolved for a cluster of these nodes.
     private func eligible(_ constraints: PlacementConstraints, _ nodes: [NodeInfo]) -> [String] {
         nodes.filter(constraints.resolved(among: nodes).isSatisfied).map(\.name)
     }
 
-    @Test func `a native node comes before an emulator, and an emulator before neither`() {
+    @Test func `a native node is preferred to an emulator, and an emulator to any other node`() {
         let wanted = PlacementConstraints(platform: Self.arm64)
         let (plain, emulator) = (node(1), node(2, Self.amd64, NodeCapabilities(emulators: ["arm64"])))
         #expect(eligible(wanted, [plain, emulator, node(3, Self.arm64)]) == ["n3"])

@@ -20,15 +20,15 @@ import Testing
         Placement.rank(candidates, runSeconds: seconds, coordinator: coordinator, key: key).first?.candidate.peer.rawValue
     }
 
-    @Test func `equal idle nodes: the home node, which has the client`() {
+    @Test func `the coordinator wins a tie between idle nodes`() {
         #expect(best([node(2), node(1), node(3)]) == 1)
     }
 
-    @Test func `the holder of the root file system wins a tie against home`() {
+    @Test func `the holder of the root filesystem wins a tie against the coordinator`() {
         #expect(best([node(1), node(2, holds: true)]) == 2)
     }
 
-    @Test func `a full home gives work away when pulling is cheaper than waiting`() {
+    @Test func `a full coordinator loses when pulling is faster than waiting`() {
         #expect(best([node(1, slots: 1, running: 1), node(2, pull: 10_000_000)]) == 2)
         #expect(best([node(1, slots: 1, running: 1), node(2, pull: 10_000_000_000)]) == 1)
     }
@@ -38,11 +38,11 @@ import Testing
         #expect(best([node(1, slots: 2, running: 1), node(2, slots: 2, pull: 1_000_000_000)]) == 1)
     }
 
-    @Test func `short steps stay where their inputs are`() {
+    @Test func `a short step stays on the node that has its inputs`() {
         #expect(best([node(1, slots: 2, running: 1), node(2, slots: 2, pull: 20_000_000)], seconds: 0.05) == 1)
     }
 
-    @Test func `the score is the longer of waiting and pulling, then running, and a toll for a busy link`() {
+    @Test func `the score is the longer of queue delay and pull time, plus run time and link penalty`() {
         let ranked = Placement.rank(node(2, slots: 2, running: 2, queued: 2, pull: 100_000_000), runSeconds: 4)
         #expect(ranked.queueDelaySeconds == 6)
         #expect(ranked.pullSeconds == 1)
@@ -50,7 +50,7 @@ import Testing
         #expect(ranked.scoreSeconds == 12 + Placement.linkPenalty)
     }
 
-    @Test func `without home among them equal nodes are chosen by the key alone`() {
+    @Test func `a tie between peers is broken by the segment's key`() {
         let candidates = [node(2), node(3), node(4)]
         let first = best(candidates)
         #expect(best(candidates.reversed()) == first)
@@ -60,14 +60,14 @@ import Testing
         #expect(Set(winners).count == 3)
     }
 
-    @Test func `run times are learned by coarse name`() {
+    @Test func `run times are estimated by normalized name`() {
         var estimates = RunTimeEstimates()
         #expect(RunTimeEstimates.normalize("RUN make -j8  all") == RunTimeEstimates.normalize("RUN make -j16 all"))
         #expect(estimates.expected("x") == DurationEstimate.defaultSeconds)
         estimates.record("x", seconds: 10)
         estimates.record("x", seconds: 20)
         #expect(abs(estimates.expected("x") - 13) < 0.001)
-        // What a peer may say that no step takes.
+        // Invalid run times that a peer might send.
         for seconds in [Double.nan, .infinity, -1] { estimates.record("x", seconds: seconds) }
         estimates.record("y", seconds: .nan)
         #expect(abs(estimates.expected("x") - 13) < 0.001)

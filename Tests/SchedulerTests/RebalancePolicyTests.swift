@@ -7,7 +7,7 @@ import Testing
 @Suite struct RebalancePolicyTests {
     private func peer(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
 
-    /// A step whose input takes two seconds to a node that lacks it.
+    /// Returns a step whose input takes two seconds to transfer.
     private func step(_ number: Int, excludedNodes: [PeerID] = [], platform: Platform? = nil) -> RebalancePolicy.Step {
         let chain = LayerChain([LayerDescriptor(id: Digest.of([1]), bytes: 200_000_000)])
         return RebalancePolicy.Step(
@@ -15,7 +15,7 @@ import Testing
             inputs: [Assignment.Input(chain: chain, holders: [])], excludedNodes: excludedNodes)
     }
 
-    /// One round among nodes that answer with the load that is known of them; the steps that move, and where.
+    /// Runs one round in which nodes answer with their gossiped load; returns the target of each moved step.
     private func round(_ steps: [RebalancePolicy.Step], _ peers: [NodeInfo], after seconds: Double) -> [Int: PeerID] {
         var rebalancer = RebalancePolicy(node: peer(1))
         let now = MonotonicInstant.zero + .seconds(seconds)
@@ -35,7 +35,7 @@ import Testing
         return moves
     }
 
-    @Test func `the oldest step moves to the free slot once it has waited as long as its inputs take`() {
+    @Test func `the oldest step moves to a free slot once it has waited as long as its inputs take to transfer`() {
         let peers = [NodeInfo(peer: peer(2), slots: 2, running: 2), NodeInfo(peer: peer(3), slots: 2, running: 1)]
         #expect(round([step(1), step(2)], peers, after: 1.9).isEmpty)
         #expect(round([step(1), step(2)], peers, after: 2) == [1: peer(3)])
@@ -43,7 +43,7 @@ import Testing
         #expect(round([step(1), step(2), step(3)], joined, after: 2) == [1: peer(4), 2: peer(4)])
     }
 
-    @Test func `no step moves to a node that would not get it from its home`() {
+    @Test func `no step moves to a node on which its coordinator would not place it`() {
         let (own, other) = (Platform(os: "linux", architecture: "amd64"), Platform(os: "linux", architecture: "arm64"))
         let peers = [
             NodeInfo(peer: peer(2), condition: .draining, slots: 1),
@@ -69,7 +69,7 @@ import Testing
         #expect(round([waiting], peers, after: 4) == [1: peer(4)])
     }
 
-    @Test func `a home shuns a named node that it did not take, and a step that keeps coming back has to stay`() {
+    @Test func `a suggested node that was not chosen is excluded, and a step that moves too often is pinned`() {
         var moves = RequeueState(PlacementRequest(assignment: .example, segment: []))
         var excludedNodes = [moves.placed(on: peer(1))]
         while excludedNodes.last != .some(nil), moves.requeued(for: peer(2)) { excludedNodes.append(moves.placed(on: peer(1))) }

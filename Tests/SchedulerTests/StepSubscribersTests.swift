@@ -3,9 +3,9 @@ import Scheduler
 import Solver
 import Testing
 
-/// How long a step goes on that others wait for.
+/// The lifetime of a step that several requesters wait for.
 @Suite struct StepSubscribersTests {
-    @Test func `a step ends with the last who wants it, and at once`() {
+    @Test func `a step is cancelled as soon as its last subscriber leaves`() {
         var subscribers = StepSubscribers()
         #expect(subscribers.join() == 1)
         subscribers.started()
@@ -15,7 +15,7 @@ import Testing
         #expect(subscribers.join() == nil)
     }
 
-    @Test func `a step whose home is lost goes on for a while`() {
+    @Test func `a step continues for a grace period after its coordinator is lost`() {
         var subscribers = StepSubscribers()
         #expect(subscribers.join() == 1)
         subscribers.started()
@@ -24,18 +24,18 @@ import Testing
         #expect(subscribers.join() == nil)
     }
 
-    @Test func `a build that comes back and is cancelled ends its step at once`() {
+    @Test func `a build that fails over and is then cancelled stops its step at once`() {
         var subscribers = StepSubscribers()
         #expect(subscribers.join() == 1)
         subscribers.started()
         #expect(subscribers.leave(1, isLost: true) == .startGracePeriod(2))
         #expect(subscribers.join() == 3)
-        // The wait for it is over, whenever that is noticed.
+        // The grace period has ended, whenever its timer fires.
         #expect(subscribers.gracePeriodExpired(2) == .keepRunning)
         #expect(subscribers.leave(3, isLost: false) == .stop)
     }
 
-    @Test func `a loss that is noticed after the build has come back keeps nothing running`() {
+    @Test func `a loss that is detected after the build has failed over keeps nothing running`() {
         var subscribers = StepSubscribers()
         #expect(subscribers.join() == 1)
         subscribers.started()
@@ -44,7 +44,7 @@ import Testing
         #expect(subscribers.leave(2, isLost: false) == .stop)
     }
 
-    @Test func `a step that has not begun, or that another node runs too, is not kept for a lost home`() {
+    @Test func `a step that has not started, or that another node also runs, gets no grace period`() {
         var early = StepSubscribers()
         #expect(early.join() == 1)
         #expect(early.leave(1, isLost: true) == .stop)
@@ -64,13 +64,13 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<500)
-    func `a step runs as long as somebody wants it, and never without an end`(seed: UInt64) {
+    func `a step runs while it has subscribers, and always stops eventually`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         var subscribers = StepSubscribers()
         subscribers.started()
         var present = [subscribers.join()].compactMap(\.self)
-        // The newest wait for a lost home is the one that counts.
-        var vigils: [Int] = []
+        // Only the newest grace period counts.
+        var gracePeriods: [Int] = []
         var (isExclusive, isStopped) = (false, false)
         for _ in 0..<60 {
             let effect: StepSubscribers.Effect
@@ -89,18 +89,18 @@ import Testing
                 isExclusive = present.isEmpty && isLost
                 #expect((effect == .stop) == (present.isEmpty && !isLost))
             default:
-                guard !vigils.isEmpty else { continue }
-                let counts = isExclusive && vigils.count == 1
-                effect = subscribers.gracePeriodExpired(vigils.removeFirst())
+                guard !gracePeriods.isEmpty else { continue }
+                let counts = isExclusive && gracePeriods.count == 1
+                effect = subscribers.gracePeriodExpired(gracePeriods.removeFirst())
                 #expect((effect == .stop) == counts)
             }
-            if case .startGracePeriod(let gracePeriod) = effect { vigils.append(gracePeriod) }
+            if case .startGracePeriod(let gracePeriod) = effect { gracePeriods.append(gracePeriod) }
             if effect == .stop { (isExclusive, isStopped) = (false, true) }
         }
         for number in present {
-            if case .startGracePeriod(let gracePeriod) = subscribers.leave(number, isLost: true) { vigils.append(gracePeriod) }
+            if case .startGracePeriod(let gracePeriod) = subscribers.leave(number, isLost: true) { gracePeriods.append(gracePeriod) }
         }
-        for gracePeriod in vigils { _ = subscribers.gracePeriodExpired(gracePeriod) }
+        for gracePeriod in gracePeriods { _ = subscribers.gracePeriodExpired(gracePeriod) }
         #expect(subscribers.join() == nil, "nobody is left, and all waits are over")
     }
 }

@@ -4,12 +4,12 @@ import Solver
 import Testing
 
 struct CheckpointPolicyTests {
-    @Test func `results are copied when they are worth it and the home has another step, and refused ones later`()
+    @Test func `results are replicated when they are costly enough and another step runs, and retried if refused`()
         throws
     {
         let keys = (0...3).map { CacheKey(Digest.of([UInt8($0)])) }
         var results = CheckpointPolicy()
-        // Too little work; then enough, but no step that could die beside it.
+        // First too little work; then enough, but no other step is running.
         let early = [
             results.placed(), results.ended(making: (keys[0], 0.5)), results.placed(),
             results.ended(making: (keys[1], 0.5)),

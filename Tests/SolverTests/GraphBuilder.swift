@@ -3,12 +3,12 @@ import LLB
 import OCI
 import SwiftProtobuf
 
-/// Makes small definitions for tests.
+/// Builds small LLB definitions for tests.
 struct GraphBuilder {
     private(set) var definition = Pb_Definition()
 
     mutating func add(_ operation: Pb_Op, ignoreCache: Bool = false) -> Edge {
-        // Equal operations have equal digests, as clients make them.
+        // Equal operations must have equal digests, as they do from real clients.
         var options = BinaryEncodingOptions()
         options.useDeterministicOrdering = true
         let bytes: [UInt8] = (try? operation.serializedBytes(options: options)) ?? []

@@ -1,6 +1,8 @@
 internal import ClusterModel
 
-/// Streams and calls between simulated nodes: they deliver in order, or break, which each end notices by itself.
+/// Streams and calls between simulated nodes.
+///
+/// They deliver in order or break, and each end detects a break by itself.
 final class BuildNetwork {
     final class Stream {
         let number: Int
@@ -8,9 +10,9 @@ final class BuildNetwork {
         unowned let server: SimulatedNode
         fileprivate let delay: Duration
         fileprivate var isBroken = false
-        /// Whether it is a call of "execute".
+        /// Whether the stream is the model's `execute` call.
         var carriesStep = false
-        /// What each end does when it notices that the stream has broken.
+        /// Called at each end when it detects that the stream has broken.
         var openerLost: (() -> Void)?
         var serverLost: (() -> Void)?
 
@@ -21,26 +23,26 @@ final class BuildNetwork {
             self.delay = delay
         }
 
-        /// Has `arrival` happen at one of the ends, unless the stream breaks before.
+        /// Runs `arrival` at one end after the stream's latency, unless the stream breaks first.
         func send(to node: SimulatedNode, _ arrival: @escaping () -> Void) {
             node.after(delay) { if !self.isBroken { arrival() } }
         }
     }
 
-    /// The longest `noticeTime`.
-    static let noticeTimeMax = Duration.seconds(3)
+    /// The maximum of `detectionDelay`.
+    static let detectionDelayMax = Duration.seconds(3)
 
-    private unowned let world: BuildWorld
+    private unowned let cluster: BuildCluster
     private var streams: [Int: Stream] = [:]
     private var count = 0
 
-    init(_ world: BuildWorld) { self.world = world }
+    init(_ cluster: BuildCluster) { self.cluster = cluster }
 
-    /// How long it takes a node to notice that another one is gone, or back.
-    func noticeTime() -> Duration { .milliseconds(1_000 + world.random.below(2_000)) }
+    /// Returns the time that a node takes to detect that another one is gone or back.
+    func detectionDelay() -> Duration { .milliseconds(1_000 + cluster.random.below(2_000)) }
 
     private func delay(_ one: SimulatedNode, _ other: SimulatedNode) -> Duration {
-        .microseconds(one === other ? 100 : (500 + world.random.below(2_500)) * max(one.slowness, other.slowness))
+        .microseconds(one === other ? 100 : (500 + cluster.random.below(2_500)) * max(one.slowness, other.slowness))
     }
 
     func open(from opener: SimulatedNode, to server: SimulatedNode) -> Stream {
@@ -51,7 +53,7 @@ final class BuildNetwork {
         return stream
     }
 
-    /// Ends a stream in good order: no end hears of it again.
+    /// Closes a stream normally, so that neither end is notified of a later break.
     func close(_ stream: Stream) {
         (stream.openerLost, stream.serverLost) = (nil, nil)
         streams[stream.number] = nil
@@ -59,7 +61,9 @@ final class BuildNetwork {
 
     func closeAll() { for stream in Array(streams.values) { close(stream) } }
 
-    /// `atOnce`: one end resets them, so that nobody has to notice a silence.
+    /// Breaks the matching streams.
+    ///
+    /// `atOnce` models a reset by one end, which needs no timeout to be detected.
     func breakStreams(atOnce: Bool = false, where isCut: (Stream) -> Bool) {
         let broken = streams.values.filter { !$0.isBroken && $0.opener !== $0.server && isCut($0) }
         for stream in broken.sorted(by: { $0.number < $1.number }) { cut(stream, atOnce: atOnce) }
@@ -67,32 +71,33 @@ final class BuildNetwork {
 
     private func cut(_ stream: Stream, atOnce: Bool = false) {
         stream.isBroken = true
-        stream.opener.after(atOnce ? stream.delay : noticeTime()) { stream.openerLost?() }
-        stream.server.after(atOnce ? .zero : noticeTime()) { stream.serverLost?() }
+        stream.opener.after(atOnce ? stream.delay : detectionDelay()) { stream.openerLost?() }
+        stream.server.after(atOnce ? .zero : detectionDelay()) { stream.serverLost?() }
     }
 
-    /// Asks others at once; `then` has the answers that came within `limit`, in the order of the peers.
+    /// Queries peers in parallel, and passes the answers that arrive within `timeout` to `then`, in the order of the
+    /// peers.
     ///
     /// A node that answers nil declines at once.
-    func ask<Answer>(
-        _ peers: [PeerID], for requester: SimulatedNode, within limit: Duration,
+    func query<Answer>(
+        _ peers: [PeerID], from requester: SimulatedNode, timeout: Duration,
         _ answer: @escaping (SimulatedNode) -> Answer?, then: @escaping ([Answer]) -> Void
     ) {
-        let world = world
-        let slowest = world.hasSlowLinks ? peers.max { world[$0].slowness < world[$1].slowness } : peers.first
-        let delay = delay(requester, slowest.map { world[$0] } ?? requester).nanoseconds
-        world.after(nanoseconds: delay, at: requester.number) {
+        let cluster = cluster
+        let slowest = cluster.hasSlowLinks ? peers.max { cluster[$0].slowness < cluster[$1].slowness } : peers.first
+        let delay = delay(requester, slowest.map { cluster[$0] } ?? requester).nanoseconds
+        cluster.after(nanoseconds: delay, at: requester.number) {
             var (answers, wait) = ([Answer](), delay)
             answers.reserveCapacity(peers.count)
             for peer in peers {
-                let node = world[peer]
+                let node = cluster[peer]
                 if !requester.reaches(node) {
-                    wait = limit.nanoseconds - delay
+                    wait = timeout.nanoseconds - delay
                 } else if let given = answer(node) {
                     answers.append(given)
                 }
             }
-            world.after(nanoseconds: wait, at: requester.number) { [answers] in then(answers) }
+            cluster.after(nanoseconds: wait, at: requester.number) { [answers] in then(answers) }
         }
     }
 }

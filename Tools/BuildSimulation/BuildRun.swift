@@ -1,0 +1,92 @@
+internal import Simulation
+
+/// Runs scripts of builds and faults on a simulated cluster; equal settings and scripts give equal outcomes.
+package struct BuildRun: Sendable {
+    /// The way in which coordinators choose nodes.
+    package enum PlacementStrategy: Sendable {
+        /// By score, as real nodes do.
+        case scored
+        /// Each segment goes to a random node and stays there.
+        case random
+    }
+
+    /// The code that coordinates builds and executes steps on each node.
+    package enum Shells: String, Sendable, CaseIterable {
+        /// The product's executor, dispatcher, scheduler and solver shell.
+        case real
+        /// A model of them, which is much faster.
+        case model
+    }
+
+    /// Larger clusters use the model by default.
+    package static let realShellsNodesMax = 16
+
+    /// Determines the builds and all random choices of the run.
+    package var seed: UInt64
+    /// The number of nodes, including those that join later.
+    package var nodes: Int
+    /// The number of slots per node.
+    package var slots: Int
+    package var placement = PlacementStrategy.scored
+    /// Random placement always uses the model.
+    package var shells: Shells
+    /// If false, steps stay in their queues, which the invariant `idle` must detect.
+    package var rebalances = true
+    /// Whether the builds have run before, so that some nodes know the run times of most steps.
+    package var hasHistory = true
+
+    package init(seed: UInt64, nodes: Int, slots: Int = 2) {
+        self.seed = seed
+        self.nodes = nodes
+        self.slots = slots
+        shells = nodes <= Self.realShellsNodesMax ? .real : .model
+    }
+
+    var usesRealShells: Bool { shells == .real && placement == .scored }
+
+    /// Runs the script and checks the invariants of `BuildChecker`.
+    ///
+    /// - Throws: an error if the workload generates an invalid graph.
+    package func run(_ script: BuildScript) throws -> BuildOutcome {
+        let workload = try BuildWorkload(seed: seed, numbers: script.builds)
+        let bound = max(workload.chainSeconds, seconds(for: workload.workSeconds, script))
+        let tasks = DeterministicExecutor(seed: seed)
+        var outcome = tasks.intercept {
+            let cluster = BuildCluster(self, workload, script, tasks: tasks)
+            // Far more than any run needs that ends at all.
+            cluster.run(secondsMax: 3_600 + 20 * bound)
+            return cluster.outcome
+        }
+        outcome.boundSeconds = bound
+        return outcome
+    }
+
+    /// Shrinks a script to the builds and faults that it needs to violate the same invariant as `violation`.
+    package func shrink(_ script: BuildScript, keeping violation: String, runsMax: Int = 300) -> BuildScript {
+        let name = violation.prefix { $0 != ":" }
+        var shrinker = ScriptShrinker()
+        shrinker.runsMax = runsMax
+        var (best, before) = (script.entries, Int.max)
+        while best.count < before {
+            before = best.count
+            best = shrinker.fewest(of: best) {
+                (try? run(BuildScript($0)))?.violations.contains { $0.hasPrefix(name) } ?? false
+            }
+        }
+        return BuildScript(best)
+    }
+
+    /// Returns the time that all slots together need for `work` seconds; a node counts from its start to its death.
+    private func seconds(for work: Double, _ script: BuildScript) -> Double {
+        let changes = script.faults(among: nodes).filter { $0.fault == .kill || $0.fault == .join }
+        var present = Set(0..<nodes).subtracting(changes.filter { $0.fault == .join }.map(\.node))
+        var (rest, now) = (work, 0.0)
+        for (fault, node, second) in changes.sorted(by: { $0.second < $1.second }) {
+            let done = (Double(second) - now) * Double(present.count * slots)
+            guard done < rest else { break }
+            (rest, now) = (rest - done, Double(second))
+            if fault == .kill { present.remove(node) } else { present.insert(node) }
+        }
+        return now + rest / Double(max(1, present.count * slots))
+    }
+}
