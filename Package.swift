@@ -258,19 +258,25 @@ let package = Package(
             swiftSettings: own, linkerSettings: [staticRuntime]),
 
         // Programs for contributors.
+        target(
+            "BuildSimulation", in: "Tools",
+            [
+                "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "Coordinator", "Execution", "GarbageCollection",
+                "Gossip", "Interfaces", "LLB", "OCI", "Scheduler", "Simulation", "Solver", "Tasks", "Telemetry",
+                "Worker", logging, protobuf,
+            ], settings: core),
         tool(
             "Fuzz", in: "Tools",
             [
                 "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI", "Snapshots",
                 "Sodium", "Transfer", "Wire",
             ]),
-        tool("Simulate", in: "Tools", ["CacheMap", "GoFormats", "Gossip", "Simulation", argumentParser]),
+        tool(
+            "Simulate", in: "Tools",
+            ["BuildSimulation", "CacheMap", "GoFormats", "Gossip", "Simulation", argumentParser]),
         target(
             "Simulation", in: "Tools",
-            [
-                "CacheMap", "ClusterKeys", "ClusterModel", "GarbageCollection", "GoFormats", "Gossip", "Interfaces",
-                "LLB", "OCI", "Scheduler", "Solver", protobuf,
-            ], settings: core),
+            ["CacheMap", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "OCI"], settings: core),
         tool(
             "GossipBench", in: "Benchmarks",
             ["Cluster", "ClusterModel", "Gossip", "Sodium", "UVLoop", "Wire", logging]),
@@ -286,6 +292,7 @@ let package = Package(
         tests("AdmissionTests", ["Admission"]),
         target("ArchiveFixtures", in: "Tests", ["Archive", "CZstd", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
+        tests("BuildSimulationTests", ["BuildSimulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
         tests("CacheRecordsTests", ["CacheMap", "CacheRecords", "ClusterModel", "OCI"]),
@@ -356,7 +363,7 @@ let package = Package(
             "SnapshotsTests",
             ["Archive", "ArchiveFixtures", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Transfer"]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
-        tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Simulation", "Solver", protobuf]),
+        tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Solver", protobuf]),
         tests("SourcePoliciesTests", ["LLB", "SourcePolicies"]),
         tests("TasksTests", ["Tasks"]),
         tests("TelemetryTests", ["Telemetry", "TraceExport"]),

@@ -81,7 +81,7 @@ internal import Transfer
                 ln -f one two; echo more > extra
                 """,
             naming: [
-                "e type", "e/inside missing", "a type", "a/inside surplus", "link type", "two type", "extra surplus",
+                "e type", "e/inside missing", "a type", "a/inside unexpected", "link type", "two type", "extra unexpected",
             ])
     }
 

@@ -200,7 +200,7 @@ package nonisolated struct Peerbuild_V1_WatchResponse: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// Whole lines of the stream that docs/how-to/dashboard.md describes.
+  /// Whole lines of the stream that docs/dev/dashboard-stream.md describes.
   package var lines: Data = Data()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()

@@ -1,4 +1,4 @@
-/// The stream of lines that the dashboard and `peerbuild top` display; see docs/how-to/dashboard.md.
+/// The stream of lines that the dashboard and `peerbuild top` display; see docs/dev/dashboard-stream.md.
 package protocol DashboardStream: Sendable {
     /// Writes the current state and then each change, until the task is cancelled.
     ///
