@@ -317,7 +317,8 @@ let package = Package(
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
-        tests("EndToEndTests", ["Client", "ClusterModel", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
+        tests(
+            "EndToEndTests", ["Client", "ClusterModel", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
         tests("FilesTests", ["Files", "Rootless"]),
         tests("FileSyncTests", ["Files", "FileSync", "Protos", protobuf]),
         tests(

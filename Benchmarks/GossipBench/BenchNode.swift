@@ -1,6 +1,6 @@
+internal import Cluster
 internal import ClusterModel
 internal import Gossip
-internal import Cluster
 internal import Logging
 internal import Sodium
 internal import UVLoop
@@ -10,7 +10,6 @@ internal import Wire
 ///
 /// It runs only the membership shell, without the rest of a node.
 struct BenchNode {
-
     let links: PeerLinks
     let shell: MembershipShell
 

@@ -1,10 +1,10 @@
 internal import CacheMap
+internal import CacheRecords
 internal import ClusterModel
 internal import ContentStore
 internal import Foundation
 internal import Glibc
 internal import OCI
-internal import CacheRecords
 internal import Snapshots
 
 /// Fills the root directory of a stopped node with synthetic build results.

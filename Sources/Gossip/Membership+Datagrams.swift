@@ -84,7 +84,9 @@ extension Membership {
         }
     }
 
-    private mutating func pingReceived(_ payload: ProbePayload, bytes: Int, from origin: Origin, at now: MonotonicInstant) {
+    private mutating func pingReceived(
+        _ payload: ProbePayload, bytes: Int, from origin: Origin, at now: MonotonicInstant
+    ) {
         local.learn(payload, of: origin, at: now)
         local.answer(payload, to: origin, bytes: bytes, at: now)
         // An unknown sender is discovered only through its own ping.

@@ -14,7 +14,9 @@ extension Membership {
         if alive.bootID > local.bootID || local.isFromClone(alive) {
             handleClone(bootID: alive.bootID, at: alive.metadata.address, now)
         } else if alive.bootID < local.bootID {
-            if !own.metadata.isReached(at: alive.metadata.address) { identityConflict.recordPreviousAddress(alive.metadata.address) }
+            if !own.metadata.isReached(at: alive.metadata.address) {
+                identityConflict.recordPreviousAddress(alive.metadata.address)
+            }
             // A peer still has this node's previous boot ID.
             local.announce(at: now)
         } else if alive.incarnation > local.ownIncarnation {

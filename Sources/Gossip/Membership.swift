@@ -41,7 +41,8 @@ package struct Membership: Sendable {
     /// known at once.
     package init(
         configuration: GossipConfiguration, id: PeerID, bootID: UInt64, metadata: MemberMetadata,
-        remembered: [MemberSnapshot] = [], sharedTable: SharedMemberTable? = nil, random: SplitMix64, now: MonotonicInstant
+        remembered: [MemberSnapshot] = [], sharedTable: SharedMemberTable? = nil, random: SplitMix64,
+        now: MonotonicInstant
     ) throws(GossipConfigurationError) {
         if let validationError = configuration.validationError { throw validationError }
         try metadata.validate()

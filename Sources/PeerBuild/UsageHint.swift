@@ -45,7 +45,8 @@ struct UsageHint {
 
     private func improved(_ message: String) -> String {
         if let word = rest.first(where: { subcommand($0) != nil }) {
-            return "options must follow the command: `\(path) \(word) \(rest.filter { $0 != word }.joined(separator: " "))`"
+            return
+                "options must follow the command: `\(path) \(word) \(rest.filter { $0 != word }.joined(separator: " "))`"
         }
         if message.hasPrefix("Missing expected argument '<context>'") {
             return "the directory to build is missing; `\(path) .` builds the current one"

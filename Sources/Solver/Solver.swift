@@ -101,7 +101,9 @@ package struct Solver: Sendable {
         case .requested(let build, let session, let graph, let edges):
             request(edges, of: graph, for: build, session: session)
         case .expected(let build, let seconds):
-            if let vertices = verticesByBuild[build] { forecasts[build, default: .init()].expect(seconds, of: vertices, in: live) }
+            if let vertices = verticesByBuild[build] {
+                forecasts[build, default: .init()].expect(seconds, of: vertices, in: live)
+            }
         case .timed(let id, let seconds): for build in builds(of: id) { forecasts[build]?.ran(id, seconds: seconds) }
         case .released(let build): release(build)
         case .sourceIdentified(let id, let key, let result): sourceIdentified(id, key, result)

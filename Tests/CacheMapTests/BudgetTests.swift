@@ -34,8 +34,7 @@ struct BudgetTests {
         #expect(!grown.isPartial && grown.publishedCount == 100)
     }
 
-    @Test func `a key is published only if it ranks at least as high as the lowest published one`() throws
-    {
+    @Test func `a key is published only if it ranks at least as high as the lowest published one`() throws {
         var owner = try digest(keys: 0..<101)
         owner.add(entry(500, cost: 12))
         #expect(owner.publishedCount == 91 && owner.isPublished(mapKey(500)))

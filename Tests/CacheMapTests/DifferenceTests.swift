@@ -20,8 +20,7 @@ struct DifferenceTests {
         }
     }
 
-    @Test func `differing roots are checked every quarter period, and by stream after two periods`() throws
-    {
+    @Test func `differing roots are checked every quarter period, and by stream after two periods`() throws {
         var exchange = try mapExchange(keys: 0..<10)
         join(&exchange, 1...1)
         let request = DigestMessage.summaryRequest.encoded()

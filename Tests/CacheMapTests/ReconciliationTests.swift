@@ -44,10 +44,13 @@ extension PeerID {
         #expect(reconciliation.handle(.up(peer, started: 10, at: 9_900)) == [.compare(peer, since: 4_940, number: 2)])
         // A comparison requested meanwhile covers the same period, and the earlier one does not end it.
         #expect(reconciliation.handle(.requested(peer, since: 9_000)) == [.compare(peer, since: 4_940, number: 3)])
-        #expect(reconciliation.handle(.compared(peer, number: 2)) == [] && reconciliation.handle(.failed(peer, number: 2)) == [])
+        #expect(
+            reconciliation.handle(.compared(peer, number: 2)) == []
+                && reconciliation.handle(.failed(peer, number: 2)) == [])
         #expect(reconciliation.handle(.failed(peer, number: 3)) == [.scheduleRetry(peer)])
         #expect(reconciliation.handle(.compared(peer, number: 3)) == [] && reconciliation.handle(.retryDue(peer)) == [])
-        #expect(reconciliation.handle(.suspected(peer, at: 10_000)) == [] && reconciliation.handle(.refuted(peer)) == [])
+        #expect(
+            reconciliation.handle(.suspected(peer, at: 10_000)) == [] && reconciliation.handle(.refuted(peer)) == [])
         // A member that was never seen can only have been partitioned since both were running.
         #expect(
             reconciliation.handle(.up(PeerID.member(8), started: 20_000, at: 20_010)) == [
@@ -127,7 +130,8 @@ extension PeerID {
                     if ranks.1 < ranks.0 { nodes[node].records[key] = (theirs.outputs, now) }
                 }
                 if hasBetter {
-                    nodes[other].effects += nodes[other].reconciliation.handle(.requested(PeerID.member(node), since: since))
+                    nodes[other].effects += nodes[other].reconciliation.handle(
+                        .requested(PeerID.member(node), since: since))
                 }
                 nodes[node].effects += nodes[node].reconciliation.handle(.compared(peer, number: number))
             }

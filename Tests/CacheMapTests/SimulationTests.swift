@@ -17,7 +17,9 @@ struct SimulationTests {
     }
 
     @Test(arguments: UInt64(1)...3, [0, 30])
-    func `replicas equal their owners after load and garbage collection, despite packet loss`(seed: UInt64, loss: Int) throws {
+    func `replicas equal their owners after load and garbage collection, despite packet loss`(
+        seed: UInt64, loss: Int
+    ) throws {
         let report = try experiment(seed: seed, loss: loss).run()
         #expect(report.violations.isEmpty, "seed \(seed), \(loss) % loss: \(report.violations.prefix(3))")
     }

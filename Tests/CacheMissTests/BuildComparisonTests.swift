@@ -1,6 +1,6 @@
+import CacheMiss
 import LLB
 import OCI
-import CacheMiss
 import SwiftProtobuf
 import Testing
 import Transfer

@@ -34,8 +34,10 @@ private func withScratch(_ body: (String) throws -> Void) throws {
                 try store.store(record(2, [1, 2, 3], at: 20), aliases: [key(20)])
                 try store.touch(key(20), at: 500)
                 try store.touch(key(20), at: 400)
-                store.recordUse(of: layer(9).id, LayerMetadata(bytes: 9, created: 30, kind: .localSource, text: "local"))
-                store.recordUse(of: layer(9).id, LayerMetadata(bytes: 9, created: 60, kind: .localSource, text: "local"))
+                store.recordUse(
+                    of: layer(9).id, LayerMetadata(bytes: 9, created: 30, kind: .localSource, text: "local"))
+                store.recordUse(
+                    of: layer(9).id, LayerMetadata(bytes: 9, created: 60, kind: .localSource, text: "local"))
                 try store.flush()
             }
             let facts = try RecordStore(path: path).layers()

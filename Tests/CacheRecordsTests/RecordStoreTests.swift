@@ -1,8 +1,8 @@
 import CacheMap
+import CacheRecords
 import ClusterModel
 import Foundation
 import OCI
-import CacheRecords
 import Synchronization
 import Testing
 
@@ -36,7 +36,9 @@ private final class StoredCount: Sendable {
             let store = try RecordStore(path: path)
             for layers in [[1], [2, 3], [1]] {
                 try store.store(record(1, layers: layers), aliases: [key(2)])
-                for requested in [key(1), key(2)] { #expect(try store.record(for: requested) == record(1, layers: layers)) }
+                for requested in [key(1), key(2)] {
+                    #expect(try store.record(for: requested) == record(1, layers: layers))
+                }
             }
             #expect(try [1, 2, 3].map { try store.cost(of: key($0)) } == [1.5, 1.5, nil])
         }

@@ -1,8 +1,8 @@
 import CacheMap
+import CacheRecords
 import ClusterModel
 import Foundation
 import OCI
-import CacheRecords
 import Testing
 
 /// Deleting invalidated records.
@@ -43,7 +43,8 @@ import Testing
     }
 
     @Test(arguments: [true, false])
-    func `a sweep deletes records older than the horizon only if the node missed invalidations`(hasMissed: Bool) throws {
+    func `a sweep deletes records older than the horizon only if the node missed invalidations`(hasMissed: Bool) throws
+    {
         try store.store([(record(1, created: 10), []), (record(2, created: 30), [])])
         let horizon = 20 * Self.second
         try store.store([Invalidation(key: key(9), generation: hasMissed ? 1 : horizon, holder: PeerID(rawValue: .max))]

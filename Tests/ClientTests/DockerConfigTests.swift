@@ -7,7 +7,8 @@ internal import Testing
         try DockerConfig(json: Array(json.utf8), path: "config.json")
     }
 
-    @Test func `credentials are found by host, with or without a scheme, and by all names of Docker Hub`() async throws {
+    @Test func `credentials are found by host, with or without a scheme, and by all names of Docker Hub`() async throws
+    {
         let auth = Data("user:pa:ss".utf8).base64EncodedString()
         let config = try Self.config(
             """
@@ -34,7 +35,9 @@ internal import Testing
 
     @Test func `the error for a missing credential helper includes its name`() async throws {
         let config = try Self.config(#"{"credHelpers": {"r.example": "no-such-helper-here"}}"#)
-        let error = await #expect(throws: DockerConfigError.self) { _ = try await config.credentials(forHost: "r.example") }
+        let error = await #expect(throws: DockerConfigError.self) {
+            _ = try await config.credentials(forHost: "r.example")
+        }
         #expect(error?.description.contains("docker-credential-no-such-helper-here") == true)
     }
 }

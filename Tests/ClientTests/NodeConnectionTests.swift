@@ -1,7 +1,7 @@
 import Client
-import Protos
 import Foundation
 import GRPCCore
+import Protos
 import Testing
 
 @Suite(.timeLimit(.minutes(1))) struct NodeConnectionTests {

@@ -85,8 +85,7 @@ struct KeyExchangeTests {
 
     // MARK: Exchanges
 
-    @Test func `a refused handshake is retried with each key, and a failed connection is not retried`()
-    {
+    @Test func `a refused handshake is retried with each key, and a failed connection is not retried`() {
         for (event, isUp) in [(false, true), (true, true), (false, false)] {
             var node = node(.of(2))
             var effects =
@@ -103,8 +102,10 @@ struct KeyExchangeTests {
         var node = node(.of(2))
         let effects = node.handle(.timer(peers(7...7)), at: Self.moment(1_000))
         let number = numbers(effects)[0]
-        #expect(requested(node.handle(.exchangeFailed(number: number, wasReached: false), at: Self.moment(1_001))).isEmpty)
-        #expect(requested(node.handle(.exchangeFailed(number: number, wasReached: true), at: Self.moment(1_002))).isEmpty)
+        #expect(
+            requested(node.handle(.exchangeFailed(number: number, wasReached: false), at: Self.moment(1_001))).isEmpty)
+        #expect(
+            requested(node.handle(.exchangeFailed(number: number, wasReached: true), at: Self.moment(1_002))).isEmpty)
         #expect(node.exchangesFailed == 1)
     }
 
@@ -118,7 +119,8 @@ struct KeyExchangeTests {
         #expect(query(1_000) == [7] && query(2_999).isEmpty && query(3_000) == [7])
         // One exchange with a peer at a time.
         _ = node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(9_000))
-        #expect(requested(node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(19_000))).isEmpty)
+        #expect(
+            requested(node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(19_000))).isEmpty)
     }
 
     @Test func `the record of recently contacted peers is bounded`() {

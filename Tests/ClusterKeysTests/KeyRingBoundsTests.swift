@@ -205,8 +205,7 @@ struct KeyRingBoundsTests {
         #expect(ring.sealing == 5 && ring.serving == [5])
     }
 
-    @Test func `an expired key is not adopted and does not become the fallback primary key`()
-    {
+    @Test func `an expired key is not adopted and does not become the fallback primary key`() {
         func rank(_ number: UInt64, _ generation: UInt64) -> KeyRank {
             KeyRank(fingerprint: Self.print(number), generation: generation)
         }

@@ -77,8 +77,7 @@ struct KeyRotationTests {
         #expect(machines.nodes.allSatisfy { $0.keySet == machines.nodes[0].keySet })
     }
 
-    @Test func `a step that times out names the lagging members, and a retry resumes with the same key`() throws
-    {
+    @Test func `a step that times out names the lagging members, and a retry resumes with the same key`() throws {
         var machines = Machines(3)
         let old = machines.nodes[0].keySet
         func peers(_ machines: Machines) -> [Rotation.Peer] {

@@ -1,9 +1,9 @@
-import Protos
 import FileSync
 import Foundation
 import GRPCCore
 import LLB
 import OCI
+import Protos
 import SwiftProtobuf
 import Synchronization
 

@@ -1,5 +1,5 @@
-import LLB
 import Interfaces
+import LLB
 import Synchronization
 
 /// A container in which each process echoes its input.

@@ -1,8 +1,8 @@
-import Protos
 import Foundation
 import GRPCCore
-import LLB
 import Interfaces
+import LLB
+import Protos
 import SwiftProtobuf
 import Testing
 

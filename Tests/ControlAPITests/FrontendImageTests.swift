@@ -1,10 +1,10 @@
-import Protos
 import Foundation
 import GRPCCore
 import GRPCTransport
+import Interfaces
 import LLB
 import OCI
-import Interfaces
+import Protos
 import SwiftProtobuf
 import Synchronization
 import Testing

@@ -1,8 +1,8 @@
-import Protos
 import Foundation
 import GRPCCore
-import LLB
 import Interfaces
+import LLB
+import Protos
 import SwiftProtobuf
 import Testing
 
@@ -87,7 +87,8 @@ struct GatewayContainerTests {
         }
     }
 
-    @Test func `a process's Started message precedes other processes' events that occur while it starts`() async throws {
+    @Test func `a process's Started message precedes other processes' events that occur while it starts`() async throws
+    {
         try await Harness.run { harness in
             let header = Harness.metadata("b1")
             async let solved = harness.control.solve(.with { $0.ref = "b1" })

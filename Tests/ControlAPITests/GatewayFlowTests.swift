@@ -1,10 +1,10 @@
 import ClusterModel
-import Protos
 import Foundation
 import GRPCCore
+import Interfaces
 import LLB
 import OCI
-import Interfaces
+import Protos
 import SwiftProtobuf
 import Testing
 
@@ -38,7 +38,9 @@ struct GatewayFlowTests {
 
     /// Clients of BuildKit v0.32 accept messages of 16 MiB, and buildx requests every graph.
     @Test(arguments: [(megabytes: 7, areSent: true), (megabytes: 9, areSent: false)])
-    func `definitions are omitted from a result that would exceed the client's message limit`(megabytes: Int, areSent: Bool) throws {
+    func `definitions are omitted from a result that would exceed the client's message limit`(
+        megabytes: Int, areSent: Bool
+    ) throws {
         let graph = Pb_Definition.with { $0.def = [Data(count: megabytes << 20)] }
         let platforms = ["one", "two"].map { ($0, BuildReference(id: $0, definition: graph)) }
         let response = try ResultMessage.response(
@@ -107,7 +109,8 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `the gateway's Solve and Control's Solve both report a frontend's error with its details`() async throws {
+    @Test func `the gateway's Solve and Control's Solve both report a frontend's error with its details`() async throws
+    {
         let backend = RecordingBackend(
             .init(frontend: { _, _, _ in
                 var error = BuildError("dockerfile parse error on line 2", vertex: Digest.of([1]), exitCode: 7)

@@ -1,10 +1,10 @@
 import ControlAPI
-import Protos
 import Foundation
 import GRPCCore
 import GRPCTransport
-import Logging
 import Interfaces
+import Logging
+import Protos
 import SwiftProtobuf
 
 typealias Control = Moby_Buildkit_V1_Control

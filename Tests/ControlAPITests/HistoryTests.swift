@@ -1,11 +1,11 @@
-import GoFormats
-import Protos
 import Foundation
 import GRPCCore
 import GRPCTransport
+import GoFormats
+import Interfaces
 import LLB
 import OCI
-import Interfaces
+import Protos
 import SwiftProtobuf
 import Testing
 
@@ -205,7 +205,9 @@ struct HistoryTests {
         (["completedAt>1970-01-01T00:00:01Z"], ["a"]), (["startedAt<30m", "status==running"], ["a", "b"]),
         (["startedAt<30m,status==running"], []), ([#""ref==a""#], ["a"]), ([], ["a", "b"]),
     ])
-    func `history filters select records by reference, status, repository and time`(expressions: [String], expected: [String]) throws {
+    func `history filters select records by reference, status, repository and time`(
+        expressions: [String], expected: [String]
+    ) throws {
         let records = [
             Self.record("a", started: 100, completed: 200, ["vcs:source": "here"]),
             Self.record("b", started: 7_000, completed: nil, ["context": "https://example.com/x.git#main:dir"]),

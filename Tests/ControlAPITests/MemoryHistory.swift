@@ -1,5 +1,5 @@
-import OCI
 import Interfaces
+import OCI
 import Synchronization
 
 /// The history of one node, in memory.

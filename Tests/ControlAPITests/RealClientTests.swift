@@ -1,8 +1,8 @@
-import Protos
 import Foundation
+import Interfaces
 import LLB
 import OCI
-import Interfaces
+import Protos
 import SwiftProtobuf
 import Synchronization
 import Testing

@@ -1,7 +1,7 @@
 import Foundation
+import Interfaces
 import LLB
 import OCI
-import Interfaces
 import SourcePolicies
 import Synchronization
 

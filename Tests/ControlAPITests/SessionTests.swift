@@ -1,10 +1,10 @@
-import Protos
 import FileSync
 import Foundation
 import GRPCCore
+import Interfaces
 import LLB
 import OCI
-import Interfaces
+import Protos
 import SwiftProtobuf
 import Synchronization
 import Testing
@@ -13,7 +13,8 @@ import Testing
 @Suite(.timeLimit(.minutes(1)))
 struct SessionTests {
     @Test func `secrets and credentials come from the client, and missing ones are nil`() async throws {
-        try await run(methods: ["/moby.filesync.v1.auth/credentials"], services: [CredentialStub()], sharedKey: "dir:1") {
+        try await run(methods: ["/moby.filesync.v1.auth/credentials"], services: [CredentialStub()], sharedKey: "dir:1")
+        {
             session in
             #expect(session.id == "s1")
             #expect(session.sharedKey == "dir:1")
@@ -59,7 +60,8 @@ struct SessionTests {
         }
     }
 
-    @Test func `the client's policy allows, denies or converts a source, or requests its metadata first`() async throws {
+    @Test func `the client's policy allows, denies or converts a source, or requests its metadata first`() async throws
+    {
         try await run(methods: [], services: [Judge()]) { session in
             @Sendable func decide(_ name: String, known: ResolvedSource? = nil) async -> String {
                 let source = Pb_SourceOp.with {
@@ -118,8 +120,7 @@ struct SessionTests {
         }
     }
 
-    @Test func `a file is sent in order with its headers, and AlreadyExists counts as success`() async throws
-    {
+    @Test func `a file is sent in order with its headers, and AlreadyExists counts as success`() async throws {
         let sink = FileReceiverStub()
         try await run(methods: ["/moby.filesync.v1.FileSend/DiffCopy"], services: [sink]) { session in
             let bytes = (0..<3_000_000).map { UInt8(truncatingIfNeeded: $0 &* 31) }
@@ -283,7 +284,8 @@ struct SessionTests {
                     $0.definition.def = [Data([1])]
                 })
             try await harness.withSession(
-                id: "s1", methods: ["/moby.buildkit.secrets.v1.Secrets/GetSecret"], services: [CredentialStub(), Hanging()],
+                id: "s1", methods: ["/moby.buildkit.secrets.v1.Secrets/GetSecret"],
+                services: [CredentialStub(), Hanging()],
                 headers: ["x-buildkit-session-health-custom-timeout": "1000"]
             ) {
                 #expect(await eventually { backend.builds.first?.calls.contains("done") == true })
@@ -291,7 +293,9 @@ struct SessionTests {
             _ = try await solved
         }
         let text = try #require(failure.withLock { $0 })
-        #expect(text.hasPrefix("the client of session s1 is unresponsive: it has not answered health checks for "), "\(text)")
+        #expect(
+            text.hasPrefix("the client of session s1 is unresponsive: it has not answered health checks for "),
+            "\(text)")
     }
 
     @Test func `sessions of other builds are found by their id`() async throws {

@@ -1,8 +1,8 @@
 import ControlAPI
-import Protos
 import Foundation
 import GRPCCore
 import Interfaces
+import Protos
 import SwiftProtobuf
 import Testing
 

@@ -1,9 +1,9 @@
-import Protos
 import Foundation
 import GRPCCore
+import Interfaces
 import LLB
 import OCI
-import Interfaces
+import Protos
 import SourcePolicies
 import SwiftProtobuf
 import Testing

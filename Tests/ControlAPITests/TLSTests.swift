@@ -1,9 +1,9 @@
 import ControlAPI
-import Protos
 import Foundation
 import GRPCCore
 import GRPCTransport
 import Logging
+import Protos
 import Testing
 
 /// Mutual TLS with certificates that `openssl` generates for the test.

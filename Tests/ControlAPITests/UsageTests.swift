@@ -1,8 +1,8 @@
-import GoFormats
-import Protos
-import GarbageCollection
 import GRPCCore
+import GarbageCollection
+import GoFormats
 import Interfaces
+import Protos
 import SwiftProtobuf
 import Testing
 
@@ -16,7 +16,9 @@ struct UsageTests {
     }
 
     @Test func `a malformed filter is an invalid argument`() {
-        let error = #expect(throws: RPCError.self) { try RPCError.validatingFilter { try UsageFilter(["type==regular,until==24h"]) } }
+        let error = #expect(throws: RPCError.self) {
+            try RPCError.validatingFilter { try UsageFilter(["type==regular,until==24h"]) }
+        }
         #expect(error?.code == .invalidArgument && error?.message.contains("'until'") == true)
         #expect(throws: RPCError.self) { try RPCError.validatingFilter { try ContainerdFilter(["id=a"]) } }
     }

@@ -1,6 +1,6 @@
-import Protos
-import OCI
 import Interfaces
+import OCI
+import Protos
 import Testing
 
 @testable import ControlAPI

@@ -1,8 +1,8 @@
 internal import ClusterModel
-internal import Foundation
 internal import DashboardModel
-internal import OCI
+internal import Foundation
 internal import Interfaces
+internal import OCI
 internal import Testing
 
 @Suite struct DashboardModelTests {
@@ -37,7 +37,8 @@ internal import Testing
 
     @Test func `a peer can neither forge another node's lines nor exceed the size limits`() {
         var table = ItemTable(number: 1)
-        table.merge(ArraySlice("@ other whole\t{}\nno tab\na\t{}\rb\t{}\nc\t{}\nd\t{\"long\":1}\n".utf8), bytesAvailable: 10)
+        table.merge(
+            ArraySlice("@ other whole\t{}\nno tab\na\t{}\rb\t{}\nc\t{}\nd\t{\"long\":1}\n".utf8), bytesAvailable: 10)
         #expect(lines(table) == ["c\t{}"])
         let many = (0..<ItemTable.linesMax + 9).map { "\($0)\t{}\n" }.joined()
         table.merge(ArraySlice(many.utf8), bytesAvailable: ItemTable.bytesMax)

@@ -30,7 +30,9 @@ struct ConversionTests {
         (["*.log"], ".", false),
         (["*"], ".", true), (["*", "!a"], "b", false),
     ])
-    func `a path counts as ignored only if no exception can include it again`(excludes: [String], path: String, isIgnored: Bool) {
+    func `a path counts as ignored only if no exception can include it again`(
+        excludes: [String], path: String, isIgnored: Bool
+    ) {
         let context = BuildContext(edge: nil, isLocal: true, excludes: excludes, failure: nil)
         #expect(context.ignores(path) == isIgnored)
     }

@@ -71,7 +71,8 @@ struct EpochTests {
         ("ARG A", "must contain exactly one remote ADD"), ("ADD a /", "must be a single HTTP(S) or Git ADD"),
         ("ADD https://h/a /\nENV A=1", "unsupported ENV instruction"),
     ])
-    func `an epoch stage that does more than download one file is rejected`(steps: String, reason: String) async throws {
+    func `an epoch stage that does more than download one file is rejected`(steps: String, reason: String) async throws
+    {
         let error = await #expect(throws: DockerfileError.self) {
             try await epoch("ARG SOURCE_DATE_EPOCH=s\nFROM scratch AS s\n\(steps)\nFROM scratch")
         }

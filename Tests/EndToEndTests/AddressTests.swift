@@ -89,7 +89,9 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a node bound to a wildcard address exits and suggests --advertise if it has no address`() async throws {
+        @Test func `a node bound to a wildcard address exits and suggests --advertise if it has no address`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let network = try await NamespaceNetwork.make(["a"], in: workspace)
                 let space = network.namespace(of: "a")

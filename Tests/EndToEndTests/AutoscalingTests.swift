@@ -29,7 +29,9 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a queued step runs when a worker joins, and any node reports the demand to autoscalers`() async throws {
+        @Test func `a queued step runs when a worker joins, and any node reports the demand to autoscalers`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["a", "b"], in: workspace, slots: 0, more: ["--http", "127.0.0.1:0", "--placement-timeout", "5m"])

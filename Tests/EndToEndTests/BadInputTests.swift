@@ -20,7 +20,8 @@ extension EndToEnd {
                 }
                 let unusedAddress = "127.0.0.1:\(try DockerRegistry.freePort())"
                 let configuration = try workspace.write(
-                    [registry.host, refusing.host, unusedAddress].map { "[registry.\"\($0)\"]\nhttp = true\n" }.joined(),
+                    [registry.host, refusing.host, unusedAddress].map { "[registry.\"\($0)\"]\nhttp = true\n" }
+                        .joined(),
                     to: "config.toml")
                 let cluster = try await TestCluster.start(["a"], in: workspace, more: ["--config", configuration])
                 let node = try cluster["a"]
@@ -64,7 +65,8 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a step that fills the disk fails with a disk-full error, and the node keeps working`() async throws {
+        @Test func `a step that fills the disk fails with a disk-full error, and the node keeps working`() async throws
+        {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace)
                 let disk = try workspace.addMemoryFileSystem("disk", bytes: 48 << 20)

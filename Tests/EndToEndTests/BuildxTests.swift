@@ -6,8 +6,7 @@ internal import Testing
 extension EndToEnd {
     @Suite(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx")) struct Buildx {
         /// buildx's remote driver offers no ALPN protocol.
-        @Test func `buildx builds over mutual TLS, and on another node runs only the changed step`() async throws
-        {
+        @Test func `buildx builds over mutual TLS, and on another node runs only the changed step`() async throws {
             let tls = try DockerRegistry.certificates()
             defer { try? FileManager.default.removeItem(atPath: tls) }
             try await withWorkspace { workspace in

@@ -28,7 +28,9 @@ extension EndToEnd {
                     launcher + [try TestNode.binary(), "node", "--check-config", "--slots", "3"])
                 #expect(check.status == 0 && check.errors.contains(":4: grpc.debugAddress has no effect"), "\(check)")
                 #expect(check.errors.contains("/no/such.pem, which cannot be read"), "\(check)")
-                for line in ["binary = \"crun\"  # /etc/peerbuild/peerbuild.toml:6", "slots = 3  # --slots", "m.example"] {
+                for line in [
+                    "binary = \"crun\"  # /etc/peerbuild/peerbuild.toml:6", "slots = 3  # --slots", "m.example",
+                ] {
                     #expect(check.output.contains(line), "\(check.output)")
                 }
 
@@ -53,7 +55,9 @@ extension EndToEnd {
             }
         }
 
-        @Test func `TLS without a CA admits any client, and is refused on a public address with a cluster key`() async throws {
+        @Test func `TLS without a CA admits any client, and is refused on a public address with a cluster key`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let files = try await TestCertificates.make("tls", in: workspace).directory + "/node/"
                 let port = try DockerRegistry.freePort()

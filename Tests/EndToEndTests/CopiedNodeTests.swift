@@ -10,7 +10,9 @@ extension EndToEnd {
         /// The time for which a converged cluster is observed for further changes: several probes of each member.
         private static let watched = Duration.seconds(6)
 
-        @Test func `a clone of a running node stops gossiping, and the original continues with a new boot ID`() async throws {
+        @Test func `a clone of a running node stops gossiping, and the original continues with a new boot ID`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
                 let (a, b, c) = (try cluster["a"], try cluster["b"], try cluster["c"])
@@ -45,7 +47,8 @@ extension EndToEnd {
 
                 let status = try await copy.status()
                 #expect(status.alive == ["copy"] && status.gossip.bootsTaken == 0)
-                #expect(status.gossip.warnings.contains { $0.contains("this node is a copy and has stopped gossiping") })
+                #expect(
+                    status.gossip.warnings.contains { $0.contains("this node is a copy and has stopped gossiping") })
 
                 // New streams go to the original.
                 try await a.mustBuild(try workspace.context("FROM base\nRUN echo 2 > /2\n"), base: cluster.base)

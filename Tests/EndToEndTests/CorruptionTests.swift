@@ -111,7 +111,8 @@ extension EndToEnd {
                             + steps[number].replacing("NAME", with: name)
                             .replacing("/out", with: "/out\(number)") + "\n")
                     #expect(
-                        try await test.export("out\(number)", of: later, at: a) == CorruptibleCluster.content("f\(number)"),
+                        try await test.export("out\(number)", of: later, at: a)
+                            == CorruptibleCluster.content("f\(number)"),
                         "\(steps[number])")
                 }
             }
@@ -192,14 +193,16 @@ extension EndToEnd {
                     try await a.start()
                     #expect(try await a.command(["du"]).status == 0, "\(place)")
                     #expect(try await a.command(["prune", "--keep-duration", "1h"]).status == 0, "\(place)")
-                    #expect(try await test.export(name, of: context, at: a) == CorruptibleCluster.content(name), "\(place)")
+                    #expect(
+                        try await test.export(name, of: context, at: a) == CorruptibleCluster.content(name), "\(place)")
                     #expect(try await test.cluster.executions() == 1, "\(place)")
                 }
                 #expect(test.quarantined(at: a) == 1 && FileManager.default.fileExists(atPath: path + ".corrupt"))
             }
         }
 
-        @Test func `a node with truncated state files starts and builds, but refuses a truncated keyring`() async throws {
+        @Test func `a node with truncated state files starts and builds, but refuses a truncated keyring`() async throws
+        {
             try await CorruptibleCluster.with(["a", "b"]) { test in
                 let (a, b) = (try test.cluster["a"], try test.cluster["b"])
                 let context = try await test.make("f", at: b)

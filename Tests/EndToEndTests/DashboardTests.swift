@@ -13,7 +13,9 @@ extension EndToEnd {
             return line.dropFirst("#1 [live] ".count).split(separator: "#").map { String($0) }
         }
 
-        @Test func `the dashboard shows a step queued, running and done, and its link survives the coordinator`() async throws {
+        @Test func `the dashboard shows a step queued, running and done, and its link survives the coordinator`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["a", "b"], in: workspace, slots: 1, more: ["--http", "127.0.0.1:0", "--spare-slots", "0"])

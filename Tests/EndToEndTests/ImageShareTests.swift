@@ -16,7 +16,9 @@ extension EndToEnd {
             RUN head -c 3000000 /dev/urandom > /4
             """
 
-        @Test func `five nodes fetch each blob from the registry once in total, and a sixth uses its peers`() async throws {
+        @Test func `five nodes fetch each blob from the registry once in total, and a sixth uses its peers`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let network = try await NamespaceNetwork.make(
                     Self.nodes + ["late", "maker", "registry"], in: workspace)

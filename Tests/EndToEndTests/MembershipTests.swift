@@ -5,7 +5,9 @@ internal import Testing
 /// Cluster membership, as `status` reports it.
 extension EndToEnd {
     @Suite struct Members {
-        @Test func `a killed node is marked dead, rejoins without the seed, and leaves when it is stopped`() async throws {
+        @Test func `a killed node is marked dead, rejoins without the seed, and leaves when it is stopped`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["seed", "b", "c"], in: workspace)
                 let (seed, b, c) = (try cluster["seed"], try cluster["b"], try cluster["c"])
@@ -75,7 +77,8 @@ extension EndToEnd {
             log.split(separator: "\n").filter { $0.contains("key") && $0.contains("127.0.0.1") }
         }
 
-        @Test func `a node whose seed is down logs that, serves clients, and joins when the seed starts`() async throws {
+        @Test func `a node whose seed is down logs that, serves clients, and joins when the seed starts`() async throws
+        {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace)
                 let key = try await TestCluster.writeKey(in: workspace)

@@ -128,7 +128,9 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["holder", "home", "executor"], in: workspace, namespaces: true)
-                let (holder, coordinator, executor) = (try cluster["holder"], try cluster["home"], try cluster["executor"])
+                let (holder, coordinator, executor) = (
+                    try cluster["holder"], try cluster["home"], try cluster["executor"]
+                )
                 try await holder.mustBuild(try workspace.context(Self.side), base: cluster.base)
                 try await coordinator.drain([holder, coordinator])
 
@@ -138,7 +140,8 @@ extension EndToEnd {
                 let context = try workspace.context("\(Self.side)\nFROM base\n\(gate)\n\(copy)\n")
                 let tree = workspace.path + "/tree"
                 let build = try coordinator.startBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
-                try await eventually("the layer has come early", within: 60, state: { build.errors + coordinator.log }) {
+                try await eventually("the layer has come early", within: 60, state: { build.errors + coordinator.log })
+                {
                     guard build.isRunning else { throw HarnessFailure("the build is over: \(build.errors)") }
                     return try await executor.status().counters.layerBytesPrefetched >= Self.largeBytes
                 }

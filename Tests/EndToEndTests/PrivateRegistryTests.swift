@@ -47,7 +47,8 @@ extension EndToEnd {
                         #"{"auths":{"\#(front.host)":{"registrytoken":"\#(token)"}}}"#, to: "config.json")
                     let result = try await workspace.run(command, environment: environment)
                     #expect((result.status == 0) == (token == "ready"), "\(result.errors)")
-                    #expect(result.errors.contains("/base:latest: \(front.host) requires authentication") == token.isEmpty)
+                    #expect(
+                        result.errors.contains("/base:latest: \(front.host) requires authentication") == token.isEmpty)
                 }
                 #expect(try await cluster["b"].status().counters.verticesExecuted > 0)
             }

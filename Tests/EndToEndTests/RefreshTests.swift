@@ -66,7 +66,8 @@ extension EndToEnd {
         }
 
         @Test(arguments: ["crash", "partition"])
-        func `a node that was offline returns the refreshed result within 10 s of rejoining`(fault: String) async throws {
+        func `a node that was offline returns the refreshed result within 10 s of rejoining`(fault: String) async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true)
                 let (context, network) = (try workspace.context(Self.dockerfile), try #require(cluster.network))

@@ -80,7 +80,9 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a step behind hung builds names the slot holders and can time out, and high priority runs`() async throws {
+        @Test func `a step behind hung builds names the slot holders and can time out, and high priority runs`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["a", "b"], in: workspace, slots: 1, more: ["--spare-slots", "0"])

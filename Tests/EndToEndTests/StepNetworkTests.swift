@@ -33,7 +33,8 @@ extension EndToEnd {
                 ])
         }
 
-        @Test func `a step reaches other machines and DNS, but neither nodes nor its node's local services`() async throws
+        @Test func `a step reaches other machines and DNS, but neither nodes nor its node's local services`()
+            async throws
         {
             try await withWorkspace { workspace in
                 let network = try await NamespaceNetwork.make(["a", "b", "web"], in: workspace)

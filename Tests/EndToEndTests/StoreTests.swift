@@ -8,7 +8,8 @@ extension EndToEnd {
         private static let largeBytes = 20_000_000
         private static let sum = "RUN sha256sum /large > /sum"
 
-        @Test func `store verify finds a corrupt layer, and after --repair only the bad chunk is fetched`() async throws {
+        @Test func `store verify finds a corrupt layer, and after --repair only the bad chunk is fetched`() async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace, namespaces: true)
                 let (a, b) = (try cluster["a"], try cluster["b"])

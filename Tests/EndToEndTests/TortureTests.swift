@@ -10,7 +10,9 @@ extension EndToEnd {
         private static let entries = isFullSize ? 100_000 : 2_000
         private static let sparseBytes = isFullSize ? 5_000_000_000 : 20_000_000
 
-        @Test func `a tree with every file feature is unchanged by a peer transfer, an export and an import`() async throws {
+        @Test func `a tree with every file feature is unchanged by a peer transfer, an export and an import`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let image = try await Self.makeImage(in: workspace)
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace, namespaces: true)

@@ -1,5 +1,5 @@
-internal import Files
 internal import FileSync
+internal import Files
 internal import Foundation
 internal import Glibc
 internal import Protos
@@ -65,8 +65,7 @@ internal import Testing
         #expect(exchange.backward.count(of: .packetReq) == 2)
     }
 
-    @Test func `a half-written file is replaced without changing its other hard link`() async throws
-    {
+    @Test func `a half-written file is replaced without changing its other hard link`() async throws {
         let (source, target, layer) = (try TestTree(), try TestTree(), try TestTree())
         try source.file("a", "whole")
         try target.file("a", "wh\0\0\0", mode: 0o600)
@@ -223,7 +222,8 @@ internal import Testing
         #expect(target.text("a/mine") == "kept too")
         #expect(target.text("a/b") == "below a")
         #expect(target.stat("a/b")?.st_uid == 77)
-        let received = try ExtendedAttributes.value(of: "security.capability", at: target.path + "/a.txt", shown: "a.txt")
+        let received = try ExtendedAttributes.value(
+            of: "security.capability", at: target.path + "/a.txt", shown: "a.txt")
         #expect(received?.count == capability.count)
         #expect(target.stat("deep/er/est/file").map { $0.st_mode & 0o7777 } == 0o4755)
         #expect(["a", "a/b", "a-b", "deep", "fifo"].map { target.stat($0)?.st_mtim.tv_sec } == [5, 5, 7, 7, 7])

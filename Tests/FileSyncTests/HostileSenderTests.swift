@@ -1,7 +1,7 @@
-internal import Protos
 internal import FileSync
 internal import Foundation
 internal import Glibc
+internal import Protos
 internal import Testing
 
 @Suite struct HostileSenderTests {
@@ -50,7 +50,9 @@ internal import Testing
         #expect(!left.contains { $0.hasPrefix(".peerbuild-") })
     }
 
-    @Test(arguments: [false, true]) func `a sender that disconnects leaves no partial file`(isPrivate: Bool) async throws {
+    @Test(arguments: [false, true]) func `a sender that disconnects leaves no partial file`(
+        isPrivate: Bool
+    ) async throws {
         let (target, forward) = (try TestTree(), PacketWire())
         for packet: Fsutil_Types_Packet in [.entry("a", size: 10), .of(.packetData, id: 0, "half")] {
             forward.send(packet)

@@ -1,5 +1,5 @@
-internal import Protos
 internal import FileSync
+internal import Protos
 internal import Synchronization
 
 /// An in-memory channel for one direction, which records all packets.

@@ -1,7 +1,8 @@
-@testable import Files
 internal import Glibc
 internal import Synchronization
 internal import Testing
+
+@testable import Files
 
 /// A new directory that is removed with the test.
 private final class Directory {

@@ -36,7 +36,9 @@ struct CallTests {
                 let requested = (0..<10_000).map { UInt8($0 % 251) }
                 await call.send([Array(requested[..<1]), Array(requested[1...])])
                 var answers: [UInt8?] = []
-                while answers.count < requested.count, let batch = try await call.receive() { answers += batch.map(\.last) }
+                while answers.count < requested.count, let batch = try await call.receive() {
+                    answers += batch.map(\.last)
+                }
                 #expect(answers == requested)
                 await call.finish()
                 #expect(try await call.receive() == nil)

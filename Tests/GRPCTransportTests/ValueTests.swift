@@ -56,7 +56,9 @@ struct ValueTests {
     }
 
     @Test(arguments: [("%", "%"), ("%4", "%4"), ("%zz1", "%zz1"), ("%41%", "A%")])
-    func `invalid escapes are left unchanged`(escaped: String, text: String) { #expect(GRPCMessageEncoding.decoded(escaped) == text) }
+    func `invalid escapes are left unchanged`(escaped: String, text: String) {
+        #expect(GRPCMessageEncoding.decoded(escaped) == text)
+    }
 
     @Test
     func `only gRPC calls are accepted`() {

@@ -87,7 +87,9 @@ private struct SimulatedDisk {
         if plan.total != total || plan.free != free { violations.append("the plan counts otherwise") }
         gauge.record(total: plan.total(whenFree: free), free: free)
         gauge.collected(since: now, at: now, hasSpace: hasSpace)
-        if let bytesMax = hardLimit.bytesMax, total > bytesMax, hasSpace { violations.append("\(total) bytes are too many") }
+        if let bytesMax = hardLimit.bytesMax, total > bytesMax, hasSpace {
+            violations.append("\(total) bytes are too many")
+        }
     }
 }
 
@@ -123,5 +125,7 @@ struct DiskSimulationTests {
         #expect(try !Self.run(seed) { $0.collects = false }.removed.isEmpty)
     }
 
-    @Test func `the same seed gives the same outcome`() throws { #expect(try Self.run(7).removed == Self.run(7).removed) }
+    @Test func `the same seed gives the same outcome`() throws {
+        #expect(try Self.run(7).removed == Self.run(7).removed)
+    }
 }

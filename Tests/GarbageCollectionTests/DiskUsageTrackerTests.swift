@@ -43,7 +43,8 @@ struct DiskUsageTrackerTests {
         var gauge = Self.gauge(total: 950, free: 50)
         var now: Int64 = 5
         func pause(at now: Int64) -> Int64? {
-            [DiskUsageTracker.backoffMin, 2 * DiskUsageTracker.backoffMin, 4 * DiskUsageTracker.backoffMin].first { pause in
+            [DiskUsageTracker.backoffMin, 2 * DiskUsageTracker.backoffMin, 4 * DiskUsageTracker.backoffMin].first {
+                pause in
                 gauge.needsGC(for: 0, free: 50, below: Self.hardLimit, now: now + pause)
                     && !gauge.needsGC(for: 0, free: 50, below: Self.hardLimit, now: now + pause - 1)
             }

@@ -1,7 +1,7 @@
 import CacheMap
 import ClusterModel
-import OCI
 import Interfaces
+import OCI
 import Testing
 
 @testable import GarbageCollection

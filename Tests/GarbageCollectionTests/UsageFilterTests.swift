@@ -24,7 +24,8 @@ struct UsageFilterTests {
     }
 
     @Test(arguments: [("inuse==true", false), ("inuse!=true", true), ("private==true", true), ("mutable==false", true)])
-    func `a boolean field can be compared with true or false, as buildx does`(expression: String, matches: Bool) throws {
+    func `a boolean field can be compared with true or false, as buildx does`(expression: String, matches: Bool) throws
+    {
         #expect(try UsageFilter([expression]).matches(Self.usage()) == matches)
     }
 

@@ -54,7 +54,8 @@ import Testing
         ("git://h/a", "ssh://git@H.:022/a", "git://h/a"), ("git://h/a", "http://[::1]:80/a", "git://[::1]/a"),
         ("git://h/a", "http://[::1]/a", "git://[::1]/a"), ("git://h/a", "git://%48:9418/a", "git://h/a"),
     ])
-    func `equivalent sources have the same canonical identifier`(identifier: String, url: String?, name: String) throws {
+    func `equivalent sources have the same canonical identifier`(identifier: String, url: String?, name: String) throws
+    {
         let attributes = url.map { ["git.fullurl": $0] } ?? [:]
         #expect(try GitRequest(identifier: identifier, attributes: attributes).identifier == name)
     }

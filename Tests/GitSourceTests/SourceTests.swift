@@ -1,6 +1,6 @@
 import Foundation
-import OCI
 import Interfaces
+import OCI
 import RegistryFixtures
 import Snapshots
 import Testing
@@ -176,7 +176,9 @@ import Testing
         }
     }
 
-    @Test func `a symbolic link cannot escape the repository, and a submodule's update command does not run`() async throws {
+    @Test func `a symbolic link cannot escape the repository, and a submodule's update command does not run`()
+        async throws
+    {
         try await Self.with { node, repository in
             try FileManager.default.createSymbolicLink(
                 atPath: repository.directory + "/out", withDestinationPath: "/etc")

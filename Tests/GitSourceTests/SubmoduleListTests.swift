@@ -31,7 +31,8 @@ import Testing
         ("https://h/org/r.git", "../../o/s", "https://h/o/s"), ("git@h:org/r", "../s", "git@h:org/s"),
         ("git@h:org/r", "../../s", "git@h:s"), ("https://h/r", "https://other/s", "https://other/s"),
     ])
-    func `a submodule URL may be relative to the repository's URL`(base: String, text: String, expected: String) throws {
+    func `a submodule URL may be relative to the repository's URL`(base: String, text: String, expected: String) throws
+    {
         #expect(try GitRemote(base).submodule(at: text).url == expected)
     }
 

@@ -44,6 +44,8 @@ struct GoRegexpTests {
     @Test func `a replacement cannot grow without limit`() throws {
         let regexp = try GoRegexp(".+")
         let text = String(repeating: "a", count: 2_000)
-        #expect(throws: RegexpError.self) { try regexp.replacingAll(in: text, with: String(repeating: "$0", count: 1_000)) }
+        #expect(throws: RegexpError.self) {
+            try regexp.replacingAll(in: text, with: String(repeating: "$0", count: 1_000))
+        }
     }
 }

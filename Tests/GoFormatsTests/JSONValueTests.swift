@@ -7,7 +7,9 @@ struct JSONValueTests {
 
     @Test func `members keep their order and nil members are omitted`() {
         let missing: String? = nil
-        #expect(JSONValue(["b": 1, "c": missing, "a": ["x"], "d": UInt64.max]).text == #"{"b":1,"a":["x"],"d":18446744073709551615}"#)
+        #expect(
+            JSONValue(["b": 1, "c": missing, "a": ["x"], "d": UInt64.max]).text
+                == #"{"b":1,"a":["x"],"d":18446744073709551615}"#)
     }
 
     @Test func `omitempty drops zero values but keeps empty objects`() {
@@ -33,7 +35,8 @@ struct JSONValueTests {
     }
 
     @Test(arguments: [
-        "[1,]", "{}{}", "01", "1.", "tru", #""\x""#, "{1:2}", String(repeating: "[", count: 200) + String(repeating: "]", count: 200),
+        "[1,]", "{}{}", "01", "1.", "tru", #""\x""#, "{1:2}",
+        String(repeating: "[", count: 200) + String(repeating: "]", count: 200),
     ])
     func `invalid or deeply nested text is rejected`(text: String) {
         #expect(JSONValue(parsing: Array(text.utf8)) == nil)

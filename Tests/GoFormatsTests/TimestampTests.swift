@@ -26,7 +26,9 @@ struct TimestampTests {
         #expect(Timestamp(rfc3339: text) == Timestamp(seconds: seconds, nanoseconds: nanoseconds))
     }
 
-    @Test(arguments: ["", "2023-11-14T22:13:20", "2023-02-29T00:00:00Z", "2023-13-01T00:00:00Z", "2023-11-14T22:13:20.Z"])
+    @Test(arguments: [
+        "", "2023-11-14T22:13:20", "2023-02-29T00:00:00Z", "2023-13-01T00:00:00Z", "2023-11-14T22:13:20.Z",
+    ])
     func `an invalid RFC 3339 time is rejected`(text: String) { #expect(Timestamp(rfc3339: text) == nil) }
 
     @Test(

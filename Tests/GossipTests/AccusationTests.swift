@@ -23,7 +23,8 @@ struct AccusationTests {
 
     /// This node's own accusation of member 2, private unless others confirm it.
     private static func accused(
-        _ bench: inout Bench, isOwn: Bool = true, evidence: Suspicion.Evidence = .noAnswer, by accuser: PeerID = Bench.id
+        _ bench: inout Bench, isOwn: Bool = true, evidence: Suspicion.Evidence = .noAnswer,
+        by accuser: PeerID = Bench.id
     ) {
         bench.setSuspicion(
             Suspicion(
@@ -39,8 +40,7 @@ struct AccusationTests {
 
     // MARK: The confirmer
 
-    @Test func `a confirmer clears a member seen within 0.4 periods, and otherwise probes it at once`() throws
-    {
+    @Test func `a confirmer clears a member seen within 0.4 periods, and otherwise probes it at once`() throws {
         for (milliseconds, isCleared) in [(399, true), (400, false)] {
             var bench = try Bench(peers: [2, 3, 4])
             _ = bench.receive([.nack(number: 1)], from: 2)
@@ -164,7 +164,8 @@ struct AccusationTests {
         #expect(announced == [.refused])
         // A receiver accepts it at once.
         var other = try Bench(peers: Array(2...8))
-        var claim = MemberClaim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
+        var claim = MemberClaim(
+            kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
         claim.evidence = .refused
         _ = other.receive([.claim(claim)], from: 3)
         #expect(other.state(of: 2) == .dead)
@@ -284,7 +285,8 @@ struct AccusationTests {
             var bench = try Bench(peers: Array(2...8))
             bench.markDown(
                 try #require(bench.node.local.table[Self.two]),
-                by: MemberClaim(.dead, try #require(bench.node.member(Self.two)), by: Bench.id), to: .dead, at: bench.now)
+                by: MemberClaim(.dead, try #require(bench.node.member(Self.two)), by: Bench.id), to: .dead,
+                at: bench.now)
             let boot: UInt64 = restarts ? 11 : 10
             _ = bench.receive([.alive(Bench.alive(2, boot: boot, incarnation: 1))], from: 3)
             #expect(bench.node.counters.returns == (restarts ? 0 : 1))

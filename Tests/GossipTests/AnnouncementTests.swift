@@ -115,7 +115,8 @@ struct AnnouncementTests {
         let finished = run.filter { $0.effect == .leaveFinished }.map(\.at)
         #expect(finished == [began + .seconds(1)])
         for peer in [UInt64(2), 3] {
-            #expect(try run.contains { try records([$0.effect], to: peer).contains(.claim(bench.node.local.leaveClaim)) })
+            #expect(
+                try run.contains { try records([$0.effect], to: peer).contains(.claim(bench.node.local.leaveClaim)) })
         }
         #expect(bench.handle(.exchangeRequested(token: 5, [])) == [.answerExchange(token: 5, nil)])
     }

@@ -79,7 +79,9 @@ struct AnswerTests {
     // MARK: Requests
 
     @Test(arguments: [(2, 8), (99, 1)] as [(UInt64, Int)])
-    func `a datagram gets 8 replies if its source address is advertised, and otherwise 1`(source: UInt64, count: Int) throws {
+    func `a datagram gets 8 replies if its source address is advertised, and otherwise 1`(
+        source: UInt64, count: Int
+    ) throws {
         var bench = try Bench(peers: [2, 3])
         let flood = Array(repeating: Self.ping(bench), count: 20)
         let effects = bench.receive(flood, from: 2, source: Bench.address(source))
@@ -100,7 +102,9 @@ struct AnswerTests {
 
     /// The size of the datagram that requests an indirect probe from an unadvertised address.
     @Test(arguments: [(17, false), (18, true)])
-    func `an indirect probe from an unadvertised address needs a request as long as the reply`(bytes: Int, isRelayed: Bool) throws {
+    func `an indirect probe from an unadvertised address needs a request as long as the reply`(
+        bytes: Int, isRelayed: Bool
+    ) throws {
         for source in [Self.elsewhere, Bench.address(3)] {
             var bench = try Bench(peers: [2, 3])
             var datagram = GossipCodec.encode([.indirectProbe(number: 7, subject: Self.two)])
@@ -188,11 +192,13 @@ struct AnswerTests {
         #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(refutation))
         #expect(try records(bench.receive([Self.ping(bench, hash: 1)], from: 2), to: 2).contains(refutation))
         #expect(
-            try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.claim(bench.node.local.leaveClaim)))
+            try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(
+                .claim(bench.node.local.leaveClaim)))
         _ = bench.handle(.leave)
         settle(&bench)
         #expect(
-            try records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.claim(bench.node.local.leaveClaim)))
+            try records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.claim(bench.node.local.leaveClaim))
+        )
     }
 
     @Test func `each member receives a new cache summary once, in an ack or a ping`() throws {
@@ -217,7 +223,8 @@ struct AnswerTests {
             #expect(counts == [1, 0, 1])
             // An unchanged summary is not sent again.
             _ = bench.handle(.cacheSummaryChanged(cacheSummary))
-            #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.cacheSummary(cacheSummary)))
+            #expect(
+                try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.cacheSummary(cacheSummary)))
         }
     }
 

@@ -22,7 +22,9 @@ extension Bench {
         node.detector.handleAlive(id, bootID: bootID, incarnation: incarnation, at: now, as: &node.local)
     }
 
-    mutating func processSuspicions(at now: MonotonicInstant) { node.detector.processSuspicions(at: now, as: &node.local) }
+    mutating func processSuspicions(at now: MonotonicInstant) {
+        node.detector.processSuspicions(at: now, as: &node.local)
+    }
 
     mutating func markDown(
         _ entry: MemberTable.Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant

@@ -10,7 +10,9 @@ struct DisseminationTests {
     private static func id(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
 
     /// The records of one datagram, by their first byte.
-    private func marks(_ dissemination: inout Dissemination, pushesOnly: Bool = true, at now: MonotonicInstant) -> [UInt8] {
+    private func marks(
+        _ dissemination: inout Dissemination, pushesOnly: Bool = true, at now: MonotonicInstant
+    ) -> [UInt8] {
         dissemination.take(datagrams: 1, budget: Self.budget, members: 9, pushesOnly: pushesOnly, at: now)
             .flatMap { $0 }.map { $0[0] }
     }
@@ -240,7 +242,8 @@ struct DisseminationTests {
             dropped += dissemination.enqueue(record, as: .user(Self.id(1), number))
         }
         #expect(dropped == 3 && dissemination.counts == [0, 0, 512])
-        let sent = dissemination.take(datagrams: 9, budget: Self.budget, members: 9, pushesOnly: true, at: nil).flatMap { $0 }
+        let sent = dissemination.take(datagrams: 9, budget: Self.budget, members: 9, pushesOnly: true, at: nil).flatMap
+        { $0 }
         #expect(sent.count == 512 && sent.first == [0, 4] && sent.last == [2, 3])
     }
 

@@ -46,12 +46,15 @@ struct GossipCodecTests {
         .nack(number: 7),
         .alive(AliveRecord(id: PeerID(rawValue: 1), bootID: 2, incarnation: 3, metadata: metadata)),
         .claim(
-            MemberClaim(kind: .suspect, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 4))
+            MemberClaim(
+                kind: .suspect, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 4))
         ),
         .claim(
-            MemberClaim(kind: .dead, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 4))),
+            MemberClaim(
+                kind: .dead, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 4))),
         .claim(
-            MemberClaim(kind: .left, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 1))),
+            MemberClaim(
+                kind: .left, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 1))),
         .load(PeerID(rawValue: 8), bootID: 9, load, age: .milliseconds(1_230)),
         .accuse(Accusation(subject: PeerID(rawValue: 4), bootID: 5, incarnation: 6, evidence: .accepted)),
         .confirm(Accusation(subject: PeerID(rawValue: 4), bootID: 5, incarnation: 6, evidence: .refused)),

@@ -53,7 +53,9 @@ struct IdentityAndBoundsTests {
         }
     }
 
-    private static func claim(_ kind: MemberClaim.Kind, _ subject: UInt64, boot: UInt64, incarnation: UInt32) -> GossipRecord {
+    private static func claim(
+        _ kind: MemberClaim.Kind, _ subject: UInt64, boot: UInt64, incarnation: UInt32
+    ) -> GossipRecord {
         .claim(
             MemberClaim(
                 kind: kind, subject: PeerID(rawValue: subject), bootID: boot, incarnation: incarnation,

@@ -7,7 +7,9 @@ import Testing
 struct LimitTests {
     private static func id(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
 
-    private func isRead(_ records: [GossipRecord]) -> Bool { (try? GossipCodec.decode(GossipCodec.encode(records))) == records }
+    private func isRead(_ records: [GossipRecord]) -> Bool {
+        (try? GossipCodec.decode(GossipCodec.encode(records))) == records
+    }
 
     @Test func `a datagram has up to 128 records`() {
         #expect(isRead(Array(repeating: .nack(number: 1), count: 128)))
@@ -40,7 +42,8 @@ struct LimitTests {
         let read = try GossipCodec.decode(GossipCodec.encode([record]))
         #expect(read == [.load(Self.id(1), bootID: 1, LoadRecord(), age: .milliseconds(655_350))])
         var member = Member(
-            id: Self.id(1), bootID: 1, incarnation: 0, state: .alive, metadata: GossipCodecTests.metadata, load: LoadRecord())
+            id: Self.id(1), bootID: 1, incarnation: 0, state: .alive, metadata: GossipCodecTests.metadata,
+            load: LoadRecord())
         #expect(StateMessage.Entry(member, at: .zero + .seconds(700)).loadAgeDuration == nil)
         member.loadAt = .zero
         let entry = StateMessage.Entry(member, at: .zero + .seconds(700))

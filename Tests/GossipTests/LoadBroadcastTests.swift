@@ -24,7 +24,9 @@ struct LoadBroadcastTests {
             bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
             let announced = bench.node.own.load.sequence
             _ = bench.handle(.loadChanged(Self.load(change)))
-            #expect(bench.node.local.outbox.dissemination.counts[1] == (differsSignificantly ? 1 : 0), "own change \(index)")
+            #expect(
+                bench.node.local.outbox.dissemination.counts[1] == (differsSignificantly ? 1 : 0), "own change \(index)"
+            )
             #expect(bench.node.local.payload(1).load.sequence == announced &+ 1)
 
             // A peer's load is forwarded by the same rule.
@@ -35,7 +37,9 @@ struct LoadBroadcastTests {
             bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
             _ = bench.receive([.load(two, bootID: 10, after, age: .zero)], from: 3)
             #expect(bench.node.member(two)?.load.sequence == 2)
-            #expect(bench.node.local.outbox.dissemination.counts[1] == (differsSignificantly ? 1 : 0), "heard change \(index)")
+            #expect(
+                bench.node.local.outbox.dissemination.counts[1] == (differsSignificantly ? 1 : 0),
+                "heard change \(index)")
         }
     }
 }

@@ -243,7 +243,9 @@ struct MembershipTests {
         let before = try #require(bench.node.local.table.suspicions[PeerID(rawValue: 2)]).startedAt
         bench.now = bench.now + .seconds(3)
         let effects = bench.handle(.timer)
-        guard case .notice(.eventLoopStalled(let late)) = effects.first else { return #expect(Bool(false), "\(effects)") }
+        guard case .notice(.eventLoopStalled(let late)) = effects.first else {
+            return #expect(Bool(false), "\(effects)")
+        }
         #expect(late > .seconds(2))
         #expect(bench.node.local.table.suspicions[PeerID(rawValue: 2)]?.startedAt == before + late)
         // Further datagrams from the same pause do not count as another pause.

@@ -100,7 +100,8 @@ struct MergeTests {
         let announced = try sends(effects).filter { $0.to == Bench.address(3) }.flatMap(\.records)
         let isQueried =
             (here == .alive && there == .dead && boot == 10) || (here == .dead && there == .alive && after == .dead)
-        #expect(announced.contains { if case .claim(let claim) = $0 { claim.kind == .dead } else { false } } == isQueried)
+        #expect(
+            announced.contains { if case .claim(let claim) = $0 { claim.kind == .dead } else { false } } == isQueried)
         #expect(announced.contains { if case .ping = $0 { true } else { false } } == isQueried)
     }
 
@@ -141,7 +142,9 @@ struct MergeTests {
                 at: bench.now)
         }
         let effects = bench.handle(.exchangeRequested(token: 1, Self.state(peers.map { Self.entry($0, .dead) })))
-        let announced = try sends(effects).filter { $0.records.contains { if case .claim = $0 { true } else { false } } }
+        let announced = try sends(effects).filter {
+            $0.records.contains { if case .claim = $0 { true } else { false } }
+        }
         #expect(Set(announced.map(\.to)).count == 1_024)
         #expect(bench.node.detector.prober.probes.count == 1_024)
     }
@@ -263,7 +266,8 @@ struct MergeTests {
         var bench = try Bench(seeds: [Bench.address(9)])
         var requested = try #require(exchanges(bench.handle(.join(seeds: [Bench.address(9), Bench.address]))).first)
         #expect(requested.to == Bench.address(9) && bench.node.joining.seeds.count == 1)
-        #expect(bench.handle(.exchangeAnswered(requested.id, [9])).contains(.notice(.seedUnreachable(Bench.address(9)))))
+        #expect(
+            bench.handle(.exchangeAnswered(requested.id, [9])).contains(.notice(.seedUnreachable(Bench.address(9)))))
         #expect(bench.node.counters.dropped.malformed == 1)
         bench.now = bench.now + .milliseconds(1_100)
         _ = bench.handle(.timer)

@@ -66,7 +66,8 @@ struct PiggybackTests {
             (
                 [
                     .claim(
-                        MemberClaim(kind: .dead, subject: two, bootID: 10, incarnation: 0, accuser: two, evidence: .refused))
+                        MemberClaim(
+                            kind: .dead, subject: two, bootID: 10, incarnation: 0, accuser: two, evidence: .refused))
                 ], true
             ),
             ([.alive(Bench.alive(5))], false),

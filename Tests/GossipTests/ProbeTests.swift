@@ -317,7 +317,8 @@ struct ProbeTests {
         let requested = try #require(number)
         _ = bench.receive([.echo(number: requested, incarnation: 4, seenAt: nil)], from: 3)
         #expect(bench.node.detector.prober.relayed.active.count == 1, "another's answer")
-        let announced = try records(bench.receive([.echo(number: requested, incarnation: 4, seenAt: nil)], from: 2), to: 3)
+        let announced = try records(
+            bench.receive([.echo(number: requested, incarnation: 4, seenAt: nil)], from: 2), to: 3)
         #expect(
             announced == [.vouch(number: 7, bootID: 10, incarnation: 4)]
                 && bench.node.detector.prober.relayed.active.isEmpty)

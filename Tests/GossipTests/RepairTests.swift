@@ -24,7 +24,8 @@ struct RepairTests {
 
     private static func ack(_ hash: UInt64, up: UInt16) -> GossipRecord {
         .ack(
-            incarnation: 0, ProbePayload(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()), seenAt: nil)
+            incarnation: 0, ProbePayload(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()),
+            seenAt: nil)
     }
 
     /// Returns a bench whose table has not changed for a quarter period.
@@ -169,8 +170,7 @@ struct RepairTests {
 
     // MARK: A bucket
 
-    @Test func `up to 16 unknown or newer members of a bucket are requested, and missing ones are sent`() throws
-    {
+    @Test func `up to 16 unknown or newer members of a bucket are requested, and missing ones are sent`() throws {
         var bench = try quiet([2, 3, 4])
         try down(&bench, 4)
         // Members 3 and 4 are not listed.

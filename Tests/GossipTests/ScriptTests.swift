@@ -108,7 +108,9 @@ struct ScriptTests {
     private func expectOriginal(_ original: Int, _ clone: Int, _ cluster: ClusterSimulation) throws {
         #expect(cluster.nodes[original].isRunning)
         #expect(cluster.nodes[clone].hasGivenUp && !cluster.nodes[clone].isRunning)
-        let reported = cluster.nodes[clone].notices.contains { if case .identityRelinquished = $0 { true } else { false } }
+        let reported = cluster.nodes[clone].notices.contains {
+            if case .identityRelinquished = $0 { true } else { false }
+        }
         #expect(reported)
         for observer in cluster.running {
             let member = try #require(cluster.nodes[observer].membership.member(ClusterSimulation.id(of: original)))
@@ -235,7 +237,9 @@ struct CheckerTests {
         ("0 split 0 for 10", false), ("0 stall 1 host for 10", false), ("0 stall 1 for 300", false),
         ("0 crash 1 for 10", false), ("0 loss 45 1 for 10", false), ("0 oneway 0 1 for 10", false),
     ])
-    func `the checker reports a declared death that the script's faults do not justify`(text: String, isInnocent: Bool) throws {
+    func `the checker reports a declared death that the script's faults do not justify`(
+        text: String, isInnocent: Bool
+    ) throws {
         var cluster = try formed(4, seed: 7)
         var checker = FalseDeathChecker(
             try #require(FaultScript(text, nodes: 4)), period: cluster.configuration.period)

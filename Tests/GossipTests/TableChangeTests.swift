@@ -78,7 +78,8 @@ struct TableChangeTests {
 
     @Test func `a refutation ends suspicion, probes and stalled condition, and is counted`() throws {
         var bench = try Bench(peers: [2, 3, 4])
-        var claim = MemberClaim(kind: .suspect, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
+        var claim = MemberClaim(
+            kind: .suspect, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
         claim.evidence = .accepted
         _ = bench.receive([.claim(claim)], from: 3)
         bench.startProbe(of: Self.two, for: .challenge, at: bench.now)
@@ -137,7 +138,8 @@ struct TableChangeTests {
         #expect(bench.node.local.table.suspicions[Self.two]?.accusers == [PeerID(rawValue: 3)])
         _ = bench.receive([Bench.claim(.suspect, 2, incarnation: 4, by: 5)], from: 3)
         #expect(bench.node.local.table.suspicions[Self.two]?.accusers == [PeerID(rawValue: 5)])
-        var claim = MemberClaim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 7, accuser: PeerID(rawValue: 3))
+        var claim = MemberClaim(
+            kind: .dead, subject: Self.two, bootID: 10, incarnation: 7, accuser: PeerID(rawValue: 3))
         claim.evidence = .refused
         _ = bench.receive([.claim(claim)], from: 3)
         #expect(bench.node.member(Self.two)?.incarnation == 7 && bench.state(of: 2) == .dead)
@@ -148,7 +150,8 @@ struct TableChangeTests {
         bench.startProbe(of: Self.two, for: .challenge, at: bench.now)
         bench.node.local.setCondition(.udpBlocked, of: Self.two)
         settle(&bench)
-        var claim = MemberClaim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
+        var claim = MemberClaim(
+            kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
         claim.evidence = .refused
         #expect(reports(bench.receive([.claim(claim)], from: 3)) == [.died])
         #expect(bench.node.member(Self.two)?.condition == .well && bench.node.detector.prober.probes.isEmpty)
@@ -282,7 +285,8 @@ struct TableChangeTests {
         _ = pushes(load(1))
         #expect(bench.node.local.outbox.dissemination.counts[1] == 1)
         #expect(pushes(load(2, running: 1)) && !pushes(load(3, running: 2)) && pushes(load(4, running: 4)))
-        #expect(try broadcasts(&bench).contains(.load(Self.two, bootID: 10, load(4, running: 4), age: .milliseconds(500))))
+        #expect(
+            try broadcasts(&bench).contains(.load(Self.two, bootID: 10, load(4, running: 4), age: .milliseconds(500))))
         #expect(
             !pushes(load(3)) && bench.node.local.outbox.dissemination.counts[1] == 0, "an older one goes no further")
     }

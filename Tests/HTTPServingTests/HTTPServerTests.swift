@@ -42,7 +42,8 @@ import Testing
     }
 
     @Test func `requests with a foreign host, another method or oversized headers are rejected`() async throws {
-        try await serving(HTTPServerLimits(), { .text("\($0.path) \($0.query["q"] ?? "") \($0.headers["x-a"] ?? "")") }) {
+        try await serving(HTTPServerLimits(), { .text("\($0.path) \($0.query["q"] ?? "") \($0.headers["x-a"] ?? "")") })
+        {
             url in
             let answers = [
                 try await roundTrip(url + "/a%20b?q=1%262"), try await roundTrip(url, "Host", "localhost:9"),
@@ -80,8 +81,9 @@ import Testing
         }
     }
 
-    @Test(arguments: [true, false]) func `a stream is cancelled when its client disconnects or stops reading`(goes: Bool) async throws
-    {
+    @Test(arguments: [true, false]) func `a stream is cancelled when its client disconnects or stops reading`(
+        goes: Bool
+    ) async throws {
         var limits = HTTPServerLimits()
         (limits.streamsMax, limits.idleTimeoutSeconds) = (1, goes ? 600 : 1)
         let (ends, ended) = AsyncStream.makeStream(of: Int.self)

@@ -5,7 +5,8 @@ import Testing
 
 @Suite struct HTTPClientTests {
     private static let limits = HTTPLimits(
-        connectTimeout: .seconds(5), responseTimeout: .milliseconds(300), idleTimeout: .milliseconds(300), noticeDelay: .milliseconds(1))
+        connectTimeout: .seconds(5), responseTimeout: .milliseconds(300), idleTimeout: .milliseconds(300),
+        noticeDelay: .milliseconds(1))
 
     private static func with(
         limits: HTTPLimits = HTTPLimits(),

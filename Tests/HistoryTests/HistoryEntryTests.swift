@@ -1,7 +1,7 @@
 import ClusterModel
 import History
-import OCI
 import Interfaces
+import OCI
 import Testing
 
 struct HistoryEntryTests {

@@ -1,8 +1,8 @@
 import ContentStore
 import Foundation
+import Interfaces
 import Logging
 import OCI
-import Interfaces
 import Testing
 
 @testable import History

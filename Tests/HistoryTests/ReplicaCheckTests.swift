@@ -1,8 +1,8 @@
 import Cluster
 import ClusterModel
 import Foundation
-import OCI
 import Interfaces
+import OCI
 import SwiftProtobuf
 import Testing
 

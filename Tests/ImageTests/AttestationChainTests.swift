@@ -1,6 +1,6 @@
 import Foundation
-import OCI
 import Interfaces
+import OCI
 import Registry
 import RegistryFixtures
 import Testing
@@ -91,7 +91,8 @@ import Testing
         let image = try documents.addManifest([])
         try await Self.withImage(image, documents) { reference, node in
             let chain = try await node.source.attestationChain(
-                of: reference, platform: .host, mode: .standard, predicateTypes: [], credentials: AnonymousCredentials())
+                of: reference, platform: .host, mode: .standard, predicateTypes: [], credentials: AnonymousCredentials()
+            )
             #expect(chain.root == image.digest && chain.attestations == nil && chain.blobs.isEmpty)
         }
     }

@@ -1,7 +1,7 @@
 import Foundation
 import GoFormats
-import OCI
 import Interfaces
+import OCI
 import Testing
 
 @testable import Exporters

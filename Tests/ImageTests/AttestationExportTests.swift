@@ -1,8 +1,8 @@
 import ClusterModel
 import ContentStore
 import Foundation
-import OCI
 import Interfaces
+import OCI
 import RegistryFixtures
 import Testing
 

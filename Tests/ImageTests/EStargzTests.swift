@@ -1,14 +1,15 @@
 import ClusterModel
 import ContentStore
-@testable import Exporters
 import Foundation
-@testable import ImageSource
 import Interfaces
 import OCI
 import Registry
 import RegistryFixtures
 import Snapshots
 import Testing
+
+@testable import Exporters
+@testable import ImageSource
 
 /// `compression=estargz`, read as a lazy-pulling runtime does: from the footer to the TOC to single chunks.
 @Suite struct EStargzTests {

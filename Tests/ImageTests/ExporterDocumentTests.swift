@@ -1,8 +1,8 @@
+import ContentStore
 import Foundation
 import OCI
 import Testing
 
-import ContentStore
 @testable import Exporters
 
 /// The documents of an image: config, annotations, archive headers.

@@ -1,8 +1,8 @@
 import ClusterModel
+import ContentStore
 import OCI
 import Testing
 
-import ContentStore
 @testable import Exporters
 @testable import ImageSource
 

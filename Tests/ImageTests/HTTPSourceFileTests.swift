@@ -16,7 +16,9 @@ import Testing
             (nil, "inline; filename=dir/", "https://h/x", "x"), (nil, "inline", "https://h/my%20img.jpg", "my img.jpg"),
             (nil, nil, "https://h", "download"), (nil, nil, "https://h/a/", "a"),
         ] as [(String?, String?, String, String)])
-    func `the name of a downloaded file comes from the attribute, header or URL, and is sanitised`(attribute: String?, disposition: String?, url: String, expected: String) {
+    func `the name of a downloaded file comes from the attribute, header or URL, and is sanitised`(
+        attribute: String?, disposition: String?, url: String, expected: String
+    ) {
         #expect(HTTPFile.name(attribute: attribute, disposition: disposition, url: url) == expected)
     }
 

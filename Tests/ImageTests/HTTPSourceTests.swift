@@ -1,7 +1,7 @@
 import ContentStore
 import Foundation
-import OCI
 import Interfaces
+import OCI
 import RegistryFixtures
 import Snapshots
 import Synchronization
@@ -120,7 +120,8 @@ import Testing
             // Shared work has a new session in its context each time.
             for sessions in [[first], [second, first], [second]] {
                 _ = try await source.resolve(
-                    url, attributes: attributes, context: OperationContext(session: AuthenticatedSession()), sessions: sessions)
+                    url, attributes: attributes, context: OperationContext(session: AuthenticatedSession()),
+                    sessions: sessions)
             }
             #expect(server.requests.map(\.method) == ["GET"])
         }

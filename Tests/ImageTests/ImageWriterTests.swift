@@ -1,8 +1,8 @@
 import ClusterModel
 import ContentStore
 import Foundation
-import OCI
 import Interfaces
+import OCI
 import Registry
 import RegistryFixtures
 import Snapshots
@@ -30,7 +30,8 @@ import Testing
         defer { registry.stop() }
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
-            let pulled = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
+            let pulled = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
             try await body(registry, node, base, try node.addingLayer(to: pulled))
         }
     }
@@ -53,7 +54,8 @@ import Testing
                         parsed, platform: .host, credentials: AnonymousCredentials())
                     #expect(resolved.digest.description == response["containerimage.digest"])
                     #expect(Digest.of(resolved.config).description == response["containerimage.config.digest"])
-                    let again = try await other.source.fetch(parsed, platform: .host, credentials: AnonymousCredentials())
+                    let again = try await other.source.fetch(
+                        parsed, platform: .host, credentials: AnonymousCredentials())
                     #expect(again.id == chain.id)
                     #expect(again.layers.prefix(2).map { $0.blob?.digest } == base.layers.map(\.digest))
                     let config = try JSONDecoder().decode(ImageConfig.self, from: Data(resolved.config))

@@ -44,7 +44,8 @@ import Testing
         (#"{"schemaVersion":2,"config":7,"layers":[]}"#, "ImageManifest expected"),
         ("[]", "DocumentKind expected"), ("", "DocumentKind expected"),
     ])
-    func `a malformed document is rejected with the image, digest and reason`(text: String, reason: String) async throws {
+    func `a malformed document is rejected with the image, digest and reason`(text: String, reason: String) async throws
+    {
         try await ImageFixture.with { node in
             var documents = Documents()
             let root = documents.add(text)
@@ -53,7 +54,8 @@ import Testing
             }
             let errorMessage = try #require(error?.description)
             #expect(
-                errorMessage.hasPrefix("host/image:1: \(root.digest) is not a valid image: ") && errorMessage.contains(reason),
+                errorMessage.hasPrefix("host/image:1: \(root.digest) is not a valid image: ")
+                    && errorMessage.contains(reason),
                 "\(errorMessage)")
         }
     }

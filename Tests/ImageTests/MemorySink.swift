@@ -1,6 +1,6 @@
 import Foundation
-import OCI
 import Interfaces
+import OCI
 
 /// Collects what an exporter writes.
 actor MemorySink: ByteSink {

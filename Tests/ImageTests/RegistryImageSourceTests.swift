@@ -1,8 +1,8 @@
-import Interfaces
 import Archive
 import ClusterModel
 import ContentStore
 import Foundation
+import Interfaces
 import Logging
 import OCI
 import Registry
@@ -48,7 +48,8 @@ import Testing
         let registry = try await DockerRegistry.start()
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
-            let first = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
+            let first = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
             for layer in base.layers { try node.content.delete(layer.digest) }
             registry.stop()
             var pinned = base.reference
@@ -63,7 +64,8 @@ import Testing
         defer { registry.stop() }
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
-            let first = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
+            let first = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
             for layer in first.layers { try node.snapshots.remove(layer.id) }
             let blobs = base.layers.map(\.digest) + [Digest.of(base.config), Digest.of(base.manifest)]
             for blob in blobs {
@@ -71,7 +73,8 @@ import Testing
                 bytes[bytes.count / 2] ^= 1
                 try Data(bytes).write(to: URL(fileURLWithPath: node.content.path(of: blob)))
             }
-            let second = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
+            let second = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
             #expect(second == first)
             for blob in blobs { #expect(try node.content.reader(of: blob).damage() == nil) }
         }
@@ -176,7 +179,8 @@ import Testing
         defer { registry.stop() }
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
-            let pulled = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
+            let pulled = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
             let client = MemoryContentStore()
             for blob in try base.layers.map({ try node.content.read($0.digest) }) + [base.config, base.manifest] {
                 await client.set(blob)

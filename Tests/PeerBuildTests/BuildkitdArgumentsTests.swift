@@ -1,8 +1,8 @@
+internal import ArgumentParser
 internal import ClusterModel
 internal import Daemon
-internal import ArgumentParser
-internal import GarbageCollection
 internal import Foundation
+internal import GarbageCollection
 internal import Testing
 
 @testable internal import PeerBuild

@@ -1,9 +1,9 @@
-internal import History
+internal import ArgumentParser
 internal import ClusterModel
 internal import Daemon
-internal import ArgumentParser
-internal import GarbageCollection
 internal import Foundation
+internal import GarbageCollection
+internal import History
 internal import Interfaces
 internal import Testing
 internal import Worker
@@ -99,15 +99,19 @@ internal import Worker
     @Test func `an unauthenticated TCP address gives a warning, or an error with a cluster key`() throws {
         let text = "[grpc]\naddress = ['tcp://:1234']\n"
         let read = try Self.read(text)
-        #expect(read.configuration.api.addresses.map(\.description) == ["tcp://0.0.0.0:1234"] && read.warnings.count == 1)
+        #expect(
+            read.configuration.api.addresses.map(\.description) == ["tcp://0.0.0.0:1234"] && read.warnings.count == 1)
         #expect(throws: ConfigurationError.self) { try Self.read(text + "[cluster]\nkey-file = '/key'") }
         #expect(throws: ConfigurationError.self) { try Self.read(text + "[http]\naddress = '0.0.0.0:80'") }
     }
 
     @Test func `frontend images are restricted by repository, whatever the tag`() throws {
-        let frontends = try Self.read("[frontend.'gateway.v0']\nallowedRepositories = ['a/b:1']").configuration.frontends
+        let frontends = try Self.read("[frontend.'gateway.v0']\nallowedRepositories = ['a/b:1']").configuration
+            .frontends
         #expect(frontends.refusal(ofImage: "docker.io/a/b:2") == nil && frontends.refusal(ofImage: "a/bc") != nil)
-        #expect(try Self.read("[frontend.'gateway.v0']\nenabled = false").configuration.frontends.refusal(ofImage: "a/b") != nil)
+        #expect(
+            try Self.read("[frontend.'gateway.v0']\nenabled = false").configuration.frontends.refusal(ofImage: "a/b")
+                != nil)
     }
 
     @Test func `line numbers in messages are correct for CRLF line endings`() throws {

@@ -1,11 +1,11 @@
-internal import Execution
-internal import History
+internal import ArgumentParser
 internal import ClusterModel
 internal import Daemon
-internal import ArgumentParser
-internal import GarbageCollection
+internal import Execution
 internal import Foundation
+internal import GarbageCollection
 internal import HTTP
+internal import History
 internal import OCI
 internal import Registry
 internal import Testing
@@ -39,7 +39,8 @@ internal import Worker
             cert = "/c"
             """)
         let limits = good.httpLimits
-        #expect([limits.blobTimeout, limits.responseTimeout, limits.retryTimeout] == [.seconds(3600), .seconds(90), .zero])
+        #expect(
+            [limits.blobTimeout, limits.responseTimeout, limits.retryTimeout] == [.seconds(3600), .seconds(90), .zero])
         #expect(good.dns.nameServers.count == 2 && good.dns.options == ["ndots:2"])
         let host = try #require(good.registries["localhost:5000"])
         #expect(host.http == false && host.tlsDirectories == ["/certs"])
@@ -144,7 +145,10 @@ internal import Worker
         #expect(configuration.cluster.join == ["a:7946", "b:7946"])
         #expect(configuration.log.format == .json)
         #expect(configuration.worker.entitlements == [.networkHost])
-        #expect([configuration.api.tlsCA, configuration.api.tlsCertificate, configuration.api.tlsKey] == ["/ca", "/cert", "/key"])
+        #expect(
+            [configuration.api.tlsCA, configuration.api.tlsCertificate, configuration.api.tlsKey] == [
+                "/ca", "/cert", "/key",
+            ])
     }
 
     @Test func `garbage collection is configured as in buildkitd.toml`() throws {
@@ -254,7 +258,9 @@ internal import Worker
         let keyed = try NodeCommand.parse(["--name", "n", "--cluster-key-file", "/k"]).load(environment: [:])
         #expect(keyed.configuration.cluster.bind.description == "0.0.0.0:7946")
         let insecure = try NodeCommand.parse(["--name", "n", "--addr", "tcp://0.0.0.0:1234", "--insecure"])
-        #expect(try insecure.load(environment: [:]).configuration.api.addresses.map(\.description) == ["tcp://0.0.0.0:1234"])
+        #expect(
+            try insecure.load(environment: [:]).configuration.api.addresses.map(\.description) == ["tcp://0.0.0.0:1234"]
+        )
     }
 
     @Test func `the output of --check-config is a configuration file with the same settings`() throws {
@@ -293,7 +299,9 @@ internal import Worker
     @Test func `no two settings share a property, flag, variable or key`() {
         let settings = NodeConfiguration.settings
         #expect(Set(settings.map { $0.property as AnyKeyPath }).count == settings.count)
-        let names = settings.flatMap { [$0.flag.map { "--" + $0 }, $0.variable, $0.key].compactMap(\.self) + $0.aliases }
+        let names = settings.flatMap {
+            [$0.flag.map { "--" + $0 }, $0.variable, $0.key].compactMap(\.self) + $0.aliases
+        }
         #expect(Set(names).count == names.count)
     }
 
@@ -330,7 +338,9 @@ internal import Worker
     }
 
     @Test(arguments: [("512MB", 512_000_000), ("1GiB", 1_073_741_824), ("7", 7), ("1.5k", 1_536)] as [(String, Int64)])
-    func `size arguments are parsed`(text: String, bytes: Int64) { #expect(SizeArgument(argument: text)?.bytes == bytes) }
+    func `size arguments are parsed`(text: String, bytes: Int64) {
+        #expect(SizeArgument(argument: text)?.bytes == bytes)
+    }
 
     @Test(arguments: ["", "x", "-1", "1XB"]) func `invalid size arguments are rejected`(text: String) {
         #expect(SizeArgument(argument: text) == nil)

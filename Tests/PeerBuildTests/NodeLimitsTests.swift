@@ -1,5 +1,5 @@
-internal import Daemon
 internal import ArgumentParser
+internal import Daemon
 internal import Testing
 
 @testable internal import PeerBuild

@@ -32,7 +32,9 @@ struct TableWidthTests {
         var (vertex, explained) = (Peerbuild_V1_VertexReport(), Peerbuild_V1_ExplainResponse())
         (vertex.node, vertex.name, vertex.outcome, vertex.attempts) = (node, step, "executed", 2)
         vertex.candidates = [.with { $0.node = node }, .with { $0.node = node }]
-        (explained.ref, explained.coordinator, explained.vertices, explained.bytesServed) = (id, node, [vertex], [node: 1])
+        (explained.ref, explained.coordinator, explained.vertices, explained.bytesServed) = (
+            id, node, [vertex], [node: 1]
+        )
         var (nodeUsage, usage) = (Peerbuild_V1_NodeUsage(), UsageReport())
         (nodeUsage.node, nodeUsage.record.id) = (node, id)
         nodeUsage.record.description_p = step

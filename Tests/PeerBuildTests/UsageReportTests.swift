@@ -52,7 +52,8 @@ struct UsageReportTests {
 
     @Test func `the JSON output has one line per node`() throws {
         let node = try #require(Self.report.0.nodes["a"])
-        #expect(try node.json().hasPrefix(#"{"diskFree":7000,"diskSize":9000,"node":"a","reclaimable":1000,"records":[{"#))
+        #expect(
+            try node.json().hasPrefix(#"{"diskFree":7000,"diskSize":9000,"node":"a","reclaimable":1000,"records":[{"#))
         let failed = try #require(Self.report.0.nodes["c"])
         let line = try failed.json()
         #expect(line.contains(#""absence":"it is dead""#) && !line.contains("error"))

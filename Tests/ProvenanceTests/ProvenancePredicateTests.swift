@@ -54,7 +54,8 @@ import Testing
         run.placements[graph.vertices[1].digest] = BuildInvocation.StepPlacement(node: "n2", outcome: "executed")
         let blob = Descriptor(mediaType: MediaType.ociLayerGzip, digest: Digest.of([7]), size: 9)
         let layers = [
-            BuildInvocation.Layer(name: Digest.of([3]), blob: blob), BuildInvocation.Layer(name: Digest.of([4]), blob: nil),
+            BuildInvocation.Layer(name: Digest.of([3]), blob: blob),
+            BuildInvocation.Layer(name: Digest.of([4]), blob: nil),
         ]
         run.outputs = [graph.vertices[0].digest: [[layers[0]]], graph.vertices[1].digest: [layers]]
         facts.add(graph, pins: [:])
@@ -192,7 +193,9 @@ import Testing
         let old = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v02)))
         #expect(old["invocation"]?["environment"]?["site"] == .string("b"))
         for (text, reason) in [("[]", "it is not a JSON object"), (#"{"platform": 1}"#, "platform is a reserved")] {
-            let error = #expect(throws: ProvenanceError.self) { try run.customFields.add(Array(text.utf8), from: "c.json") }
+            let error = #expect(throws: ProvenanceError.self) {
+                try run.customFields.add(Array(text.utf8), from: "c.json")
+            }
             #expect(error?.description.hasPrefix("c.json cannot be added") == true)
             #expect(error?.description.contains(reason) == true)
         }

@@ -11,8 +11,9 @@ import Testing
     private let amd64 = Platform(os: "linux", architecture: "amd64")
     private let arm64 = Platform(os: "linux", architecture: "arm64")
 
-    private func image(_ name: String, _ platform: Platform? = nil, isLocal: Bool = false) throws -> ProvenanceSources.Image
-    {
+    private func image(
+        _ name: String, _ platform: Platform? = nil, isLocal: Bool = false
+    ) throws -> ProvenanceSources.Image {
         ProvenanceSources.Image(
             reference: try Reference(parsing: name), platform: platform, digest: digest, isLocal: isLocal)
     }

@@ -29,7 +29,8 @@ import Testing
 
     @Test func `the built-in frontend is not recorded as an external source`() {
         let attributes = ["source": "dockerfile.v0", "cmdline": "dockerfile.v0"]
-        let request = RequestDescription(frontend: "dockerfile.v0", attributes: attributes, sources: ProvenanceSources())
+        let request = RequestDescription(
+            frontend: "dockerfile.v0", attributes: attributes, sources: ProvenanceSources())
         #expect(request.request.args == ["cmdline": "dockerfile.v0"])
     }
 

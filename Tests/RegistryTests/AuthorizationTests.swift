@@ -41,7 +41,9 @@ import Testing
         return LoopbackHTTPServer.Response(200, body: Array(#"{"\#(name)":"good","expires_in":300}"#.utf8))
     }
 
-    @Test(arguments: [RegistryCredentials(username: "me", secret: "secret"), RegistryCredentials(username: "", secret: "id/token")])
+    @Test(arguments: [
+        RegistryCredentials(username: "me", secret: "secret"), RegistryCredentials(username: "", secret: "id/token"),
+    ])
     func `a token is fetched once per scope and reused for every request`(account: RegistryCredentials) async throws {
         let (server, body) = try await Self.tokenRegistry()
         let client = RegistryFixture.client()

@@ -13,7 +13,9 @@ import Testing
     }
 
     @Test(arguments: [-1, 3])
-    func `a request that hangs before or during the response is retried once, then times out`(silentAfter: Int) async throws {
+    func `a request that hangs before or during the response is retried once, then times out`(
+        silentAfter: Int
+    ) async throws {
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(200, body: Array("layer".utf8), silentAfter: silentAfter)
         }

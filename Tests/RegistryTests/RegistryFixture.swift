@@ -12,7 +12,8 @@ struct RegistryFixture {
         blobTimeout: Duration = .zero
     ) -> RegistryClient {
         var limits = HTTPLimits(
-            connectTimeout: .seconds(5), responseTimeout: answerTimeout, idleTimeout: answerTimeout, noticeDelay: answerTimeout / 4)
+            connectTimeout: .seconds(5), responseTimeout: answerTimeout, idleTimeout: answerTimeout,
+            noticeDelay: answerTimeout / 4)
         limits.blobTimeout = blobTimeout
         // Three retries.
         limits.retryDelay = .milliseconds(5)

@@ -98,7 +98,9 @@ import Testing
     }
 
     @Test(arguments: [true, nil] as [Bool?])
-    func `an insecure loopback registry works with and without TLS, whether or not http is set`(http: Bool?) async throws {
+    func `an insecure loopback registry works with and without TLS, whether or not http is set`(
+        http: Bool?
+    ) async throws {
         let files = try DockerRegistry.certificates()
         defer { try? FileManager.default.removeItem(atPath: files) }
         let pair = RegistryHostConfiguration.KeyPair(key: files + "/client.key", certificate: files + "/client.pem")

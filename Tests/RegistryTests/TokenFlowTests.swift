@@ -1,5 +1,5 @@
-import OCI
 import Interfaces
+import OCI
 import Registry
 import RegistryFixtures
 import Synchronization
@@ -22,7 +22,8 @@ import Testing
     private static func token(_ text: String) -> Response { Response(200, body: Array(#"{"token":"\#(text)"}"#.utf8)) }
 
     private static func repository(
-        _ server: LoopbackHTTPServer, _ client: RegistryClient, _ credentials: any CredentialSource = AnonymousCredentials()
+        _ server: LoopbackHTTPServer, _ client: RegistryClient,
+        _ credentials: any CredentialSource = AnonymousCredentials()
     ) throws -> Repository {
         client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: credentials)
     }
@@ -46,8 +47,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a revoked token is replaced, and retries end if the registry rejects all tokens`() async throws
-    {
+    @Test func `a revoked token is replaced, and retries end if the registry rejects all tokens`() async throws {
         let issued = Mutex(0)
         let valid = Mutex(1)
         let server = try await LoopbackHTTPServer.start { request in
@@ -132,7 +132,8 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a layer is uploaded when the token server refuses the scope of a cross-repository mount`() async throws {
+    @Test func `a layer is uploaded when the token server refuses the scope of a cross-repository mount`() async throws
+    {
         let server = try await LoopbackHTTPServer.start { request in
             if request.target.hasPrefix("/token") {
                 return request.target.contains("base") ? Response(403) : Self.token("good")

@@ -1,7 +1,7 @@
+import Exporters
 import Foundation
 import GoFormats
 import HTTP
-import Exporters
 import RegistryFixtures
 import Testing
 
@@ -58,7 +58,9 @@ import Testing
         (["AWS_PROFILE": "chained"], "uses role_arn"), (["AWS_PROFILE": "typo"], "names typo"),
         (["HOME": "/nowhere", "AWS_EC2_METADATA_DISABLED": "true"], "add access_key_id"),
     ])
-    func `an unusable credential source does not fall back to another identity`(environment: [String: String], text: String) {
+    func `an unusable credential source does not fall back to another identity`(
+        environment: [String: String], text: String
+    ) {
         let error = #expect(throws: AWSCredentialError.self) { try Self.source(environment) }
         #expect(error?.description.contains(text) == true)
     }

@@ -1,5 +1,5 @@
-import RemoteCache
 import OCI
+import RemoteCache
 import Testing
 
 /// Tests encoding and validation of BuildKit's cache config.
@@ -47,7 +47,8 @@ import Testing
                     chains: [.init(layers: [1, 0], created: 7)])
             ])
         let blobs = [Self.one, Self.two].map { Descriptor(mediaType: MediaType.ociLayerGzip, digest: $0, size: 1) }
-        let found = ImportedCache(config: config, blobs: Dictionary(uniqueKeysWithValues: blobs.map { ($0.digest, $0) }))
+        let found = ImportedCache(
+            config: config, blobs: Dictionary(uniqueKeysWithValues: blobs.map { ($0.digest, $0) }))
         let results = found.results(ofRecord: 0)
         #expect(results.map { $0.layers.map(\.digest) } == [[Self.two, Self.one], [Self.one, Self.two], [Self.one]])
         #expect(results.map(\.created) == [7, 5, nil])

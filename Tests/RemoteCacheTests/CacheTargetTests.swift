@@ -1,7 +1,7 @@
-import RemoteCache
 import ContentStore
-import OCI
 import Interfaces
+import OCI
+import RemoteCache
 import Testing
 
 /// The attributes of `--cache-to` and `--cache-from`.

@@ -1,7 +1,7 @@
 import Foundation
 import ImageSource
-import OCI
 import Interfaces
+import OCI
 import Synchronization
 import Testing
 

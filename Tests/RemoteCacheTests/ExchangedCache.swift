@@ -1,8 +1,8 @@
-import RemoteCache
 import Foundation
 import ImageSource
 import OCI
 import Registry
+import RemoteCache
 import Synchronization
 import Testing
 

@@ -1,8 +1,8 @@
 import Foundation
 import ImageSource
+import Interfaces
 import Logging
 import OCI
-import Interfaces
 import Registry
 import RegistryFixtures
 import Testing

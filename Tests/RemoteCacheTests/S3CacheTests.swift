@@ -1,7 +1,7 @@
 import Foundation
 import HTTP
-import OCI
 import Interfaces
+import OCI
 import RegistryFixtures
 import Synchronization
 import Testing
@@ -61,7 +61,8 @@ import Testing
             "AWS_ENDPOINT_URL_S3": "http://" + server.host,
         ]
         func cache(_ more: [String: String]) throws -> S3Cache {
-            let attributes = RemoteCacheAttributes(values: ["bucket": "b", "use_path_style": "true"].merging(more) { $1 })
+            let attributes = RemoteCacheAttributes(
+                values: ["bucket": "b", "use_path_style": "true"].merging(more) { $1 })
             return S3Cache(try S3Options(attributes, environment: environment), environment: environment)
         }
         #expect(try await cache([:]).caches().isEmpty)

@@ -12,7 +12,8 @@ import Testing
         for number in UInt8(0)..<100 {
             let directory = Digest.of([number])
             for coordinator in members {
-                let owner = try #require(ContextReplicaPlacement.owner(of: directory, coordinator: coordinator, among: members))
+                let owner = try #require(
+                    ContextReplicaPlacement.owner(of: directory, coordinator: coordinator, among: members))
                 #expect(owner != coordinator)
                 // The old coordinator's death may or may not be known, and a node may have joined.
                 let others = members.filter { $0 != coordinator }

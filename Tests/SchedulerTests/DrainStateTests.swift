@@ -22,7 +22,8 @@ struct DrainStateTests {
         let busy = Self.actions([
             (0, Self.status(builds: 1)), (1, Self.status(builds: 1)), (2, Self.status(steps: 1)),
             // The work ends during a pass, and a short step starts and ends during the next one.
-            (3, Self.status(resultCount: 1, isReplicating: true)), (3, Self.status(resultCount: 1)), (3, Self.status(resultCount: 2)),
+            (3, Self.status(resultCount: 1, isReplicating: true)), (3, Self.status(resultCount: 1)),
+            (3, Self.status(resultCount: 2)),
             (3, Self.status(resultCount: 2)),
         ])
         #expect(busy == [[.replicate], [], [.replicate], [], [.replicate], [.replicate], done])
@@ -32,13 +33,15 @@ struct DrainStateTests {
         let (busy, alone) = (
             Self.status(builds: 1, isReplicating: true), Self.status(builds: 1, hasTargets: false, isReplicating: true)
         )
-        let actions = Self.actions([(9, busy), (10, alone), (10, busy)]) + Self.actions(timeout: 4, [(1, busy), (2, busy)])
+        let actions =
+            Self.actions([(9, busy), (10, alone), (10, busy)]) + Self.actions(timeout: 4, [(1, busy), (2, busy)])
         #expect(actions == [[], [], [.migrateBuilds], [], [.migrateBuilds]])
     }
 
     @Test func `steps are evicted shortly before the timeout, which then ends the drain`() {
         let late = Self.actions([
-            (54, Self.status(steps: 1, isReplicating: true)), (55, Self.status(steps: 1, hasTargets: false, isReplicating: true)),
+            (54, Self.status(steps: 1, isReplicating: true)),
+            (55, Self.status(steps: 1, hasTargets: false, isReplicating: true)),
             (55, Self.status(steps: 1, isReplicating: true)), (60, Self.status(isReplicating: true)),
         ])
         #expect(late == [[], [], [.evictSteps], [.end(timedOut: true)]])

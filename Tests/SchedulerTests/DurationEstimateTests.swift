@@ -8,7 +8,8 @@ import Testing
 @Suite struct DurationEstimateTests {
     private func step(_ build: BuildID, chain: Double, isSmall: Bool = false) -> SlotRequest {
         SlotRequest(
-            build: build, estimate: DurationEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
+            build: build,
+            estimate: DurationEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
     }
 
     /// Returns the start order of steps that are queued behind a running one for the only slot.
@@ -44,7 +45,8 @@ import Testing
     @Test func `a long queue moves steps behind its most urgent one, and reuses their target`() {
         let steps = (0..<40).map {
             RebalancePolicy.Step(
-                number: $0, since: .zero, inputs: [], estimate: DurationEstimate(seconds: 10, chainSeconds: Double(99 - $0)))
+                number: $0, since: .zero, inputs: [],
+                estimate: DurationEstimate(seconds: 10, chainSeconds: Double(99 - $0)))
         }
         let peers = (2...200).map { NodeInfo(peer: PeerID(rawValue: $0), slots: 1) }
         let own = PeerID(rawValue: 1)
@@ -54,7 +56,8 @@ import Testing
             var effects = rebalancer.handle(.due(steps, peers: peers), at: now)
             while case .ask(let query) = effects.first {
                 let offers = ((query.includesCoordinator ? [own] : []) + query.peers).map { peer in
-                    var offer = Candidate(peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0, isRebalancing: true)
+                    var offer = Candidate(
+                        peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0, isRebalancing: true)
                     // The first step waits as long here as anywhere.
                     let behind: Double = 99 - (query.estimate?.chainSeconds ?? 99)
                     offer.waitSeconds = peer == own ? 10 + 10 * behind : takers.contains(peer) ? 9 : 10

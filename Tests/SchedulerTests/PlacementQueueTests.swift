@@ -40,7 +40,8 @@ import Testing
     ) -> (PlacementQueue, [PlacementQueue.Action]) {
         var queue = PlacementQueue(coordinator: Self.coordinator)
         #expect(queue.handle(.requested(placement(1), request)).map(\.action) == [.listNodes])
-        let actions = queue.handle(.nodesListed(placement(1), coordinator: coordinator ?? known(1), peers: peers)).map(\.action)
+        let actions = queue.handle(.nodesListed(placement(1), coordinator: coordinator ?? known(1), peers: peers)).map(
+            \.action)
         return (queue, actions)
     }
 
@@ -97,7 +98,8 @@ import Testing
             (step.assignment.vertex.salt, step.sharedMounts, step.step) = (name, [mount], SlotRequest(build: build))
             count += 1
             _ = queue.handle(.requested(placement(count), step))
-            var effects = queue.handle(.nodesListed(placement(count), coordinator: known(1), peers: [known(2), known(3)]))
+            var effects = queue.handle(
+                .nodesListed(placement(count), coordinator: known(1), peers: [known(2), known(3)]))
             if case .ask = effects.first?.action { effects = queue.handle(.offered(placement(count), [offer(idle)])) }
             let decision = try decision(effects)
             return "\(decision.node.rawValue)\(decision.isPinned ? " pinned" : "")"
@@ -175,7 +177,8 @@ import Testing
         let wanted = request(node: peer(2), isCoordinatorOnly: true)
         let first = actions(wanted, coordinator: known(1, .draining), [known(2)]).1
         #expect(first == [.finish(PlacementDecision(node: Self.coordinator, constraints: wanted.constraints))])
-        #expect(actions(request(excluding: [Self.coordinator], isCoordinatorOnly: true), [known(2)]).1 == [.finish(nil)])
+        #expect(
+            actions(request(excluding: [Self.coordinator], isCoordinatorOnly: true), [known(2)]).1 == [.finish(nil)])
     }
 
     @Test func `a suspect node is queried when it is the only eligible one`() throws {

@@ -17,7 +17,8 @@ import Testing
     }
 
     private func best(_ candidates: [Candidate], seconds: Double = 2) -> UInt64? {
-        Placement.rank(candidates, runSeconds: seconds, coordinator: coordinator, key: key).first?.candidate.peer.rawValue
+        Placement.rank(candidates, runSeconds: seconds, coordinator: coordinator, key: key).first?.candidate.peer
+            .rawValue
     }
 
     @Test func `the coordinator wins a tie between idle nodes`() {
@@ -55,7 +56,8 @@ import Testing
         let first = best(candidates)
         #expect(best(candidates.reversed()) == first)
         let winners = (0..<60).map { byte in
-            Placement.rank(candidates, runSeconds: 1, coordinator: coordinator, key: Digest.of([UInt8(byte)])).first?.candidate.peer
+            Placement.rank(candidates, runSeconds: 1, coordinator: coordinator, key: Digest.of([UInt8(byte)])).first?
+                .candidate.peer
         }
         #expect(Set(winners).count == 3)
     }

@@ -72,7 +72,9 @@ import Testing
     @Test func `a suggested node that was not chosen is excluded, and a step that moves too often is pinned`() {
         var moves = RequeueState(PlacementRequest(assignment: .example, segment: []))
         var excludedNodes = [moves.placed(on: peer(1))]
-        while excludedNodes.last != .some(nil), moves.requeued(for: peer(2)) { excludedNodes.append(moves.placed(on: peer(1))) }
+        while excludedNodes.last != .some(nil), moves.requeued(for: peer(2)) {
+            excludedNodes.append(moves.placed(on: peer(1)))
+        }
         #expect(excludedNodes.prefix(2) == [[], [peer(2)]] && excludedNodes.count == RequeueState.movesMax + 1)
     }
 }

@@ -77,7 +77,9 @@ struct SlotQueueTests {
         var bench = Bench(slots: 2, spare: 1)
         bench.ask(SlotRequest(build: "big", isFromPeer: true), times: 4)
         #expect(
-            ["big", "small"].map { bench.queue.wouldGrantSpareSlot(to: SlotRequest(build: $0), at: .zero) } == [false, true])
+            ["big", "small"].map { bench.queue.wouldGrantSpareSlot(to: SlotRequest(build: $0), at: .zero) } == [
+                false, true,
+            ])
         bench.ask(SlotRequest(build: "small"), times: 2)
         bench.end(5, 1)
         #expect(bench.started == [1, 2, -5, -6, 3])

@@ -85,7 +85,8 @@ import Testing
             case 2, 3, 4:
                 guard !present.isEmpty else { continue }
                 let isLost = random.next() % 2 == 0
-                effect = subscribers.leave(present.remove(at: Int(random.next() % UInt64(present.count))), isLost: isLost)
+                effect = subscribers.leave(
+                    present.remove(at: Int(random.next() % UInt64(present.count))), isLost: isLost)
                 isExclusive = present.isEmpty && isLost
                 #expect((effect == .stop) == (present.isEmpty && !isLost))
             default:
@@ -98,7 +99,9 @@ import Testing
             if effect == .stop { (isExclusive, isStopped) = (false, true) }
         }
         for number in present {
-            if case .startGracePeriod(let gracePeriod) = subscribers.leave(number, isLost: true) { gracePeriods.append(gracePeriod) }
+            if case .startGracePeriod(let gracePeriod) = subscribers.leave(number, isLost: true) {
+                gracePeriods.append(gracePeriod)
+            }
         }
         for gracePeriod in gracePeriods { _ = subscribers.gracePeriodExpired(gracePeriod) }
         #expect(subscribers.join() == nil, "nobody is left, and all waits are over")

@@ -1,5 +1,5 @@
-internal import ArchiveFixtures
 internal import Archive
+internal import ArchiveFixtures
 internal import ClusterModel
 internal import Glibc
 internal import OCI

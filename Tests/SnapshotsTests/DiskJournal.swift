@@ -64,7 +64,9 @@ final class DiskJournal: Sendable {
         calls.unlink = { path in
             self.state.withLock { state in
                 state.marksTaken += 1
-                if state.marked.contains(Self.parent(path)) { state.violations.append("\(path) is taken away too early") }
+                if state.marked.contains(Self.parent(path)) {
+                    state.violations.append("\(path) is taken away too early")
+                }
             }
             return system.unlink(path)
         }

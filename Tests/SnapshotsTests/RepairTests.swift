@@ -81,7 +81,8 @@ internal import Transfer
                 ln -f one two; echo more > extra
                 """,
             naming: [
-                "e type", "e/inside missing", "a type", "a/inside unexpected", "link type", "two type", "extra unexpected",
+                "e type", "e/inside missing", "a type", "a/inside unexpected", "link type", "two type",
+                "extra unexpected",
             ])
     }
 

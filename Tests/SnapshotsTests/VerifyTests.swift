@@ -26,7 +26,8 @@ internal import Transfer
         let found = Set(damages.map { "\(String(decoding: $0.path, as: UTF8.self)) \($0.kind)" })
         #expect(
             found.isSuperset(of: [
-                "d/big content", "gone missing", "mode metadata", "surplus unexpected", "d/other unexpected", "link metadata",
+                "d/big content", "gone missing", "mode metadata", "surplus unexpected", "d/other unexpected",
+                "link metadata",
             ]), "\(found)")
         #expect(!found.contains { $0.hasPrefix("small") || $0.hasPrefix("null") })
         try store.inspector.quarantineUnpinned(damages)

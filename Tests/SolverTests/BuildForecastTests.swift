@@ -14,7 +14,8 @@ import Testing
         world.send(.expected(build: "b", [first.vertex: 1, known.vertex: 5]))
         let id = VertexID(digest: first.vertex)
         #expect(
-            world.solver.estimate(of: id) == DurationEstimate(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
+            world.solver.estimate(of: id)
+                == DurationEstimate(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
         // The estimate's owner replies.
         world.send(.expected(build: "b", [new.vertex: 8]))
         #expect(world.solver.estimate(of: id) == DurationEstimate(seconds: 1, chainSeconds: 9, buildSeconds: 14))

@@ -62,7 +62,9 @@ import Testing
         #expect(sharedResults.count == 1 && world.fulfilled["b"]?.count == 1)
     }
 
-    @Test mutating func `of two records built on different results of one key, one is used and the other step reruns`() throws {
+    @Test mutating func `of two records built on different results of one key, one is used and the other step reruns`()
+        throws
+    {
         for stage: BuildID in ["left", "right"] {
             try build(stage, builder.run(stage.rawValue, on: shared))
             world.send(.released(build: stage))

@@ -49,7 +49,8 @@ import Testing
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         let message = try #require(world.failed["b1"]).message
-        #expect(message.hasPrefix("reason 11; no node can run the step: n11, n13: cgroups cannot be created"), "\(message)")
+        #expect(
+            message.hasPrefix("reason 11; no node can run the step: n11, n13: cgroups cannot be created"), "\(message)")
         #expect(message.contains("n12: the disk"), "\(message)")
     }
 

@@ -8,7 +8,9 @@ import Testing
 
 /// The solver's use of remote cache hits.
 @Suite struct RemoteCacheHitTests {
-    private static func result(_ name: String) -> VertexResult { SolverHarness.result(name, on: SolverHarness.coordinator) }
+    private static func result(_ name: String) -> VertexResult {
+        SolverHarness.result(name, on: SolverHarness.coordinator)
+    }
 
     /// base → a → b, and a copy of a file of b onto an empty base.
     private func graph() throws -> DefinitionGraph {

@@ -52,14 +52,17 @@ import Testing
     }
 
     @Test(arguments: UInt64(0)..<8)
-    func `concurrent builds that ignore the cache share one run of a step, even if one joins late`(seed: UInt64) throws {
+    func `concurrent builds that ignore the cache share one run of a step, even if one joins late`(seed: UInt64) throws
+    {
         var world = SolverHarness(seed: seed)
         // None of them uses an earlier record.
         try world.request("before", try Self.uncachedGraph(ignoring: false))
         world.settle()
         world.send(.released(build: "before"))
         world.held = ["make id"]
-        for build: BuildID in ["web", "api"] { try world.request(build, try Self.uncachedGraph(), session: build.rawValue) }
+        for build: BuildID in ["web", "api"] {
+            try world.request(build, try Self.uncachedGraph(), session: build.rawValue)
+        }
         world.settle()
         world.finish("make id")
         try world.request("late", try Self.uncachedGraph(), session: "late")

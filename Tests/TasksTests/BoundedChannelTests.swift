@@ -12,7 +12,9 @@ internal import Testing
         channel.finish()
     }
 
-    @Test(arguments: [1, 3]) func `elements are received in order until the channel finishes`(capacity: Int) async throws {
+    @Test(arguments: [1, 3]) func `elements are received in order until the channel finishes`(
+        capacity: Int
+    ) async throws {
         let channel = BoundedChannel<Int>(capacity: capacity)
         async let sent: Void = send(0..<200, to: channel)
         var received: [Int] = []

@@ -94,7 +94,9 @@ import Testing
         var validator = AddressValidator()
         let now = ContinuousClock.now
         let (address, unknown) = (PeerAddress(host: "10.0.0.9", port: 1), PeerAddress(host: "10.0.0.8", port: 1))
-        let (later, earlier) = (DatagramCipher.Receiver(node: 4, bootID: 2), DatagramCipher.Receiver(node: 4, bootID: 1))
+        let (later, earlier) = (
+            DatagramCipher.Receiver(node: 4, bootID: 2), DatagramCipher.Receiver(node: 4, bootID: 1)
+        )
         let other = DatagramCipher.Receiver(node: 5, bootID: 1)
         for resident in [later, other] {
             validator.recordReceived(resident, at: address, bytes: 80, isBound: true, now: now)

@@ -98,8 +98,7 @@ extension PeerLinks {
         }
     }
 
-    @Test func `packets under a retired key are accepted and counted, and reveal the sender's key`() async throws
-    {
+    @Test func `packets under a retired key are accepted and counted, and reveal the sender's key`() async throws {
         let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
         var ring = ClusterKeyRing(primary: new, others: [old])
         try ring.remove(old.fingerprint, graceSeconds: 3_600, now: PeerLinks.unixSeconds)

@@ -16,7 +16,9 @@ import Testing
             let rest = messageText(last.0 - (1 << 20) - Self.cost)
             if last.1 {
                 _ = try streams.receive(rest)
-                #expect(throws: LinkProtocolError.self, "an empty one costs as well") { try streams.receive(messageText(0)) }
+                #expect(throws: LinkProtocolError.self, "an empty one costs as well") {
+                    try streams.receive(messageText(0))
+                }
             } else {
                 #expect(throws: LinkProtocolError.self) { try streams.receive(rest) }
             }

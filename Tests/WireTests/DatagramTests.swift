@@ -41,7 +41,9 @@ actor RawSocket {
 }
 
 @Suite(.serialized) struct `Datagrams between nodes` {
-    @Test(arguments: ["127.0.0.1", "::1"]) func `datagrams arrive with their sender's identity`(_ host: String) async throws {
+    @Test(arguments: ["127.0.0.1", "::1"]) func `datagrams arrive with their sender's identity`(
+        _ host: String
+    ) async throws {
         try await withPair(host: host) { left, right in
             try await left.links.sendDatagram([1, 2, 3], to: right.address)
             let first = try #require(await right.links.datagrams.first { _ in true })

@@ -150,7 +150,9 @@ import Testing
         }
     }
 
-    @Test(arguments: UInt64(0)..<100) func `mutated DNS packets never crash the decoder or responder`(_ seed: UInt64) throws {
+    @Test(arguments: UInt64(0)..<100) func `mutated DNS packets never crash the decoder or responder`(
+        _ seed: UInt64
+    ) throws {
         var random = SplitMix64(seed: seed)
         var link = LinkOfBeacons(2)
         for index in 0..<2 { link.handle(.start, at: index) }

@@ -11,7 +11,8 @@ import Testing
         try DatagramCipher(keys: ring, clusterName: "c", node: node, bootID: boot)
     }
 
-    private static func open(_ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0) -> DatagramCipher.Result {
+    private static func open(_ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0) -> DatagramCipher.Result
+    {
         var bytes = packet
         return seal.open(&bytes, now: now)
     }

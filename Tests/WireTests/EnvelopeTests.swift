@@ -167,10 +167,12 @@ private struct Ends {
         validator.recordReceived(peer, at: address, bytes: 44, isBound: true, now: now)
         #expect(maySend(1_200))
         // Another node at that address must validate it again.
-        validator.recordReceived(DatagramCipher.Receiver(node: 5, bootID: 1), at: address, bytes: 50, isBound: false, now: now)
+        validator.recordReceived(
+            DatagramCipher.Receiver(node: 5, bootID: 1), at: address, bytes: 50, isBound: false, now: now)
         #expect(!maySend(51))
         for port in 0..<UInt16(10_000) {
-            validator.recordReceived(peer, at: PeerAddress(host: "10.0.0.8", port: port), bytes: 1, isBound: false, now: now)
+            validator.recordReceived(
+                peer, at: PeerAddress(host: "10.0.0.8", port: port), bytes: 1, isBound: false, now: now)
         }
         #expect(validator.count <= AddressValidator.addressesMax)
     }

@@ -21,7 +21,9 @@ import UVLoop
         #expect(taken == .message([1, 2, 3]))
     }
 
-    @Test(arguments: UInt64(0)..<200) func `random, corrupt and truncated input never crashes and is never accepted`(_ seed: UInt64) throws {
+    @Test(arguments: UInt64(0)..<200) func `random, corrupt and truncated input never crashes and is never accepted`(
+        _ seed: UInt64
+    ) throws {
         var random = SplitMix64(seed: seed)
         var (dialer, listener) = try machines()
         let phase = Int.random(in: 0..<3, using: &random)

@@ -5,7 +5,8 @@ import Wire
 
 @Suite(.serialized) struct `Links under load` {
     @Test(arguments: [true, false], RecordAlgorithm.available)
-    func `bulk data arrives intact in both directions at once`(_ threads: Bool, _ cipher: RecordAlgorithm) async throws {
+    func `bulk data arrives intact in both directions at once`(_ threads: Bool, _ cipher: RecordAlgorithm) async throws
+    {
         try await withPair {
             $0.usesCipherThreads = threads
             $0.ciphers = [cipher]

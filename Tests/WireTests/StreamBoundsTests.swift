@@ -90,7 +90,9 @@ import Testing
             }
             for id in [0, 4, 5] as [UInt32] {
                 var copy = streams
-                #expect(throws: LinkProtocolError.self, "\(type) \(id)") { try copy.receive(RecordText.of(type, stream: id)) }
+                #expect(throws: LinkProtocolError.self, "\(type) \(id)") {
+                    try copy.receive(RecordText.of(type, stream: id))
+                }
             }
         }
         for id in [0, 4, 5] as [UInt32] {
@@ -99,7 +101,9 @@ import Testing
                 try copy.receive(RecordText.of(.credit, stream: id, data: [0, 0, 0, 1]))
             }
         }
-        #expect(throws: LinkProtocolError.self) { try streams.receive(RecordText.of(.ping, stream: 0, data: [1, 2, 3])) }
+        #expect(throws: LinkProtocolError.self) {
+            try streams.receive(RecordText.of(.ping, stream: 0, data: [1, 2, 3]))
+        }
     }
 
     @Test func `a finish frame must follow a complete message, and no data may follow it`() throws {

@@ -1,6 +1,7 @@
 import ClusterModel
 import Sodium
 import Testing
+
 @testable import Wire
 
 @Suite(.serialized) struct `Streams between nodes` {

@@ -1,7 +1,7 @@
 import ClusterModel
 import Foundation
-import LLB
 import Interfaces
+import LLB
 import Testing
 
 @testable import Worker

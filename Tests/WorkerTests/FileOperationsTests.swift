@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import Foundation
-internal import LLB
 internal import Interfaces
+internal import LLB
 internal import Snapshots
 internal import Testing
 internal import Worker
@@ -91,7 +91,9 @@ internal import Worker
         ("/d", "/x", "x/a"), ("/d", "/there", "there/a"), ("/d/", "/x/", "x/sub/b"), ("/link", "/x", "x"),
         ("/?", "/x/", "x/f"), ("/d/s*", "/x/", "x/b"), ("/f", "/to-there", "there/f"), ("/d/rel", "/x", "x/b"),
     ])
-    func `copy destinations follow the rules of Dockerfile COPY`(source: String, target: String, path: String) async throws {
+    func `copy destinations follow the rules of Dockerfile COPY`(
+        source: String, target: String, path: String
+    ) async throws {
         let files = try Files()
         defer { files.close() }
         let base = try files.tree("mkdir there; ln -s there to-there")
@@ -223,8 +225,7 @@ internal import Worker
         }
     }
 
-    @Test func `an archive cannot escape its destination, and a device is not read as passwd`() async throws
-    {
+    @Test func `an archive cannot escape its destination, and a device is not read as passwd`() async throws {
         let files = try Files()
         defer { files.close() }
         let base = try files.tree("mkdir etc; echo old > etc/x; mkdir to; ln -s /etc to/way")
@@ -353,7 +354,9 @@ internal import Worker
     }
 
     @Test(arguments: ["cat", "gzip", "zstd -q -c", "bzip2", "xz"])
-    func `unpacking keeps owners and whiteout names, and stops at the end-of-archive marker`(program: String) async throws {
+    func `unpacking keeps owners and whiteout names, and stops at the end-of-archive marker`(
+        program: String
+    ) async throws {
         let files = try Files()
         defer { files.close() }
         let input = try files.tree(

@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import Foundation
-internal import LLB
 internal import Interfaces
+internal import LLB
 internal import Testing
 internal import Worker
 

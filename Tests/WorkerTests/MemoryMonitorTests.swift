@@ -44,7 +44,9 @@ struct MemoryMonitorTests {
             use(isUnified: false, isNested: true, limit: 800, during: none, after: peak(800)),
             use(isUnified: false, isNested: true, limit: 800, during: one, after: peak(300)),
         ]
-        let expected: [MemoryUsage.OOMKill?] = [.nodeOutOfMemory, .nodeOutOfMemory, .ownLimit, nil, .nodeOutOfMemory, .nodeOutOfMemory, .ownLimit, nil]
+        let expected: [MemoryUsage.OOMKill?] = [
+            .nodeOutOfMemory, .nodeOutOfMemory, .ownLimit, nil, .nodeOutOfMemory, .nodeOutOfMemory, .ownLimit, nil,
+        ]
         #expect(uses.map(\.kill) == expected)
     }
 

@@ -1,9 +1,9 @@
-@testable import Isolation
 import Files
 import Foundation
 import Processes
 import Testing
 
+@testable import Isolation
 @testable import Worker
 
 @Suite struct RuntimeStartTests {

@@ -1,8 +1,8 @@
 internal import ClusterModel
 internal import Foundation
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
 internal import Snapshots
 internal import Synchronization
 internal import Transfer
@@ -107,7 +107,8 @@ final class StepFixture: Sendable {
     ) async throws -> Run {
         let output = OutputCollector()
         var context = OperationContext(
-            session: session, build: BuildIdentity(id: BuildID(buildWithoutCache ?? "build"), entitlements: entitlements),
+            session: session,
+            build: BuildIdentity(id: BuildID(buildWithoutCache ?? "build"), entitlements: entitlements),
             log: { stream, bytes in output.add(stream, bytes) })
         context.ignoresCache = buildWithoutCache != nil
         let results = try await executor.execute(

@@ -1,6 +1,6 @@
 internal import ClusterModel
-internal import LLB
 internal import Interfaces
+internal import LLB
 internal import Testing
 
 @testable internal import Worker
@@ -88,7 +88,9 @@ internal import Testing
         }
     }
 
-    @Test func `a cache mount's old files do not count towards the disk limit, and only the excess is evicted`() async throws {
+    @Test func `a cache mount's old files do not count towards the disk limit, and only the excess is evicted`()
+        async throws
+    {
         try await StepFixture.with { fixture in
             let mounts = [Self.cacheMount]
             _ = try await fixture.run("head -c 20000000 /dev/zero >/c/old") { $0.mounts += mounts }

@@ -3,6 +3,7 @@ internal import Foundation
 internal import Isolation
 internal import LLB
 internal import Testing
+
 @testable import Worker
 
 /// The value types of step networking; EndToEndTests covers real packets.
@@ -87,7 +88,8 @@ internal import Testing
         #expect(NetworkNamespace.showsNoTraffic(silent))
         #expect(!NetworkNamespace.showsNoTraffic(silent.replacing("200 0 0", with: "200 0 1")))
         #expect(!NetworkNamespace.showsNoTraffic(silent.replacing("Udp: 0 0", with: "Udp: 0 3")))
-        #expect(!NetworkNamespace.showsNoTraffic(silent.replacing("Datagrams                \t0", with: "Datagrams \t1")))
+        #expect(
+            !NetworkNamespace.showsNoTraffic(silent.replacing("Datagrams                \t0", with: "Datagrams \t1")))
         #expect(!NetworkNamespace.showsNoTraffic("unreadable"))
     }
 }

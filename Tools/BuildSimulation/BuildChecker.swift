@@ -144,13 +144,16 @@ final class BuildChecker {
         for node in idle where !excluded.contains(node.id) {
             let bytes = cluster.nodes.count > Self.searchedNodesMax ? total : node.store.missingBytes(of: layers)
             guard isLongAgo(since + .seconds(Double(bytes) / BuildWorkload.rate)) else { continue }
-            return violate("idle: node \(node.number) is free while build \(run.build) waits on node \(run.node.number)")
+            return violate(
+                "idle: node \(node.number) is free while build \(run.build) waits on node \(run.node.number)")
         }
     }
 
     /// Checks the final state, when no event is left or the time limit is reached.
     func finish() {
-        guard cluster.unfinishedBuilds == 0 else { return violate("ends: \(cluster.unfinishedBuilds) builds never ended") }
+        guard cluster.unfinishedBuilds == 0 else {
+            return violate("ends: \(cluster.unfinishedBuilds) builds never ended")
+        }
         for node in cluster.nodes where node.isUp && !node.shells.isEmpty {
             violate("ends: node \(node.number) keeps vertices, runs or claims after the last build")
         }

@@ -60,7 +60,8 @@ enum FuzzTargets {
                 "have request", corpus: [HaveQuery(number: 7, keys: keys).encoded()],
                 decode: { try HaveQuery(decoding: $0) }, encode: { $0.encoded() }),
             .codec(
-                "have answer", corpus: haveAnswers, decode: { try HaveResponse(decoding: $0) }, encode: { $0.encoded() }),
+                "have answer", corpus: haveAnswers, decode: { try HaveResponse(decoding: $0) }, encode: { $0.encoded() }
+            ),
         ]
     }
 

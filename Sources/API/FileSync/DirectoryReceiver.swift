@@ -110,7 +110,8 @@ package struct DirectoryReceiver: Sendable {
                 }
             case .packetErr: throw FileSyncError.remote(packet.failureText)
             case .packetFin where isFinished: return tree.outcome
-            default: throw FileSyncError.protocolViolation("a sender sent packet type \(packet.type.rawValue) too early")
+            default:
+                throw FileSyncError.protocolViolation("a sender sent packet type \(packet.type.rawValue) too early")
             }
             while let id = try tree.nextRequest() { try await send(.request(id)) }
             if tree.isComplete, !isFinished {

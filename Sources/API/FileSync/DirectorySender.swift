@@ -172,7 +172,6 @@ final class RequestQueue: Sendable {
         var items: Deque<Item> = []
         var failure: (any Error)?
         var waiter: CheckedContinuation<Void, Never>?
-
     }
 
     private let state = Mutex(State())

@@ -1,6 +1,6 @@
-internal import Protos
 internal import Glibc
 internal import PathPatterns
+internal import Protos
 internal import SwiftProtobuf
 
 /// Splits a sender's list into entries to receive in full and entries to record as metadata only.

@@ -103,7 +103,8 @@ final class ReceivedTree {
         case S_IFREG where !entry.linkname.isEmpty: links.append(entry)
         case S_IFREG: try addFile(entry, id, name, in: directory)
         case S_IFLNK, S_IFCHR, S_IFBLK, S_IFIFO: try addSpecial(entry, name, in: directory)
-        default: throw FileSyncError.protocolViolation("\(entry.path) has mode \(entry.mode), which has no known file type")
+        default:
+            throw FileSyncError.protocolViolation("\(entry.path) has mode \(entry.mode), which has no known file type")
         }
     }
 
@@ -188,7 +189,8 @@ final class ReceivedTree {
         let temporaryName = Self.temporaryName()
         if isLink {
             guard (1...SyncPath.bytesMax).contains(entry.linkname.utf8.count), !entry.linkname.utf8.contains(0) else {
-                throw FileSyncError.protocolViolation("\(entry.path) links to a path of \(entry.linkname.utf8.count) bytes")
+                throw FileSyncError.protocolViolation(
+                    "\(entry.path) links to a path of \(entry.linkname.utf8.count) bytes")
             }
             try directory.makeSymlink(temporaryName, to: entry.linkname)
         } else {
@@ -294,7 +296,10 @@ final class ReceivedTree {
             && (!isMerging || linkTargets.contains(entry.linkname))
         guard isListedBefore, let targetDirectory = try? root.openDirectory(targetParent),
             let target = try targetDirectory.stat(targetName), target.st_mode & S_IFMT == S_IFREG
-        else { throw FileSyncError.protocolViolation("\(entry.path) links to \(entry.linkname), which is not a file listed before it") }
+        else {
+            throw FileSyncError.protocolViolation(
+                "\(entry.path) links to \(entry.linkname), which is not a file listed before it")
+        }
         let (parentPath, name) = SyncPath.split(entry.path)
         let directory = try root.openDirectory(parentPath)
         let found = try directory.stat(name)

@@ -130,8 +130,11 @@ extension TraceSettings.Collector {
                 try await $0.send(bytes, to: method, metadata: metadata)
             }
         } catch let error as RPCError {
-            let retryable: [RPCError.Code] = [.unavailable, .resourceExhausted, .aborted, .deadlineExceeded, .cancelled]
-            throw CollectorError(description: "\(error.code): \(error.message)", isFinal: !retryable.contains(error.code))
+            let retryable: [RPCError.Code] = [
+                .unavailable, .resourceExhausted, .aborted, .deadlineExceeded, .cancelled,
+            ]
+            throw CollectorError(
+                description: "\(error.code): \(error.message)", isFinal: !retryable.contains(error.code))
         }
     }
 }

@@ -44,7 +44,8 @@ package struct BuildComparison: Sendable {
             // A very recent result is obtained through its claim, before the cache map advertises it.
             guard step.outcome != .unfinished, step.outcome != .shared else { return (other.reference, []) }
             let holder = same.node.isEmpty ? "its node" : "node \(same.node)"
-            let text = "nothing changed, but no node had its result: it was garbage-collected or pruned, or \(holder) is unavailable"
+            let text =
+                "nothing changed, but no node had its result: it was garbage-collected or pruned, or \(holder) is unavailable"
             return (other.reference, [CacheMissReason(.collected, "", text)])
         }
         for (other, counterparts) in earlier {
@@ -86,13 +87,15 @@ private struct DependencyWalk {
         }
         guard !reasons.isEmpty else { return [Self.unchanged(old.inputs.steps[other].outcome)] }
         let rest = reasons.count - BuildComparison.reasonsMax
-        return reasons.prefix(BuildComparison.reasonsMax) + (rest > 0 ? [CacheMissReason(.more, "", "and \(rest) more")] : [])
+        return reasons.prefix(BuildComparison.reasonsMax)
+            + (rest > 0 ? [CacheMissReason(.more, "", "and \(rest) more")] : [])
     }
 
     private static func unchanged(_ outcome: StepRecord.Outcome) -> CacheMissReason {
         switch outcome {
         case .failed: CacheMissReason(.neverBuilt, "", "nothing changed, but the step failed in the earlier build")
-        case .unfinished: CacheMissReason(.neverBuilt, "", "nothing changed, but the earlier build ended before this step did")
+        case .unfinished:
+            CacheMissReason(.neverBuilt, "", "nothing changed, but the earlier build ended before this step did")
         default: CacheMissReason(.option, "", "its cache key changed, but the build records show no difference")
         }
     }
@@ -134,7 +137,9 @@ private struct DependencyWalk {
             if input.isContent || !changes.isEmpty { return }
         }
         let isKnown = !input.content.isEmpty && !other.content.isEmpty
-        guard isKnown ? input.content != other.content : producer.key.isEmpty || producer.key != before.key else { return }
+        guard isKnown ? input.content != other.content : producer.key.isEmpty || producer.key != before.key else {
+            return
+        }
         guard counterparts[input.step] == other.step || producer.inputs.isEmpty && producer.kind == before.kind else {
             return replaced(before, by: input.step, in: index)
         }

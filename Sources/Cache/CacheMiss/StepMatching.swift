@@ -15,7 +15,9 @@ enum StepMatching {
                 if let signature = oldSignature(old[index]) { free[signature, default: []].append(index) }
             }
             for index in new.indices where found[index] == nil {
-                guard let signature = newSignature(new[index], found), let other = free[signature]?.popLast() else { continue }
+                guard let signature = newSignature(new[index], found), let other = free[signature]?.popLast() else {
+                    continue
+                }
                 found[index] = other
                 taken.insert(other)
             }

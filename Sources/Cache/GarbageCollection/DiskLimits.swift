@@ -130,7 +130,8 @@ package struct DiskLimits: Sendable, Hashable {
     package func hardLimit(on total: Int64, share: Int64) -> DiskHardLimit {
         DiskHardLimit(
             bytesMax: maximum.map { $0.bytes(of: total) }.flatMap { $0 > 0 ? $0 : nil },
-            freeBytesMin: min(Self.hardFreeSpace.bytes(of: total), Self.hardFreeBytesMax, max(0, share) / Self.hardFreeDivisor),
+            freeBytesMin: min(
+                Self.hardFreeSpace.bytes(of: total), Self.hardFreeBytesMax, max(0, share) / Self.hardFreeDivisor),
             reservedBytes: reservedBytes(of: total))
     }
 }

@@ -82,7 +82,8 @@ package struct GCPlan: Sendable {
             try apply(policy.within(share, isConfigured: limits.hasFreeSpaceTarget))
         }
         let hardLimit = limits.hardLimit(on: diskBytes, share: share)
-        for needed in isUrgent || space == 0 ? [space] : [space, 0] where !hardLimit.admits(needed, total: total, free: free) {
+        for needed in isUrgent || space == 0 ? [space] : [space, 0]
+        where !hardLimit.admits(needed, total: total, free: free) {
             var attempt = self
             try attempt.apply(hardLimit.policy(for: needed))
             if needed == 0 || isUrgent || hardLimit.admits(needed, total: attempt.total, free: attempt.free) {
@@ -108,7 +109,9 @@ package struct GCPlan: Sendable {
     }
 
     private func isEvictedBefore(_ one: Int, _ other: Int) -> Bool {
-        if effectiveLastUsed[one] != effectiveLastUsed[other] { return effectiveLastUsed[one] < effectiveLastUsed[other] }
+        if effectiveLastUsed[one] != effectiveLastUsed[other] {
+            return effectiveLastUsed[one] < effectiveLastUsed[other]
+        }
         if graph.depth[one] != graph.depth[other] { return graph.depth[one] > graph.depth[other] }
         return records[one].id < records[other].id
     }

@@ -50,7 +50,8 @@ struct BackendClient: Sendable {
     func responseError(_ response: HTTPResponse) async -> RemoteCacheError {
         let body = (try? await body(of: response)) ?? []
         let text = Self.message(in: String(decoding: body, as: UTF8.self))
-        return .httpStatus(status: response.status, message: String(text.prefix(Self.messageLengthMax)), backend: backend)
+        return .httpStatus(
+            status: response.status, message: String(text.prefix(Self.messageLengthMax)), backend: backend)
     }
 
     /// Extracts the human-readable message from an XML or JSON error body.
@@ -106,7 +107,8 @@ struct BackendClient: Sendable {
                     guard drop < Int64(bytes.count) else { continue }
                     let rest = drop == 0 ? bytes : Array(bytes.dropFirst(Int(drop)))
                     guard offset + Int64(rest.count) <= size else {
-                        throw RemoteCacheError.malformed("a blob is longer than its declared \(size) bytes", backend: backend)
+                        throw RemoteCacheError.malformed(
+                            "a blob is longer than its declared \(size) bytes", backend: backend)
                     }
                     try await piece(rest)
                     offset += Int64(rest.count)

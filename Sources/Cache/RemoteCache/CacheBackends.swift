@@ -1,7 +1,7 @@
 internal import HTTP
 internal import ImageSource
-internal import OCI
 package import Interfaces
+internal import OCI
 package import Registry
 
 /// Opens the remote cache backends of one build.

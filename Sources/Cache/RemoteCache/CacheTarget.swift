@@ -1,8 +1,8 @@
-internal import Foundation
 package import ContentStore
 internal import Exporters
-package import OCI
+internal import Foundation
 package import Interfaces
+package import OCI
 
 /// One validated `--cache-to` or `--cache-from`.
 package struct CacheTarget: Sendable, Hashable {
@@ -133,7 +133,9 @@ package struct CacheTarget: Sendable, Hashable {
         guard path.utf8.allSatisfy({ (0x20...0x7e).contains($0) }) else {
             throw CacheOptionError.value(
                 name: isExport ? "dest" : "src", value: path,
-                remedy: "it contains value with non-printable ASCII characters; use a path with only printable ASCII characters")
+                remedy:
+                    "it contains value with non-printable ASCII characters; use a path with only printable ASCII characters"
+            )
         }
         return .directory(path, manifest: digest)
     }

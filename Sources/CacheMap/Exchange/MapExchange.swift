@@ -371,7 +371,8 @@ package struct MapExchange: Sendable {
         case .behind:
             // Gossip reorders records, so the missing one is usually still in flight.
             scheduleRepair(peer, target: target, after: settings.period / 4, at: now)
-        case .unusable(.unknown): scheduleRepair(peer, target: target, after: jitter(peer, within: settings.period / 2), at: now)
+        case .unusable(.unknown):
+            scheduleRepair(peer, target: target, after: jitter(peer, within: settings.period / 2), at: now)
         case .unusable(.full): scheduleRepair(peer, isWhole: true, after: .zero, at: now)
         case .unusable(.damaged):
             counters.damaged += 1

@@ -101,11 +101,15 @@ package struct Reconciliation: Sendable {
 
     private mutating func remember(_ peer: PeerID, since: Int64) {
         unreachable[peer] = since
-        guard unreachable.count > Self.unreachableMax, let longest = unreachable.min(by: { ($0.value, $0.key) < ($1.value, $1.key) }) else {
+        guard unreachable.count > Self.unreachableMax,
+            let longest = unreachable.min(by: { ($0.value, $0.key) < ($1.value, $1.key) })
+        else {
             return
         }
         unreachable[longest.key] = nil
-        precondition(unreachable.count == Self.unreachableMax, "\(unreachable.count) members are away, \(Self.unreachableMax) at most")
+        precondition(
+            unreachable.count == Self.unreachableMax,
+            "\(unreachable.count) members are away, \(Self.unreachableMax) at most")
     }
 }
 

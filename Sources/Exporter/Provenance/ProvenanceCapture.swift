@@ -83,7 +83,8 @@ package struct ProvenanceCapture: Sendable {
         guard parts.count == 2, let reference = try? Reference(parsing: String(parts[1])) else {
             return hasUnknownSources = true
         }
-        sources.add(ProvenanceSources.Bundle(reference: reference, isLocal: parts[0] == "oci-layout+blob", address: address))
+        sources.add(
+            ProvenanceSources.Bundle(reference: reference, isLocal: parts[0] == "oci-layout+blob", address: address))
     }
 
     private mutating func add(_ exec: Pb_ExecOp) {

@@ -119,7 +119,8 @@ package struct ProvenancePredicate: Sendable, Encodable {
         runDetails = RunDetails(
             builder: Builder(id: options.builderID),
             metadata: Metadata(
-                invocationId: run.id, startedOn: Timestamp(unixNanoseconds: run.started).rfc3339FixedWidth, finishedOn: Timestamp(unixNanoseconds: run.finished).rfc3339FixedWidth,
+                invocationId: run.id, startedOn: Timestamp(unixNanoseconds: run.started).rfc3339FixedWidth,
+                finishedOn: Timestamp(unixNanoseconds: run.finished).rfc3339FixedWidth,
                 details: details, isHermetic: facts.hasCompleteMaterials && !facts.usesNetwork ? true : nil,
                 completeness: Completeness(request: isComplete, resolvedDependencies: facts.hasCompleteMaterials),
                 isReproducible: options.isReproducible ? true : nil))

@@ -52,7 +52,8 @@ package struct RequestDescription: Sendable, Hashable, Codable {
 
     /// Returns whether an option is omitted, because it concerns the machine or the invocation and not the result.
     static func omits(_ option: String) -> Bool {
-        omittedOptions.contains(option) || option.hasPrefix("attest:") || option.hasPrefix(StepAntiAffinity.optionPrefix)
+        omittedOptions.contains(option) || option.hasPrefix("attest:")
+            || option.hasPrefix(StepAntiAffinity.optionPrefix)
     }
 
     /// Describes a request; `sources` supplies the digest of the context.

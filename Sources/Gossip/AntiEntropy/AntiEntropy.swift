@@ -127,7 +127,8 @@ struct AntiEntropy: Sendable {
     // MARK: By datagrams
 
     /// Starts a repair because the peer's state hash differs from this node's.
-    mutating func repair(_ origin: Origin, _ payload: ProbePayload, at now: MonotonicInstant, as local: inout LocalNode) {
+    mutating func repair(_ origin: Origin, _ payload: ProbePayload, at now: MonotonicInstant, as local: inout LocalNode)
+    {
         let difference = abs(Int(payload.upCount) - min(local.table.up.count, Int(UInt16.max)))
         let isStranger = !local.table.knows(origin)
         let isFar = difference > Self.farCount || isStranger
@@ -187,7 +188,8 @@ enum Buckets {
     /// Returns a bucket count, a power of two, that suits both the table and the packet size.
     static func count(members: Int, datagramBytesMax: Int) -> Int {
         var count = countMin
-        while count < countMax, count * membersAimed < members, count * 2 * 4 + GossipCodec.frameBytesMax <= datagramBytesMax
+        while count < countMax, count * membersAimed < members,
+            count * 2 * 4 + GossipCodec.frameBytesMax <= datagramBytesMax
         {
             count *= 2
         }

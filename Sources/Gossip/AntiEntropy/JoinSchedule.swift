@@ -114,7 +114,8 @@ struct JoinSchedule: Sendable {
             $0.failures = 0
             $0.isJoining = false
             $0.indirectAnswers = isIndirect ? $0.indirectAnswers + 1 : 0
-            $0.nextAt = now + ($0.needsRedial ? Self.startupRetryDelay * (1 << before.indirectAnswers) : Self.checkInterval)
+            $0.nextAt =
+                now + ($0.needsRedial ? Self.startupRetryDelay * (1 << before.indirectAnswers) : Self.checkInterval)
         }
         return !before.needsRedial && (before.peer != peer || before.failures > 0)
     }

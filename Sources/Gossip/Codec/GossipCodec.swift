@@ -131,7 +131,9 @@ package enum GossipCodec {
         }
     }
 
-    private static func decodeBody(of type: RecordType, from reader: inout ByteReader) throws(CodecError) -> GossipRecord {
+    private static func decodeBody(
+        of type: RecordType, from reader: inout ByteReader
+    ) throws(CodecError) -> GossipRecord {
         switch type {
         case .ping: return .ping(try ProbePayload(from: &reader))
         case .ack: return try decodeAck(from: &reader)
@@ -275,7 +277,9 @@ package enum GossipCodec {
         return evidence
     }
 
-    private static func decodeClaim(_ kind: MemberClaim.Kind, from reader: inout ByteReader) throws(CodecError) -> MemberClaim {
+    private static func decodeClaim(
+        _ kind: MemberClaim.Kind, from reader: inout ByteReader
+    ) throws(CodecError) -> MemberClaim {
         MemberClaim(
             kind: kind, subject: PeerID(rawValue: try reader.read()), bootID: try reader.read(),
             incarnation: try reader.read(), accuser: PeerID(rawValue: try reader.read()),

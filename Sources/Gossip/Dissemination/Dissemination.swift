@@ -117,7 +117,8 @@ struct Dissemination: Sendable {
             for index in order {
                 if isLeftover { queues[index].rewind() }
                 while let bytes = queues[index].next(
-                    remainingBytes: remainingBytes, credit: isLeftover ? remainingBytes : deficits[index], pushesOnly: pushesOnly, limit: limit,
+                    remainingBytes: remainingBytes, credit: isLeftover ? remainingBytes : deficits[index],
+                    pushesOnly: pushesOnly, limit: limit,
                     tokens: &tokens)
                 {
                     records.append(bytes)

@@ -42,7 +42,8 @@ struct Outbox: Sendable {
     ///
     /// If `now` is given, the token bucket is refilled first.
     mutating func send(
-        _ records: [GossipRecord], to address: PeerAddress, piggybackingFor membersUp: Int, at now: MonotonicInstant? = nil
+        _ records: [GossipRecord], to address: PeerAddress, piggybackingFor membersUp: Int,
+        at now: MonotonicInstant? = nil
     ) {
         var framed = records.map { GossipCodec.encode($0) }
         count(framed, as: .probing)
@@ -101,7 +102,8 @@ struct Outbox: Sendable {
     ///
     /// The record replaces an older one with the same key.
     mutating func gossip(
-        _ record: GossipRecord, as key: Dissemination.Key, pushing: Bool = true, delay: Duration = Dissemination.pushDelay,
+        _ record: GossipRecord, as key: Dissemination.Key, pushing: Bool = true,
+        delay: Duration = Dissemination.pushDelay,
         at now: MonotonicInstant
     ) {
         let bytes = GossipCodec.encode(record)

@@ -119,7 +119,8 @@ extension FailureDetector {
 
     /// Applies a claim that another member is suspect, dead or has left.
     mutating func receive(_ claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode) {
-        precondition(claim.subject != local.id, "\(claim.subject) handles a record about itself as if it were about a peer")
+        precondition(
+            claim.subject != local.id, "\(claim.subject) handles a record about itself as if it were about a peer")
         guard let entry = local.table[claim.subject], entry.member.bootID == claim.bootID else { return }
         switch claim.kind {
         case .left:
@@ -162,7 +163,8 @@ extension FailureDetector {
         _ entry: MemberTable.Entry, by claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         if var known = local.table.suspicions[claim.subject], known.incarnation >= claim.incarnation {
-            let hasChanged = !known.isPublic || !known.accusers.contains(claim.accuser) || known.evidence != claim.evidence
+            let hasChanged =
+                !known.isPublic || !known.accusers.contains(claim.accuser) || known.evidence != claim.evidence
             guard hasChanged else { return }
             let wasPublic = known.isPublic
             known.becomePublic(at: now)

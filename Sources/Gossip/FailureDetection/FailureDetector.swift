@@ -49,7 +49,9 @@ struct FailureDetector: Sendable {
     ) {
         local.outbox.counters.probesFailed += 1
         // A nack or a TCP response shows that this node's own network works.
-        if probe.nacks == 0, probe.evidence == .noAnswer, !probe.relays.isEmpty { prober.health.probeFailedWithoutNack() }
+        if probe.nacks == 0, probe.evidence == .noAnswer, !probe.relays.isEmpty {
+            prober.health.probeFailedWithoutNack()
+        }
         if probe.purpose == .final, local.table.suspicions[probe.subject]?.isOwn == true {
             return finalProbeFailed(probe, entry, at: now, as: &local)
         }
@@ -250,7 +252,9 @@ struct FailureDetector: Sendable {
             }
         }
         let (accused, membersUp) = (local.table.accused, local.table.up.count)
-        nextSuspicionDeadline = accused.compactMap { local.table.suspicions[$0]?.dueAt(configuration, membersUp: membersUp) }.min()
+        nextSuspicionDeadline = accused.compactMap {
+            local.table.suspicions[$0]?.dueAt(configuration, membersUp: membersUp)
+        }.min()
     }
 
     private mutating func finalProbeFailed(

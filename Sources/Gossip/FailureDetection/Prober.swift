@@ -63,7 +63,9 @@ struct Prober: Sendable {
         guard let entry = local.table[id], entry.member.isUp else { return }
         if purpose != .scheduled, let index = probes.firstIndex(where: { $0.subject == id && $0.purpose != .scheduled })
         {
-            if let requester, probes[index].requesters.count < Probe.requestersMax { probes[index].requesters.append(requester) }
+            if let requester, probes[index].requesters.count < Probe.requestersMax {
+                probes[index].requesters.append(requester)
+            }
             return
         }
         var probe = Probe(
@@ -263,7 +265,8 @@ struct Prober: Sendable {
 
     /// Pings `subject` for the member at `requester`, or sends a nack at once.
     mutating func relay(
-        _ number: UInt32, subject: PeerID, for requester: PeerAddress, at now: MonotonicInstant, as local: inout LocalNode
+        _ number: UInt32, subject: PeerID, for requester: PeerAddress, at now: MonotonicInstant,
+        as local: inout LocalNode
     ) {
         guard subject != local.id, !relayed.isFull, let entry = local.table[subject] else {
             if relayed.isFull { local.outbox.counters.dropped.relays += 1 }

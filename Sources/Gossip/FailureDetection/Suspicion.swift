@@ -117,7 +117,8 @@ struct Suspicion: Hashable, Sendable {
             // A bystander that has probed waits before it probes again.
             return max(due + configuration.period * ProbeTiming.bystander, nextConfirmationAt ?? due)
         }
-        var due = finalProbeEnd(forVerdictAt: deadline) ?? finalProbeStart(before: deadline, period: configuration.period)
+        var due =
+            finalProbeEnd(forVerdictAt: deadline) ?? finalProbeStart(before: deadline, period: configuration.period)
         if accusers.count < accusersNeeded, let nextConfirmationAt { due = min(due, nextConfirmationAt) }
         return due
     }
@@ -139,7 +140,8 @@ struct Suspicion: Hashable, Sendable {
     /// A plausible verdict follows a suspicion that has been public for a while, has the same evidence, and concerns a
     /// member that has been silent.
     func expects(
-        _ verdict: MemberClaim, lastContact: MonotonicInstant?, _ configuration: GossipConfiguration, at now: MonotonicInstant
+        _ verdict: MemberClaim, lastContact: MonotonicInstant?, _ configuration: GossipConfiguration,
+        at now: MonotonicInstant
     ) -> Bool {
         guard let publicSince, (evidence == .accepted) == (verdict.evidence == .accepted) else { return false }
         let quiet = configuration.period * configuration.suspicionPeriodsMin

@@ -45,7 +45,9 @@ struct IdentityConflict: Hashable, Sendable {
     ) -> Answer {
         let isNewcomer = now - startedAt < period * Self.newcomerPeriods
         if isNewcomer, sharesBoot || before == address { return .giveUp }
-        if let defended = defendedAt, now - defended < period * Self.conflictPeriods, !ownsLowerAddress { return .giveUp }
+        if let defended = defendedAt, now - defended < period * Self.conflictPeriods, !ownsLowerAddress {
+            return .giveUp
+        }
         defendedAt = now
         return .defend
     }

@@ -60,7 +60,8 @@ extension LocalNode {
 
     /// Notifies a dead member of its status and pings it; only its own refutation can revive it.
     mutating func pingDeadMember(_ member: Member, at address: PeerAddress) {
-        outbox.send([.claim(MemberClaim(.dead, member, by: id)), .ping(payload(nextNumber()))], to: address, as: .repair)
+        outbox.send(
+            [.claim(MemberClaim(.dead, member, by: id)), .ping(payload(nextNumber()))], to: address, as: .repair)
     }
 
     /// Extra records for requests from an unadvertised address, because peers reply there with at most the bytes that
@@ -97,7 +98,9 @@ extension LocalNode {
 
     /// Returns this node's cache summary if the peer lacks the current version, and marks it as sent.
     private mutating func unsentCacheSummary(to peer: PeerID) -> GossipRecord? {
-        guard cacheSummaryVersion > 0, let sentVersion = table[peer]?.cacheSummarySent, sentVersion != cacheSummaryVersion else { return nil }
+        guard cacheSummaryVersion > 0, let sentVersion = table[peer]?.cacheSummarySent,
+            sentVersion != cacheSummaryVersion
+        else { return nil }
         table.cacheSummarySent(cacheSummaryVersion, to: peer)
         return .cacheSummary(own.cacheSummary)
     }
@@ -192,7 +195,8 @@ extension LocalNode {
     }
 
     mutating func learn(_ cacheSummary: CacheSummary, of peer: PeerID, bootID: UInt64) {
-        guard peer != id, let entry = table[peer], entry.member.bootID == bootID, entry.member.cacheSummary != cacheSummary
+        guard peer != id, let entry = table[peer], entry.member.bootID == bootID,
+            entry.member.cacheSummary != cacheSummary
         else { return }
         table.updateCacheSummary(cacheSummary, of: peer)
         guard let member = table[peer]?.member else { return }

@@ -143,7 +143,9 @@ struct MemberTable: Sendable {
         }
     }
 
-    mutating func updateCacheSummary(_ cacheSummary: CacheSummary, of id: PeerID) { update(id) { $0.member.cacheSummary = cacheSummary } }
+    mutating func updateCacheSummary(_ cacheSummary: CacheSummary, of id: PeerID) {
+        update(id) { $0.member.cacheSummary = cacheSummary }
+    }
 
     /// Records that this version of the cache summary was sent to the peer.
     mutating func cacheSummarySent(_ version: UInt32, to id: PeerID) { update(id) { $0.cacheSummarySent = version } }

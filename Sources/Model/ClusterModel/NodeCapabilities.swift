@@ -27,7 +27,9 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     /// Creates the set with these entitlements and emulated architectures; unknown names are ignored.
     package init(entitlements: [Entitlement] = [], emulators: [String] = []) {
         let bits =
-            entitlements.compactMap { Self.restrictedEntitlements.firstIndex(of: $0) }.map { $0 + Self.entitlementShift }
+            entitlements.compactMap { Self.restrictedEntitlements.firstIndex(of: $0) }.map {
+                $0 + Self.entitlementShift
+            }
             + emulators.compactMap { Self.architectureNames.firstIndex(of: $0) }.map { $0 + Self.architectureShift }
         rawValue = bits.reduce(0) { $0 | 1 << UInt32($1) }
     }

@@ -52,7 +52,8 @@ package enum GoDuration {
         if value < second { return sign + decimal(value, unit: 1_000_000) + "ms" }
         let minutes = value / second / 60
         let hours = minutes >= 60 ? "\(minutes / 60)h" : ""
-        return sign + hours + (minutes > 0 ? "\(minutes % 60)m" : "") + decimal(value % (60 * second), unit: second) + "s"
+        return sign + hours + (minutes > 0 ? "\(minutes % 60)m" : "") + decimal(value % (60 * second), unit: second)
+            + "s"
     }
 
     /// Formats a duration for messages and help texts, without trailing zero units: `1m30s`, `24h`.

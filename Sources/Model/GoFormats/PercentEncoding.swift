@@ -4,7 +4,8 @@ package enum PercentEncoding {
     package static func encode(_ text: some StringProtocol, keeping kept: String = "") -> String {
         text.utf8.map { byte in
             let character = Character(Unicode.Scalar(byte))
-            let isKept = byte < 0x80 && (character.isLetter || character.isNumber || ("-_.~" + kept).contains(character))
+            let isKept =
+                byte < 0x80 && (character.isLetter || character.isNumber || ("-_.~" + kept).contains(character))
             return isKept ? String(character) : "%" + String(byte, width: 2, radix: 16).uppercased()
         }.joined()
     }

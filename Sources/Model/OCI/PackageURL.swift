@@ -51,7 +51,8 @@ package struct PackageURL: Hashable, Sendable, CustomStringConvertible {
             if pair.first == "ref_type" { return nil }
             if pair.first == "digest", pair.count == 2 { digest = pair[1] }
         }
-        let named = place.split(separator: "@", maxSplits: 1, omittingEmptySubsequences: false).map(PercentEncoding.decode)
+        let named = place.split(separator: "@", maxSplits: 1, omittingEmptySubsequences: false).map(
+            PercentEncoding.decode)
         let text = named[0] + (named.count > 1 ? ":" + named[1] : "") + (digest.map { "@" + $0 } ?? "")
         return try? Reference(parsing: text)
     }

@@ -54,7 +54,8 @@ package actor ClusterShell: ClusterMembership {
     private let links: PeerLinks
     private let logger: Logger
     private var listener: Listener?
-    private let (events, eventFeed) = AsyncStream.makeStream(of: Event.self, bufferingPolicy: .bufferingOldest(eventsMax))
+    private let (events, eventFeed) = AsyncStream.makeStream(
+        of: Event.self, bufferingPolicy: .bufferingOldest(eventsMax))
     private var causes = RateLimitedLog<Cause>()
     /// A condition that `status` shows for as long as it lasts.
     private enum WarningKind: Int { case identity, address, blocked }

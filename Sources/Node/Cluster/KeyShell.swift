@@ -1,8 +1,8 @@
 internal import ClusterKeys
 package import ClusterModel
 internal import Gossip
-package import Logging
 package import Interfaces
+package import Logging
 package import Sodium
 internal import Tasks
 package import Wire
@@ -82,7 +82,9 @@ package actor KeyShell {
     package func run() async {
         await withDiscardingTaskGroup { group in
             group.addTask {
-                for await other in self.links.keyMismatches { await self.handle(.keyMismatch(other.peer, other.address)) }
+                for await other in self.links.keyMismatches {
+                    await self.handle(.keyMismatch(other.peer, other.address))
+                }
             }
             group.addTask { await self.runTimer() }
             for await exchange in exchanged { group.addTask { await self.perform(exchange) } }

@@ -58,7 +58,8 @@ package struct Coordinator: Sendable {
     /// and running builds' results, nor looks for context replicas.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: TaskRegistry, platforms: [Platform],
-        hasClusterKey: Bool, replicatesContexts: Bool, placementTimeout: Duration, provenanceFields: CustomProvenanceFields,
+        hasClusterKey: Bool, replicatesContexts: Bool, placementTimeout: Duration,
+        provenanceFields: CustomProvenanceFields,
         frontends: FrontendRestrictions,
         logger: Logger
     ) throws {
@@ -76,7 +77,8 @@ package struct Coordinator: Sendable {
         capabilities = executing.runner.capabilities
         makeCheckpointReplicator = {
             replicatesContexts
-                ? CheckpointReplicator(build: $0, stores: stores, executor: executing.executor, mounts: executing.mounts) : nil
+                ? CheckpointReplicator(
+                    build: $0, stores: stores, executor: executing.executor, mounts: executing.mounts) : nil
         }
 
         let layouts = OCILayoutSource(loader: executing.loader)
@@ -86,7 +88,8 @@ package struct Coordinator: Sendable {
         contextReplicator = ContextReplicator(
             dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
         local = try LocalSources(
-            root: stores.root + "/contexts", snapshots: snapshots, contextReplicator: replicatesContexts ? contextReplicator : nil,
+            root: stores.root + "/contexts", snapshots: snapshots,
+            contextReplicator: replicatesContexts ? contextReplicator : nil,
             integrity: integrity)
         contents = ContentDigests(snapshots: snapshots, integrity: integrity, dialer: cluster)
         metadata = SourceMetadata(

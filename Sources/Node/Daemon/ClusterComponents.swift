@@ -80,17 +80,20 @@ struct ClusterComponents: Sendable {
                 root.ring.mapKey, max(1, settings.process.startSeconds), 1, CacheMapShell.saved(savedMap)),
             makeExchange: makeExchange,
             queries: KeyQueryBatcher(
-                first: UInt32(truncatingIfNeeded: settings.process.randomSeed), datagramBytesMax: membership.directBytesMax),
+                first: UInt32(truncatingIfNeeded: settings.process.randomSeed),
+                datagramBytesMax: membership.directBytesMax),
             cluster: cluster, jobs: jobs, savePath: savedMap, origin: origin, logger: logger, loadChanged: loadChanged)
         keys = KeyShell(
             ring: root.ring, links: links, cluster: cluster, path: root.path + "/keyring",
-            graceSeconds: UInt64(settings.cluster.keyGracePeriod.components.seconds), logger: logger, loadChanged: loadChanged,
+            graceSeconds: UInt64(settings.cluster.keyGracePeriod.components.seconds), logger: logger,
+            loadChanged: loadChanged,
             mapKeyChanged: { [digests] in await digests.rekey($0) })
         discovery =
             settings.cluster.usesMulticastDNS
             ? MDNSDiscovery(
                 beacon: MDNSResponder(
-                    id: root.selfID, addresses: advertised, random: SplitMix64(seed: settings.process.randomSeed ^ root.identity.id)),
+                    id: root.selfID, addresses: advertised,
+                    random: SplitMix64(seed: settings.process.randomSeed ^ root.identity.id)),
                 links: links, logger: logger) : nil
     }
 
@@ -118,7 +121,8 @@ struct ClusterComponents: Sendable {
     private static func metadata(_ settings: NodeConfiguration, _ advertised: [PeerAddress]) -> MemberMetadata {
         var metadata = MemberMetadata(
             name: settings.name, address: advertised[0], alternatives: Array(advertised.dropFirst()),
-            platforms: settings.worker.platforms.map(\.description), labels: settings.worker.labels, version: settings.process.version,
+            platforms: settings.worker.platforms.map(\.description), labels: settings.worker.labels,
+            version: settings.process.version,
             slots: UInt16(clamping: settings.worker.slots))
         metadata.capabilities = settings.configuredCapabilities.union(
             LocalCapabilities.detect(CDIDeviceCache(settings.devices)))
@@ -126,7 +130,8 @@ struct ClusterComponents: Sendable {
     }
 
     private static func dependencies(
-        _ settings: NodeConfiguration, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedResolver, _ jobs: TaskRegistry
+        _ settings: NodeConfiguration, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedResolver,
+        _ jobs: TaskRegistry
     ) -> MembershipShell.Dependencies {
         MembershipShell.Dependencies(
             origin: origin, wallClock: settings.process.wallClock,

@@ -102,7 +102,8 @@ extension Node: LocalCache {
             usage.text = known.text
             usage.parents = known.parent.map { [$0.hex] } ?? []
             usage.keepers = keepers[layer] ?? []
-            usage.isInUse = snapshots.isPinned(layer) || executing.records.isLeasedOrEvicting(layer) || awaited.contains(layer)
+            usage.isInUse =
+                snapshots.isPinned(layer) || executing.records.isLeasedOrEvicting(layer) || awaited.contains(layer)
             return usage
         }
     }
@@ -173,7 +174,8 @@ extension Node: LocalCache {
     }
 
     private func directoryUsage(
-        _ contexts: [LocalSources.Usage], _ repositories: [(name: String, directory: PersistentDirectory, isInUse: Bool)]
+        _ contexts: [LocalSources.Usage],
+        _ repositories: [(name: String, directory: PersistentDirectory, isInUse: Bool)]
     ) -> [CacheUsage] {
         let mounts = steps.cacheMounts().map { ($0.name, $0.directory, $0.isInUse, "exec.cachemount", nil as Digest?) }
         let contexts = contexts.map {

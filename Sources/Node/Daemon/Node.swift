@@ -72,16 +72,20 @@ package final class Node: Sendable {
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
             ExecutionParts.Settings(
-                slots: settings.worker.slots, spareSlots: settings.worker.spareSlots, leaseRenewalInterval: settings.process.leaseRenewalInterval,
-                hasClusterKey: hasClusterKey, trees: settings.process.treeSender, disk: settings.disk, mounts: settings.mounts),
+                slots: settings.worker.slots, spareSlots: settings.worker.spareSlots,
+                leaseRenewalInterval: settings.process.leaseRenewalInterval,
+                hasClusterKey: hasClusterKey, trees: settings.process.treeSender, disk: settings.disk,
+                mounts: settings.mounts),
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
         coordinator = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
-            platforms: settings.worker.platforms, hasClusterKey: hasClusterKey, replicatesContexts: settings.cluster.replicatesContexts,
+            platforms: settings.worker.platforms, hasClusterKey: hasClusterKey,
+            replicatesContexts: settings.cluster.replicatesContexts,
             placementTimeout: settings.cluster.placementTimeout,
-            provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory), frontends: settings.frontends,
+            provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
+            frontends: settings.frontends,
             logger: logger)
         builds = BuildController(
             coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID)
@@ -109,7 +113,8 @@ package final class Node: Sendable {
         _ settings: NodeConfiguration, _ stores: NodeStores, _ logger: Logger
     ) throws -> ContainerExecutor {
         var configuration = ContainerExecutorConfiguration(
-            root: stores.root, runtimePath: settings.worker.runtimePath, forbidsNewPrivileges: settings.worker.forbidsNewPrivileges,
+            root: stores.root, runtimePath: settings.worker.runtimePath,
+            forbidsNewPrivileges: settings.worker.forbidsNewPrivileges,
             network: StepNetworkSettings(mode: settings.worker.networkMode, range: settings.worker.networkRange) {
                 logger.warning("\($0)")
             }, devices: settings.devices)
@@ -131,7 +136,9 @@ package final class Node: Sendable {
             root: stores.root + "/history",
             limits: settings.history, logger: logger)
         store.observeDamage { [integrity = executing.integrity] in integrity.recordCorruption(.blob, $0) }
-        let own = LocalCoordinator(hasClusterKey: hasClusterKey) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
+        let own = LocalCoordinator(hasClusterKey: hasClusterKey) { [orphans = executing.executor.orphans] in
+            orphans.stop(of: $0)
+        }
         return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
             [blobs = stores.blobs, fetcher = executing.fetcher] document in
             let use = blobs.lease()
@@ -149,7 +156,8 @@ package final class Node: Sendable {
             id: "\(id)",
             labels: settings.worker.labels.merging(NodeInfo.workerLabels) { $1 }.merging([
                 prefix + "hostname": settings.name,
-                prefix + "network": (settings.worker.networkMode == .automatic ? .bridge : settings.worker.networkMode).rawValue,
+                prefix + "network": (settings.worker.networkMode == .automatic ? .bridge : settings.worker.networkMode)
+                    .rawValue,
             ]) { $1 }, platforms: settings.worker.platforms, version: settings.process.version)
         if let disk = FileSystem.space(at: settings.root) {
             worker.gcPolicies = settings.disk.policies(on: disk.total)
@@ -161,7 +169,9 @@ package final class Node: Sendable {
     private func connectComponents() async {
         await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
-        await executing.records.invalidations.start { [weak solver = coordinator.solver] in await solver?.invalidated($0) }
+        await executing.records.invalidations.start { [weak solver = coordinator.solver] in
+            await solver?.invalidated($0)
+        }
         dashboard.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)

@@ -53,7 +53,8 @@ struct PeerServer: Sendable {
     private(set) var services = PeerServiceRegistry()
 
     init(
-        stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, coordinator: Coordinator, history: HistoryServer,
+        stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, coordinator: Coordinator,
+        history: HistoryServer,
         dashboard: DashboardService, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
@@ -163,7 +164,8 @@ struct PeerServer: Sendable {
             running: UInt16(clamping: load.running), queued: UInt16(clamping: load.queued))
     }
 
-    private func content(_ request: Peerbuild_Peer_V1_ContentRequest) async throws -> Peerbuild_Peer_V1_ContentResponse {
+    private func content(_ request: Peerbuild_Peer_V1_ContentRequest) async throws -> Peerbuild_Peer_V1_ContentResponse
+    {
         let selections = request.selections.map(PeerMessage.selection)
         var response = Peerbuild_Peer_V1_ContentResponse()
         let chain = try PeerMessage.chain(request.chain) ?? .scratch

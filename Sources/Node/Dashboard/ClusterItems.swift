@@ -1,7 +1,7 @@
-internal import ClusterModel
-internal import Gossip
-internal import DashboardModel
 internal import Cluster
+internal import ClusterModel
+internal import DashboardModel
+internal import Gossip
 internal import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization

@@ -1,7 +1,7 @@
+internal import Cluster
 internal import ClusterModel
 internal import Foundation
 internal import Gossip
-internal import Cluster
 internal import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization

@@ -1,6 +1,6 @@
+package import Cluster
 package import ClusterModel
 package import DashboardModel
-package import Cluster
 package import Interfaces
 internal import SwiftProtobuf
 internal import Tasks

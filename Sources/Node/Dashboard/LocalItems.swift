@@ -1,6 +1,6 @@
+internal import Cluster
 internal import ClusterModel
 internal import DashboardModel
-internal import Cluster
 internal import Interfaces
 internal import Synchronization
 
@@ -73,7 +73,8 @@ final class LocalItems: Sendable {
         while subscribers.hasSubscribers {
             defer { samples += 1 }
             if let node {
-                let lines = samples.isMultiple(of: Self.samplesPerSnapshot) ? [await node.snapshot().line, savings.line] : []
+                let lines =
+                    samples.isMultiple(of: Self.samplesPerSnapshot) ? [await node.snapshot().line, savings.line] : []
                 // Read the running builds first. A build that ends meanwhile is then in both lists, never in neither.
                 let running = node.timelines
                 let (all, recent) = (running + ended.withLock { $0.reversed() }, node.pulls.pulls)

@@ -76,7 +76,11 @@ package struct ItemTable: Sendable {
             else { continue }
             let key = String(decoding: line[..<tab], as: UTF8.self)
             guard key.utf8.elementsEqual(line[..<tab]) else { continue }
-            if tab + 1 == line.endIndex { remove(key) } else { set(Array(line), for: key, bytesAvailable: limit - bytes) }
+            if tab + 1 == line.endIndex {
+                remove(key)
+            } else {
+                set(Array(line), for: key, bytesAvailable: limit - bytes)
+            }
         }
     }
 

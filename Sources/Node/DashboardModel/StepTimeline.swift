@@ -1,5 +1,5 @@
-internal import OCI
 package import Interfaces
+internal import OCI
 
 /// The dashboard's view of one vertex of a build.
 package struct StepTimeline: Sendable, Hashable {

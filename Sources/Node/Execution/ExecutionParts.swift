@@ -117,14 +117,16 @@ package struct ExecutionParts: Sendable {
         mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer] in
             ClusterMounts(
                 $0, settings.mounts, fetcher: fetcher, disk: disk, slots: slots,
-                claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger), jobs: jobs, logger: logger)
+                claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger), jobs: jobs,
+                logger: logger)
         }
         runner = WorkerStepRunner(
             steps: steps, files: FileOperations(snapshots: snapshots), images: images, repositories: repositories,
             records: records, fetcher: fetcher, prefetcher: Prefetcher(fetcher, jobs: jobs), disk: disk,
             health: health, capabilities: capabilities, dialer: cluster, logger: logger)
         executor = Executor(
-            runner: runner, layers: snapshots, records: records, slots: slots, claimServer: claimServer, dialer: cluster,
+            runner: runner, layers: snapshots, records: records, slots: slots, claimServer: claimServer,
+            dialer: cluster,
             clock: cluster.clock, counters: counters, jobs: jobs, logger: logger)
     }
 }

@@ -20,7 +20,7 @@ package final class ClusterHistory: BuildHistory {
 
     /// The delays before the attempts to replicate a new record; after the last one, `run` takes over.
     static let replicationBackoff: [Duration] = [.zero, .seconds(2), .seconds(20)]
-    /// The time for which `finishWithCopy` waits for the replica.
+    /// The time for which `finishReplicated` waits for the replica.
     static let replicationWaitTimeout = Duration.seconds(2)
     /// The interval for checking replicas and expiring records.
     static let maintenanceInterval = Duration.seconds(30)
@@ -164,7 +164,8 @@ package final class ClusterHistory: BuildHistory {
         var entries: [HistoryEntry] = []
         for start in stride(from: 0, to: references.count, by: HistoryClient.referencesMax) {
             let some = Array(references[start..<min(references.count, start + HistoryClient.referencesMax)])
-            entries += HistoryMerge.merged(await peers.entries(of: some).map(\.answer) + [some.compactMap(store.entry(of:))])
+            entries += HistoryMerge.merged(
+                await peers.entries(of: some).map(\.answer) + [some.compactMap(store.entry(of:))])
         }
         return entries
     }

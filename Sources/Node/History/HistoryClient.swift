@@ -1,11 +1,11 @@
+internal import Cluster
 internal import ClusterModel
 internal import ContentStore
 internal import Foundation
 internal import Gossip
+internal import Interfaces
 internal import Logging
 internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import SwiftProtobuf
 
 typealias HistoryRequest = Peerbuild_Peer_V1_HistoryRequest
@@ -110,7 +110,8 @@ struct HistoryClient: Sendable {
 
     /// Replicates a record with its blobs to a peer.
     func replicate(_ entry: HistoryEntry, from blobs: ContentStore, to peer: PeerID) async throws {
-        try await dialer.withStream(.history, to: peer, priority: .prefetch, timeout: Self.replicationTimeout) { stream in
+        try await dialer.withStream(.history, to: peer, priority: .prefetch, timeout: Self.replicationTimeout) {
+            stream in
             try await stream.send(HistoryRequest.with { $0.store = Data(entry.encoded()) })
             for blob in entry.blobs {
                 let reader = try blobs.reader(of: blob.digest)
@@ -175,7 +176,8 @@ struct HistoryClient: Sendable {
             for member in members ?? dialer.livePeers {
                 group.addTask {
                     do {
-                        let answer = try await dialer.withStream(.history, to: member.id, timeout: Self.responseTimeout) {
+                        let answer = try await dialer.withStream(.history, to: member.id, timeout: Self.responseTimeout)
+                        {
                             try await body(member.id, $0)
                         }
                         return (member.id, answer)

@@ -1,8 +1,8 @@
 internal import Cluster
 package import ClusterModel
 internal import Foundation
-internal import OCI
 package import Interfaces
+internal import OCI
 
 /// The encoding of an entry on disk and between nodes.
 extension HistoryEntry {

@@ -1,9 +1,9 @@
+internal import Cluster
 package import ClusterModel
 internal import ContentStore
 internal import Foundation
-internal import OCI
-internal import Cluster
 internal import Interfaces
+internal import OCI
 internal import SwiftProtobuf
 internal import Tasks
 
@@ -35,7 +35,9 @@ package struct HistoryServer: Sendable {
             // This deletes a corrupt blob, so that the read fails.
             if read.offset == 0 { _ = try await store.blobs.hasIntact(digest) }
             let reader = try store.blobs.reader(of: digest)
-            (response.size, response.data) = (reader.size, Data(try reader.bytes(at: read.offset, count: Int(read.count))))
+            (response.size, response.data) = (
+                reader.size, Data(try reader.bytes(at: read.offset, count: Int(read.count)))
+            )
         case .delete(let build):
             let reference = try PeerMessage.text(build.reference, bytesMax: HistoryEntry.referenceBytesMax)
             response.found = try store.delete(reference, at: max(0, build.time))
@@ -87,7 +89,9 @@ package struct HistoryServer: Sendable {
         guard entry.completed != nil, !entry.isDeleted,
             entry.blobs.allSatisfy({ $0.size <= HistoryClient.replicaBytesMax }),
             (0...HistoryClient.replicaBytesMax).contains(bytes)
-        else { throw PeerCallError.malformed("a build record of \(bytes) bytes that is unfinished, deleted or too large") }
+        else {
+            throw PeerCallError.malformed("a build record of \(bytes) bytes that is unfinished, deleted or too large")
+        }
         guard try await receive(entry, from: stream) else { return }
         try await BlockingThread.runPooled { [store] in store.secure(entry) }
     }

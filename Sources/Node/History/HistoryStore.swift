@@ -1,9 +1,9 @@
 internal import ContentStore
 internal import Files
 internal import Glibc
+package import Interfaces
 package import Logging
 internal import OCI
-package import Interfaces
 internal import Synchronization
 
 /// Stores this node's build records and their blobs, in `builds/` and `blobs/` below its root.
@@ -162,7 +162,8 @@ package final class HistoryStore: Sendable {
         guard entry.isPinned != isPinned else { return true }
         let count = isPinned ? state.withLock { $0.entries.values.count(where: \.isPinned) } : 0
         guard count < HistoryLimits.pinnedMax else {
-            throw BuildError("\(count) build records are pinned at this node, which is the maximum; unpin or delete some")
+            throw BuildError(
+                "\(count) build records are pinned at this node, which is the maximum; unpin or delete some")
         }
         entry.isPinned = isPinned
         entry.generation &+= 1

@@ -29,7 +29,8 @@ struct AttachCommand: AsyncParsableCommand {
         do {
             for image in try result.get() { Terminal.printResult(image) }
         } catch is CancellationError {
-            Terminal.printError("peerbuild: detached; the build continues until it finishes or you run `peerbuild cancel \(build)`")
+            Terminal.printError(
+                "peerbuild: detached; the build continues until it finishes or you run `peerbuild cancel \(build)`")
             throw ExitCode(ExitStatus.cancelled)
         }
     }

@@ -1,9 +1,9 @@
-internal import SwiftProtobuf
 internal import ArgumentParser
 internal import Client
+internal import Foundation
 internal import GoFormats
 internal import Protos
-internal import Foundation
+internal import SwiftProtobuf
 
 /// `peerbuild explain`.
 struct ExplainCommand: AsyncParsableCommand {

@@ -1,7 +1,7 @@
-internal import SwiftProtobuf
 internal import ArgumentParser
 internal import Client
 internal import Protos
+internal import SwiftProtobuf
 
 /// `peerbuild why`.
 struct WhyCommand: AsyncParsableCommand {
@@ -53,7 +53,9 @@ struct WhyCommand: AsyncParsableCommand {
                 add(reason.text, indent: step.reasons.allSatisfy(\.origin.isEmpty) ? 4 : 6)
             }
         }
-        if response.stepsLeftOut > 0 { lines += ["", "and \(response.stepsLeftOut) more steps; pass a step's name to see it"] }
+        if response.stepsLeftOut > 0 {
+            lines += ["", "and \(response.stepsLeftOut) more steps; pass a step's name to see it"]
+        }
         return lines.joined(separator: "\n")
     }
 

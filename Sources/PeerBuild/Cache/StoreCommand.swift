@@ -1,6 +1,6 @@
 internal import ArgumentParser
-internal import OCI
 internal import Daemon
+internal import OCI
 internal import Rootless
 
 /// `peerbuild store`.

@@ -1,7 +1,7 @@
 internal import ArgumentParser
+internal import Foundation
 internal import GoFormats
 internal import Protos
-internal import Foundation
 internal import Synchronization
 
 /// Prints the nodes' cache usage as their responses arrive.

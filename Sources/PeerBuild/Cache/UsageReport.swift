@@ -1,8 +1,8 @@
-internal import SwiftProtobuf
 internal import Client
+internal import Foundation
 internal import GoFormats
 internal import Protos
-internal import Foundation
+internal import SwiftProtobuf
 
 /// The cache usage that the nodes have reported.
 struct UsageReport: Sendable, Hashable {

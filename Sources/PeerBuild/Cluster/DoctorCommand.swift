@@ -1,11 +1,11 @@
 internal import ArgumentParser
 internal import Client
 internal import ControlAPI
-internal import Protos
-internal import Foundation
-internal import Logging
 internal import Daemon
+internal import Foundation
 internal import Interfaces
+internal import Logging
+internal import Protos
 internal import Rootless
 
 /// `peerbuild doctor`.

@@ -1,6 +1,6 @@
-internal import Daemon
 internal import ArgumentParser
 internal import Client
+internal import Daemon
 internal import Protos
 internal import Synchronization
 
@@ -29,7 +29,8 @@ struct DrainCommand: AsyncParsableCommand {
 
 /// The timeout flag of `drain` and `leave`.
 struct DrainFlags: ParsableArguments {
-    @Option(help: "Maximum time to wait, such as 10m (default: the node's --drain-timeout)") var timeout: DurationArgument?
+    @Option(help: "Maximum time to wait, such as 10m (default: the node's --drain-timeout)") var timeout:
+        DurationArgument?
 
     func validate() throws {
         guard let timeout, .nanoseconds(timeout.nanoseconds) > NodeConfiguration.drainTimeoutMax else { return }

@@ -1,7 +1,7 @@
 internal import ArgumentParser
 internal import Client
-internal import Protos
 internal import Foundation
+internal import Protos
 
 /// `peerbuild status`.
 struct StatusCommand: AsyncParsableCommand {

@@ -1,7 +1,7 @@
 internal import Client
+internal import Foundation
 internal import GoFormats
 internal import Protos
-internal import Foundation
 
 /// The output of `status --format json`.
 ///
@@ -151,7 +151,8 @@ struct StatusReport: Encodable, Hashable {
         }
         let header = ["BUILD", "COORDINATOR", "DONE", "CACHED", "RUNNING", "STARTED"]
         return text + "\n\n"
-            + TextTable.format(header, buildRows, overflowing: [.below("STARTED"), .below("COORDINATOR")], columns: columns)
+            + TextTable.format(
+                header, buildRows, overflowing: [.below("STARTED"), .below("COORDINATOR")], columns: columns)
     }
 }
 

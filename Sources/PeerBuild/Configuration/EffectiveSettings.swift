@@ -11,7 +11,9 @@ enum EffectiveSettings {
         let tables = Dictionary(grouping: NodeConfiguration.settings) { split($0.key).table }
         for (table, settings) in tables.sorted(by: { $0.key < $1.key }) {
             if !table.isEmpty { lines += ["", "[\(table)]"] }
-            lines += settings.map { line($0, in: configuration, source: loaded.values[$0.property]?.origin ?? "default") }
+            lines += settings.map {
+                line($0, in: configuration, source: loaded.values[$0.property]?.origin ?? "default")
+            }
         }
         for policy in configuration.disk.policies ?? [] {
             lines += ["", "[[worker.oci.gcpolicy]]"] + NodeConfiguration.gcPolicySettings.map { line($0, in: policy) }

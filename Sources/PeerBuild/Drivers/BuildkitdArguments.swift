@@ -1,6 +1,6 @@
-internal import GarbageCollection
 internal import ClusterModel
 internal import Daemon
+internal import GarbageCollection
 internal import Worker
 
 /// Translates buildkitd's command line to node settings.
@@ -79,7 +79,8 @@ struct BuildkitdArguments {
     /// Returns false if the flag is passed to `peerbuild node`.
     private mutating func readOption(_ name: String, _ inline: String?, _ rest: inout ArraySlice<String>) -> Bool {
         guard
-            Self.renamed[name] != nil || Self.ignoredOptions.contains(name) || Self.unsupportedPrefixes.contains(where: name.hasPrefix)
+            Self.renamed[name] != nil || Self.ignoredOptions.contains(name)
+                || Self.unsupportedPrefixes.contains(where: name.hasPrefix)
         else { return false }
         let origin = "--\(name)"
         // An unknown flag may have no value. The next argument is then another flag.
@@ -94,7 +95,8 @@ struct BuildkitdArguments {
             values.set(\.worker.slots, [text], origin: origin)
             values.set(\.worker.spareSlots, ["0"], origin: origin)
         default:
-            guard let flag = Self.renamed[name], let setting = NodeConfiguration.settings.first(where: { $0.flag == flag })
+            guard let flag = Self.renamed[name],
+                let setting = NodeConfiguration.settings.first(where: { $0.flag == flag })
             else {
                 problems.append(
                     "\(origin)\(text.isEmpty ? "" : " " + text): not supported by PeerBuild; remove the flag")

@@ -1,9 +1,9 @@
-internal import Execution
-internal import ControlAPI
 internal import ClusterModel
+internal import ControlAPI
+internal import Daemon
+internal import Execution
 internal import Foundation
 internal import Logging
-internal import Daemon
 
 /// A node that runs inside a command's process, for builds without a daemon.
 ///

@@ -1,10 +1,10 @@
-internal import ControlAPI
 internal import ClusterModel
+internal import ControlAPI
+internal import Daemon
+internal import Dashboard
 internal import Foundation
 internal import HTTPServing
-internal import Dashboard
 internal import Logging
-internal import Daemon
 
 /// A node's HTTP port.
 ///

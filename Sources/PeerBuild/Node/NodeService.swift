@@ -1,11 +1,11 @@
 internal import Admission
 internal import ControlAPI
-internal import GarbageCollection
-internal import Foundation
-internal import HTTPServing
-internal import Dashboard
-internal import Logging
 internal import Daemon
+internal import Dashboard
+internal import Foundation
+internal import GarbageCollection
+internal import HTTPServing
+internal import Logging
 internal import Rootless
 
 extension NodeCommand {
@@ -37,13 +37,15 @@ extension NodeCommand {
             }
             if !disk.collects, disk.minimumFree != nil || disk.policies != nil {
                 logger.warning(
-                    "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the hard limit is enforced")
+                    "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the hard limit is enforced"
+                )
             }
             SystemdNotification.ready.send(logger: logger)
             let https = configuration.process.httpHasTLS ? web : nil
             let reloading = Task { await certificates?.run(api: service.server, https: https, logger: logger) }
             defer { reloading.cancel() }
-            await service.waitForShutdown(logger: logger, notification: .stopping(after: configuration.cluster.drainTimeout))
+            await service.waitForShutdown(
+                logger: logger, notification: .stopping(after: configuration.cluster.drainTimeout))
             await service.stop(grace: shutdownGracePeriod)
             await web?.stop()
         } catch {
@@ -92,7 +94,8 @@ final class RunningNode: Sendable {
             let server = try APIServer(
                 addresses: configuration.api.serverAddresses, inherited: inherited, tls: configuration.api.tls,
                 backend: node.builds, cache: node,
-                history: node.history, cluster: node, running: node.history, live: node.dashboard.cluster, gate: node.admissionGate,
+                history: node.history, cluster: node, running: node.history, live: node.dashboard.cluster,
+                gate: node.admissionGate,
                 telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),
                 isJoining: { node.isJoining }, logger: logger)
             let running = RunningNode(node: node, server: server, tracing: tracing)

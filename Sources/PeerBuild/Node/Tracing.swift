@@ -1,5 +1,5 @@
-internal import Daemon
 internal import Client
+internal import Daemon
 internal import Foundation
 internal import Logging
 internal import Telemetry

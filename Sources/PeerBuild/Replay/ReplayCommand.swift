@@ -3,9 +3,9 @@ internal import Client
 internal import Foundation
 internal import Glibc
 internal import ImageDiff
+internal import Interfaces
 internal import Logging
 internal import OCI
-internal import Interfaces
 internal import Provenance
 internal import Registry
 

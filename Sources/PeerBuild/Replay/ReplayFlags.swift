@@ -18,13 +18,19 @@ struct ReplayFlags: ParsableArguments {
         name: .customLong("build-context"),
         help: "Supply a local build context: NAME=DIR or NAME=oci-layout://DIR[:TAG|@DIGEST]")
     var buildContexts: [String] = []
-    @Option(name: .customLong("secret"), help: "Secret to expose to the build (format: id=ID[,src=FILE|,env=NAME])") var secrets: [String] = []
-    @Option(name: .customLong("ssh"), help: "SSH agent to expose to the build (format: default|ID[=SOCKET])") var ssh: [String] = []
-    @Option(name: .customLong("allow"), help: "Allow an extra privileged entitlement: network.host, security.insecure or device") var allowed: [String] = []
+    @Option(name: .customLong("secret"), help: "Secret to expose to the build (format: id=ID[,src=FILE|,env=NAME])")
+    var secrets: [String] = []
+    @Option(name: .customLong("ssh"), help: "SSH agent to expose to the build (format: default|ID[=SOCKET])") var ssh:
+        [String] = []
+    @Option(
+        name: .customLong("allow"),
+        help: "Allow an extra privileged entitlement: network.host, security.insecure or device") var allowed:
+        [String] = []
     @Option(name: [.customShort("t"), .customLong("tag")], help: "Name and optionally tag the new image (repeatable)")
     var tags: [String] = []
     @Option(
-        name: [.customShort("o"), .customLong("output")], help: "Set the output destination (format: type=local|tar|oci|docker|image|registry|cacheonly,...)")
+        name: [.customShort("o"), .customLong("output")],
+        help: "Set the output destination (format: type=local|tar|oci|docker|image|registry|cacheonly,...)")
     var outputs: [String] = []
     @Flag(help: "Shorthand for --output type=registry") var push = false
     @Flag(help: "Shorthand for --output type=docker") var load = false

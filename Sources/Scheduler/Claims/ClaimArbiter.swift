@@ -111,7 +111,9 @@ package struct ClaimArbiter: Sendable {
     /// Ends a claim whose stream closed without an outcome.
     package mutating func release(_ id: ClaimID) -> [Effect] {
         guard let key = claims.removeValue(forKey: id)?.key else { return [] }
-        guard var entry = entries[key] else { preconditionFailure("claim \(id.number) is open for \(key), which nobody holds") }
+        guard var entry = entries[key] else {
+            preconditionFailure("claim \(id.number) is open for \(key), which nobody holds")
+        }
         guard entry.holder == id else {
             entry.waiters.removeAll { $0 == id }
             entries[key] = entry

@@ -57,9 +57,12 @@ package struct DrainState: Sendable {
         if status.isReplicating { lastPassAt = elapsed }
         if resultsBeforeIdlePass != nil, !status.isReplicating { return [.end(timedOut: false)] }
         // Without a target, an evicted step would only restart on another draining node.
-        let evictsSteps = status.steps > 0 && status.hasTargets && elapsed >= timeout - min(timeout / 5, Self.reserveMax)
+        let evictsSteps =
+            status.steps > 0 && status.hasTargets && elapsed >= timeout - min(timeout / 5, Self.reserveMax)
         var moves: [Action] = evictsSteps ? [.evictSteps] : []
-        if status.builds > 0, status.hasTargets, elapsed >= min(timeout / 2, Self.migrationDelayMax) { moves += [.migrateBuilds] }
+        if status.builds > 0, status.hasTargets, elapsed >= min(timeout / 2, Self.migrationDelayMax) {
+            moves += [.migrateBuilds]
+        }
         guard elapsed < timeout else { return moves + [.end(timedOut: true)] }
         let isDue = lastPassAt.map { elapsed - $0 >= Self.passInterval } ?? true
         guard !status.isReplicating, isIdle || isDue else { return moves }

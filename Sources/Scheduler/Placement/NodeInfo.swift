@@ -23,7 +23,8 @@ package struct NodeInfo: Hashable, Sendable {
     package var queued: Int
 
     package init(
-        peer: PeerID, condition: NodeCondition = .healthy, isSuspect: Bool = false, platforms: [Platform]? = nil, slots: Int,
+        peer: PeerID, condition: NodeCondition = .healthy, isSuspect: Bool = false, platforms: [Platform]? = nil,
+        slots: Int,
         running: Int = 0, queued: Int = 0
     ) {
         self.peer = peer

@@ -132,7 +132,9 @@ package struct PlacementQueue: Sendable {
             pending.append((id, request))
             return pending.count == 1 ? begin() : []
         case .nodesListed(let id, let coordinator, let peers):
-            precondition(coordinator.peer == self.coordinator, "\(coordinator.peer) was listed as the coordinator instead of \(self.coordinator)")
+            precondition(
+                coordinator.peer == self.coordinator,
+                "\(coordinator.peer) was listed as the coordinator instead of \(self.coordinator)")
             return choose(for: id, coordinator, peers)
         case .offered(let id, let candidates):
             _ = turn(of: id)
@@ -186,7 +188,8 @@ package struct PlacementQueue: Sendable {
 
     private func turn(of id: PlacementID) -> PlacementRequest {
         guard let first = pending.first, first.id == id else {
-            preconditionFailure("placement \(id.number) received an event during placement \(pending.first?.id.number ?? 0)")
+            preconditionFailure(
+                "placement \(id.number) received an event during placement \(pending.first?.id.number ?? 0)")
         }
         return first.request
     }
@@ -200,7 +203,8 @@ package struct PlacementQueue: Sendable {
         precondition(search == nil, "placement \(id.number) received its list of nodes twice")
         let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.normalize($1)) }
         let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
-        var choice = PlacementSearch(request, coordinator: coordinator, peers: peers, receivers: near, runSeconds: seconds)
+        var choice = PlacementSearch(
+            request, coordinator: coordinator, peers: peers, receivers: near, runSeconds: seconds)
         let action = choice.begin(outstanding)
         search = choice
         return follow(action, for: id)
@@ -215,7 +219,9 @@ package struct PlacementQueue: Sendable {
         search = nil
         var decision = decision
         if let node = decision?.node { decision?.isPinned = affinity.add(pending[0].request, on: node) }
-        if let decision, !decision.candidates.isEmpty { receivers.record(pending[0].request.assignment, at: decision.node) }
+        if let decision, !decision.candidates.isEmpty {
+            receivers.record(pending[0].request.assignment, at: decision.node)
+        }
         if let decision { outstanding[decision.node, default: 0] += 1 }
         return Effect(placement: pending.removeFirst().id, action: .finish(decision))
     }

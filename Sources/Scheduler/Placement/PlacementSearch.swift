@@ -34,7 +34,8 @@ struct PlacementSearch: Sendable {
     private var fallbackNode: PeerID?
 
     /// `receivers` are running a step of this coordinator with the same primary input.
-    init(_ request: PlacementRequest, coordinator: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double) {
+    init(_ request: PlacementRequest, coordinator: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double)
+    {
         assignment = request.assignment
         step = request.step
         self.coordinator = coordinator.peer

@@ -63,7 +63,8 @@ struct QueueBalancer: Sendable {
             let best = offers.filter({ $0.peer != node }).min(by: { start($0) < start($1) }),
             start(best) + max(Self.gainSecondsMin, Self.gainShareMin * here) <= here
         else { return nil }
-        targets = (targets.filter { $0.peer != best.peer } + queried.filter { $0.peer == best.peer }).suffix(Self.targetsMax)
+        targets = (targets.filter { $0.peer != best.peer } + queried.filter { $0.peer == best.peer }).suffix(
+            Self.targetsMax)
         return best.peer
     }
 

@@ -150,7 +150,8 @@ package struct RebalancePolicy: Sendable {
 
     private mutating func queryForNextStep(at now: MonotonicInstant) -> [Effect] {
         while !nodes.isEmpty, offersLeft > 0, let step = steps.popFirst() {
-            let condition: NodeCondition = (now - step.since).inSeconds < Self.degradedWaitSeconds ? .healthy : .degraded
+            let condition: NodeCondition =
+                (now - step.since).inSeconds < Self.degradedWaitSeconds ? .healthy : .degraded
             let fit = nodes.filter { $0.condition <= condition && step.constraints.isSatisfied(by: $0) }
             guard !fit.isEmpty else { continue }
             offered = (step, Set(fit.map(\.peer)))

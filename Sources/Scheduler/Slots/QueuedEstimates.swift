@@ -28,18 +28,24 @@ struct QueuedEstimates: Sendable {
     ///
     /// All steps that are at least as urgent start first, including the `arriving` ones. `isWaiting` means that `step`
     /// is in this list.
-    func wait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool, remaining: [Double]) -> Double {
+    func wait(
+        of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool, remaining: [Double]
+    ) -> Double {
         var (remaining, own) = (remaining, isWaiting ? step : nil)
         func schedule(_ other: DurationEstimate?) {
             guard other?.urgency ?? .infinity >= step.urgency else { return }
             guard own == nil || other != own else { return own = nil }
             remaining[0] += Self.seconds(other)
-            for place in 1..<remaining.count where remaining[place] < remaining[place - 1] { remaining.swapAt(place, place - 1) }
+            for place in 1..<remaining.count where remaining[place] < remaining[place - 1] {
+                remaining.swapAt(place, place - 1)
+            }
         }
         for other in steps { schedule(other.estimate) }
         for other in arriving { schedule(other) }
         return remaining[0]
     }
 
-    private static func seconds(_ estimate: DurationEstimate?) -> Double { estimate?.seconds ?? DurationEstimate.defaultSeconds }
+    private static func seconds(_ estimate: DurationEstimate?) -> Double {
+        estimate?.seconds ?? DurationEstimate.defaultSeconds
+    }
 }

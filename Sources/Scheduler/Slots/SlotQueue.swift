@@ -143,7 +143,8 @@ package struct SlotQueue: Sendable {
         }
         var effects: [Effect] = []
         while let effect = startNext(at: now) ?? startInPrioritySlot(at: now) { effects.append(effect) }
-        let mayLend = sparesTaken < spareSlots && waitingBuilds.contains { (usageByBuild[$0]?.running ?? 0) < running.count }
+        let mayLend =
+            sparesTaken < spareSlots && waitingBuilds.contains { (usageByBuild[$0]?.running ?? 0) < running.count }
         wakeAt = mayLend ? wakeAt.flatMap { $0 > now ? $0 : nil } ?? now + Self.wakeInterval : nil
         return effects
     }
@@ -172,7 +173,8 @@ package struct SlotQueue: Sendable {
     /// The `arriving` steps will be queued before it. `isWaiting` means that the step is already in this queue.
     /// Priorities, turns and memory are ignored.
     package func expectedWait(
-        of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool = false, at now: MonotonicInstant
+        of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool = false,
+        at now: MonotonicInstant
     ) -> Double {
         var remaining = running.values.map { other in
             let (expected, run) = (other.request.estimate?.seconds ?? 0, (now - other.since).inSeconds)
@@ -311,7 +313,9 @@ package struct SlotQueue: Sendable {
             guard let usage = usageByBuild[build], let ticket = usage.waiting.first,
                 let (request, arrival) = waiting[ticket], !isAtLimit(request)
             else { continue }
-            if let slotHolders, !slotHolders.contains(where: { $0.yields(to: request, of: usage, at: now) }) { continue }
+            if let slotHolders, !slotHolders.contains(where: { $0.yields(to: request, of: usage, at: now) }) {
+                continue
+            }
             found.append((ticket, rank(request, of: usage, arrival: arrival)))
         }
         // Arrival numbers are unique, so the order of the set does not affect the result.
@@ -340,7 +344,8 @@ package struct SlotQueue: Sendable {
     /// Whether the request, these steps and `more` bytes fit in memory together.
     private func fits(_ request: SlotRequest, beside steps: some Sequence<Running>, and more: Int64 = 0) -> Bool {
         guard let memoryBytes else { return true }
-        return steps.reduce(memoryEstimates.expected(request) + more) { $0 + memoryEstimates.expected($1.request) } <= memoryBytes
+        return steps.reduce(memoryEstimates.expected(request) + more) { $0 + memoryEstimates.expected($1.request) }
+            <= memoryBytes
     }
 
     // MARK: Spare slots
@@ -374,7 +379,9 @@ package struct SlotQueue: Sendable {
     ///
     /// A build is big if it could fill the node, has a long step, or has used much slot time.
     private func slotHolders(at now: MonotonicInstant) -> [SlotHolder] {
-        let isCrowded = waitingBuilds.count >= Self.crowdedBuildsMin || waitingBuilds.union(running.values.map(\.request.build)).count >= Self.crowdedBuildsMin
+        let isCrowded =
+            waitingBuilds.count >= Self.crowdedBuildsMin
+            || waitingBuilds.union(running.values.map(\.request.build)).count >= Self.crowdedBuildsMin
         return running.values.compactMap { step in
             guard !step.isSpare, let usage = usageByBuild[step.request.build] else { return nil }
             let used = usage.used(at: now)

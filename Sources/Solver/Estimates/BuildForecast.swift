@@ -48,7 +48,8 @@ struct BuildForecast: Sendable {
         return DurationEstimate(
             seconds: step.seconds ?? DurationEstimate.unknownStepSeconds / 5, chainSeconds: chains[id] ?? 0,
             buildSeconds: knownSeconds,
-            isSmall: knownSeconds + Double(unknownCount) * DurationEstimate.defaultSeconds <= DurationEstimate.smallSecondsMax)
+            isSmall: knownSeconds + Double(unknownCount) * DurationEstimate.defaultSeconds
+                <= DurationEstimate.smallSecondsMax)
     }
 
     private mutating func set(_ id: VertexID, _ step: Step) {

@@ -110,7 +110,9 @@ struct LiveVertex: Sendable {
     var inputAwaited: Int?
 
     /// The inferred result, if a node holds it and the vertex may use the cache.
-    var recoverableResult: VertexResult? { ignoresCache || inferredResult?.holders.isEmpty != false ? nil : inferredResult }
+    var recoverableResult: VertexResult? {
+        ignoresCache || inferredResult?.holders.isEmpty != false ? nil : inferredResult
+    }
 
     /// The vertex in its initial state, keeping its builds, its consumers and its history with nodes.
     var reset: LiveVertex {
@@ -118,8 +120,12 @@ struct LiveVertex: Sendable {
             id: id, vertex: vertex, inputs: inputs, dependencies: dependencies, ignoresCache: ignoresCache,
             serial: serial)
         (fresh.consumers, fresh.builds, fresh.deliveredTo, fresh.isTarget) = (consumers, builds, deliveredTo, isTarget)
-        (fresh.segment, fresh.excluded, fresh.refusals, fresh.failedHolders) = (segment, excluded, refusals, failedHolders)
-        (fresh.resultVersion, fresh.resultsLost, fresh.ignoresRemoteCache) = (resultVersion, resultsLost, ignoresRemoteCache)
+        (fresh.segment, fresh.excluded, fresh.refusals, fresh.failedHolders) = (
+            segment, excluded, refusals, failedHolders
+        )
+        (fresh.resultVersion, fresh.resultsLost, fresh.ignoresRemoteCache) = (
+            resultVersion, resultsLost, ignoresRemoteCache
+        )
         fresh.skipsOptionalDevices = skipsOptionalDevices
         return fresh
     }

@@ -10,7 +10,9 @@ extension Solver {
     /// Merges the vertex with a duplicate that has run or is running; returns false if there is none.
     mutating func mergeWithDuplicate(_ vertex: LiveVertex, _ key: CacheKey) -> Bool {
         guard vertex.ignoresCache else { return false }
-        if let id = uncachedRuns[key] { precondition(live[id] != nil, "\(id.digest) was removed but is still the run of \(key)") }
+        if let id = uncachedRuns[key] {
+            precondition(live[id] != nil, "\(id.digest) was removed but is still the run of \(key)")
+        }
         guard let id = uncachedRuns[key], id != vertex.id, let duplicate = live[id],
             duplicate.inputLineages(in: live).inherited.agrees(with: vertex.inputLineages(in: live).inherited)
         else {

@@ -28,7 +28,8 @@ extension Solver {
         segmentNodes = segmentNodes.filter { $0.value != node }
         // Fast path: in a large cluster most losses affect no vertex here.
         let isTouched = live.values.indices.contains {
-            live.values[$0].state == .running(on: node) || live.values[$0].inferredResult?.holders.contains(node) == true
+            live.values[$0].state == .running(on: node)
+                || live.values[$0].inferredResult?.holders.contains(node) == true
                 || live.values[$0].result?.holders.contains(node) == true
         }
         for id in isTouched ? order : [] {
@@ -52,7 +53,8 @@ extension Solver {
         case .digesting: live[id]?.state = .awaitingContent
         default: return
         }
-        if vertex.inputVersions.indices.contains(input), vertex.inputVersions[input] == live[edge.vertex]?.resultVersion {
+        if vertex.inputVersions.indices.contains(input), vertex.inputVersions[input] == live[edge.vertex]?.resultVersion
+        {
             loseResult(of: edge.vertex)
         }
         queue.append(id)

@@ -43,7 +43,8 @@ extension Solver {
     ///
     /// - Returns: false if there is no such hit.
     mutating func fallBack(_ id: VertexID, after failure: VertexFailure) -> Bool {
-        guard let vertex = live[id], case .available = vertex.fallback, !failure.isCancelled, let key = vertex.key else {
+        guard let vertex = live[id], case .available = vertex.fallback, !failure.isCancelled, let key = vertex.key
+        else {
             return false
         }
         effects.append(.fellBack(id, failure))
@@ -56,7 +57,8 @@ extension Solver {
     /// Estimates are keyed by a step's name, which says little about its inputs. This limits the cost of a wrong
     /// estimate to that of the download.
     mutating func overdue(_ id: VertexID) {
-        guard let vertex = live[id], case .running = vertex.state, case .available = vertex.fallback, let key = vertex.key
+        guard let vertex = live[id], case .running = vertex.state, case .available = vertex.fallback,
+            let key = vertex.key
         else { return }
         effects.append(.cancel(id))
         loadInstead(id, key, .loading(after: nil))

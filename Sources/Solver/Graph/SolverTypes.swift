@@ -33,7 +33,6 @@ package struct LiveEdge: Hashable, Sendable {
     var missing: VertexFailure { VertexFailure("invalid LLB: op \(vertex.digest) has no output \(output)") }
 }
 
-
 /// The result of a vertex.
 package struct VertexResult: Hashable, Sendable {
     /// One snapshot per output; nil where the op has no such output.

@@ -116,13 +116,15 @@ struct GitCLI: Sendable {
         case .exited(0): return output
         case .exited:
             throw GitError.failed(
-                action: work.action, remote: work.remote.shownURL, stderr: work.remote.masked(GitOutputParser.errorOutput(stderr)))
+                action: work.action, remote: work.remote.shownURL,
+                stderr: work.remote.masked(GitOutputParser.errorOutput(stderr)))
         case .cancelled: throw CancellationError()
         case .timedOut, .idleTimedOut:
             let limit = end == .timedOut ? work.limits.timeout : work.limits.idleTimeout
             throw GitError.stopped(
                 action: work.action, remote: work.remote.shownURL,
-                why: "git \(end == .timedOut ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
+                why:
+                    "git \(end == .timedOut ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
                     + "check the repository's server and the network of the node")
         case .outputTooLarge:
             throw GitError.stopped(

@@ -1,7 +1,7 @@
 package import ClusterModel
 internal import Foundation
-package import OCI
 package import Interfaces
+package import OCI
 package import Snapshots
 internal import Synchronization
 internal import Tasks
@@ -78,7 +78,9 @@ package final class GitSource: Sendable {
             revision = try await lookUp(request, context)
             try revision.check(request.checksum)
         }
-        sessionCache.withLock { [revision] sessionCache in for session in sessions { sessionCache[session, query] = revision } }
+        sessionCache.withLock { [revision] sessionCache in
+            for session in sessions { sessionCache[session, query] = revision }
+        }
         if request.fetchesByCommit, !GitRequest.isCommit(request.ref), !request.ref.isEmpty {
             revision.ref = request.ref.hasPrefix("refs/") ? request.ref : "refs/heads/" + request.ref
         }
@@ -117,9 +119,13 @@ package final class GitSource: Sendable {
         let place = CommitLocation(remote: request.remote, object: revision.object)
         guard submodules[place]?.isEmpty != true else { return revision }
         // An anonymous checkout contains only public files, so all clients can share it.
-        guard try await userInfo(request, context).credentialsHash() != GitAuthentication.anonymous else { return revision }
+        guard try await userInfo(request, context).credentialsHash() != GitAuthentication.anonymous else {
+            return revision
+        }
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
-        if let known = submoduleScope.withLock({ submoduleScope in sessions.compactMap { submoduleScope[$0, place] }.first }) {
+        if let known = submoduleScope.withLock({ submoduleScope in
+            sessions.compactMap { submoduleScope[$0, place] }.first
+        }) {
             revision.submoduleScope = known
             return revision
         }
@@ -141,7 +147,8 @@ package final class GitSource: Sendable {
             try await WaitNotice.during("reading the submodules of \(request.remote.shownURL)", context.progress) { _ in
                 try await store.withScratch { scratch in
                     try await self.userInfo(request, context).use(in: scratch) { program in
-                        try await SubmoduleAccessCheck(program: program, scratch: scratch, cache: submodules).run(on: place)
+                        try await SubmoduleAccessCheck(program: program, scratch: scratch, cache: submodules).run(
+                            on: place)
                     }
                 }
             }

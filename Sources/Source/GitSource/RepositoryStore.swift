@@ -1,7 +1,7 @@
 package import Files
 internal import Foundation
-internal import OCI
 internal import Interfaces
+internal import OCI
 
 /// The node's cache of bare repositories, one per remote, so that fetches are incremental.
 ///
@@ -84,7 +84,8 @@ package actor RepositoryStore {
     }
 
     /// Returns the path of a repository that has the object, once this or another build has fetched it.
-    private nonisolated func repository(_ name: String, for need: FetchRequest, scratch: String) async throws -> String {
+    private nonisolated func repository(_ name: String, for need: FetchRequest, scratch: String) async throws -> String
+    {
         let path = "\(root)/repositories/\(name)"
         guard !need.isPresent(path) else { return path }
         let reason = "waiting for another build to fetch \(need.remote.shownURL)"

@@ -112,7 +112,8 @@ struct SubmoduleAccessCheck: Sendable {
         guard try await !read(["ls-tree", "-z", commit, "--", ".gitmodules"]).isEmpty else { return [] }
         guard SubmoduleList.isPlain(try await read(["cat-file", "blob", commit + ":.gitmodules"])) else {
             throw GitError.stopped(
-                action: "read the submodules of", remote: place.remote.shownURL, why: ".gitmodules contains unsupported characters"
+                action: "read the submodules of", remote: place.remote.shownURL,
+                why: ".gitmodules contains unsupported characters"
             )
         }
         let list = SubmoduleList(config: try await read(["config", "--blob", commit + ":.gitmodules", "-z", "--list"]))

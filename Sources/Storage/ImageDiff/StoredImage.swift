@@ -44,7 +44,8 @@ package struct StoredImage: Sendable {
         platform = configuration.platform
         layers = manifest.layers
         guard layers.count == configuration.rootfs.diffIDs.count else {
-            throw StoredImageError.corrupt(entry, "it has \(layers.count) layers, but its config has a different number of diff ids")
+            throw StoredImageError.corrupt(
+                entry, "it has \(layers.count) layers, but its config has a different number of diff ids")
         }
         self.store = store
         provenance = try await Self.provenance(statements, in: store)

@@ -137,7 +137,8 @@ actor Authorizer {
         let token: RegistryToken?
         switch method {
         case .basic:
-            guard let account = try await credentials.credentials(forHost: target.endpoint.host), !account.username.isEmpty
+            guard let account = try await credentials.credentials(forHost: target.endpoint.host),
+                !account.username.isEmpty
             else { return nil }
             return Grant(header: account.basicAuthorization, method: method)
         case .nodeToken(let request):

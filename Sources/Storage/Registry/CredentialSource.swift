@@ -40,7 +40,9 @@ package struct ClosureCredentials: CredentialSource {
 
     package func credentials(forHost host: String) async throws -> RegistryCredentials? { try await provider(host) }
 
-    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { try await tokenProvider(request) }
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        try await tokenProvider(request)
+    }
 }
 
 /// A hash that compares credentials without retaining them.

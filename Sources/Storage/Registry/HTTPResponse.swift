@@ -41,7 +41,8 @@ extension HTTPResponse {
             case 404: .notFound
             default: .refused
             }
-        var error = RegistryError(kind, subject: subject, host: host, status: status, detail: await errorMessage() ?? reason)
+        var error = RegistryError(
+            kind, subject: subject, host: host, status: status, detail: await errorMessage() ?? reason)
         error.cause = retryReason
         return error
     }

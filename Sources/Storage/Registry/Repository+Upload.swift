@@ -111,7 +111,8 @@ extension Repository {
         _ descriptor: Descriptor, _ source: BlobSource, at location: String, subject: String,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        let url = RegistryURL.adding(query: "digest=" + PercentEncoding.encode(descriptor.digest.description), to: location)
+        let url = RegistryURL.adding(
+            query: "digest=" + PercentEncoding.encode(descriptor.digest.description), to: location)
         let body = HTTPBody(size: descriptor.size) { offset, count in
             let bytes = try source.read(offset, count)
             progress(offset + Int64(bytes.count))

@@ -90,7 +90,8 @@ package final class Repository: Sendable {
                 subject: subject)
             guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
             guard let size = response.contentLength else {
-                throw RegistryError(.invalid, subject: subject, host: endpoint.host, detail: "the blob has no Content-Length")
+                throw RegistryError(
+                    .invalid, subject: subject, host: endpoint.host, detail: "the blob has no Content-Length")
             }
             return Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
         }

@@ -30,7 +30,8 @@ struct TokenServer {
                 .invalid, subject: target.subject, host: target.endpoint.host,
                 detail: "its token server \(request.realm) has no TLS, so credentials are not sent to it")
         }
-        let (first, second) = credentials.username.isEmpty ? (post(credentials), get(credentials)) : (get(credentials), post(credentials))
+        let (first, second) =
+            credentials.username.isEmpty ? (post(credentials), get(credentials)) : (get(credentials), post(credentials))
         do {
             return try await send(first)
         } catch let error as RegistryError where Self.otherFormStatuses.contains(error.status ?? 0) {
@@ -50,7 +51,8 @@ struct TokenServer {
         guard let decoded = try? JSONDecoder().decode(Response.self, from: Data(body)),
             let text = [decoded.access_token, decoded.token].compactMap(\.self).first(where: { !$0.isEmpty })
         else {
-            throw RegistryError(.invalid, subject: subject, host: host, detail: "the token server's response contains no token")
+            throw RegistryError(
+                .invalid, subject: subject, host: host, detail: "the token server's response contains no token")
         }
         return RegistryToken(text: text, lifetimeSeconds: decoded.expires_in ?? 0)
     }

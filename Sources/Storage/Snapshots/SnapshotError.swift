@@ -19,7 +19,8 @@ package enum SnapshotError: Error, CustomStringConvertible {
     package var description: String {
         switch self {
         case .unknownLayer(let id): "layer \(id) is not on this node"
-        case .layerInUse(let id): "layer \(id) is in use by a running step or a transfer; try again when that has finished"
+        case .layerInUse(let id):
+            "layer \(id) is in use by a running step or a transfer; try again when that has finished"
         case .tooManyLayers(let count):
             "a snapshot of \(count) layers: overlayfs supports at most \(SnapshotStore.layersMax)"
         case .diskFull(let path): "no space left on the file system of \(path); free disk space or move --root"

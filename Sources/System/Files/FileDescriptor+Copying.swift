@@ -45,7 +45,9 @@ extension FileDescriptor {
             let code = count < 0 ? errno : ENODATA
             if count > 0 || code == EINTR { continue }
             // The files are on different file systems, or theirs does not support the call.
-            guard [EXDEV, EINVAL, EOPNOTSUPP, ENOSYS].contains(code) else { throw SystemError("copy", name(), code: code) }
+            guard [EXDEV, EINVAL, EOPNOTSUPP, ENOSYS].contains(code) else {
+                throw SystemError("copy", name(), code: code)
+            }
             return try copyBuffered(Int64(from)..<range.upperBound, to: target, name: name())
         }
     }

@@ -77,7 +77,8 @@ package final class FileDescriptor: Sendable {
     }
 
     /// Returns the target of a symbolic link in this directory.
-    package func readLink(_ name: UnsafePointer<CChar>, shown: @autoclosure () -> String) throws(SystemError) -> [UInt8] {
+    package func readLink(_ name: UnsafePointer<CChar>, shown: @autoclosure () -> String) throws(SystemError) -> [UInt8]
+    {
         var buffer = [CChar](repeating: 0, count: Int(PATH_MAX))
         let length = readlinkat(number, name, &buffer, buffer.count)
         guard length >= 0 else { throw SystemError("readlink", shown(), code: errno) }

@@ -36,7 +36,8 @@ package enum MountTable {
     private static func unescaped(_ field: ArraySlice<UInt8>) -> String {
         var (rest, result) = (field, [UInt8]())
         while let byte = rest.popFirst() {
-            let code = byte == UInt8(ascii: "\\") ? UInt8(String(decoding: rest.prefix(3), as: UTF8.self), radix: 8) : nil
+            let code =
+                byte == UInt8(ascii: "\\") ? UInt8(String(decoding: rest.prefix(3), as: UTF8.self), radix: 8) : nil
             result.append(code ?? byte)
             if code != nil { rest = rest.dropFirst(3) }
         }
@@ -59,7 +60,8 @@ package enum MountTable {
         var stage: UnsafePointer<CChar>?
         let code = linux_mount_overlay(&overlay, &stage)
         guard code == 0 else {
-            throw SystemError("overlay " + (stage.map { String(cString: $0) } ?? "mount"), base + "/" + target, code: code)
+            throw SystemError(
+                "overlay " + (stage.map { String(cString: $0) } ?? "mount"), base + "/" + target, code: code)
         }
     }
 

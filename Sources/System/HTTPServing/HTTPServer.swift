@@ -38,7 +38,8 @@ package final class HTTPServer: Sendable {
     ///
     /// The caller must call `stop`. `openPaths` are served to all clients, regardless of `access`.
     package init(
-        listening socket: Int32, access: Access, openPaths: Set<String> = [], limits: HTTPServerLimits = HTTPServerLimits(),
+        listening socket: Int32, access: Access, openPaths: Set<String> = [],
+        limits: HTTPServerLimits = HTTPServerLimits(),
         handler: @escaping Handler
     ) throws(StartError) {
         let responder = Responder(access: access, openPaths: openPaths, limits: limits, handler: handler)
@@ -49,7 +50,8 @@ package final class HTTPServer: Sendable {
         // The library's limit is higher, because the threads of evicted connections may not have exited yet.
         let handle = peerbuild_http_start(
             socket, Responder.callback, Responder.connectionCallback, Unmanaged.passUnretained(responder).toOpaque(),
-            UInt32(3 * limits.connectionsMax), limits.headBytesMax, UInt32(limits.idleTimeoutSeconds), texts[0], texts[1],
+            UInt32(3 * limits.connectionsMax), limits.headBytesMax, UInt32(limits.idleTimeoutSeconds), texts[0],
+            texts[1],
             texts[2])
         guard let handle else {
             let hint = texts[0] == nil ? "" : "; check that the certificates and the key are valid PEM"

@@ -14,7 +14,8 @@ final class Responder: Sendable {
     let connections: HTTPServerConnections
 
     init(
-        access: HTTPServer.Access, openPaths: Set<String>, limits: HTTPServerLimits, handler: @escaping HTTPServer.Handler
+        access: HTTPServer.Access, openPaths: Set<String>, limits: HTTPServerLimits,
+        handler: @escaping HTTPServer.Handler
     ) {
         self.access = access
         self.openPaths = openPaths
@@ -31,7 +32,8 @@ final class Responder: Sendable {
     }
 
     /// Called by libmicrohttpd with a request's headers, with each part of its body, and at its end.
-    static let callback: MHD_AccessHandlerCallback = { context, connection, path, method, _, _, bodyBytes, requestContext in
+    static let callback: MHD_AccessHandlerCallback = {
+        context, connection, path, method, _, _, bodyBytes, requestContext in
         guard let context, let connection, let path, let method, let requestContext, bodyBytes?.pointee == 0 else {
             return peerbuild_http_no
         }
@@ -88,7 +90,8 @@ final class Responder: Sendable {
         guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
         let task = Task { await respond(to: request, by: stream) }
         let exchange = Exchange(
-            stream: stream, task: task, connection: connection, among: connections, idleTimeoutSeconds: limits.idleTimeoutSeconds)
+            stream: stream, task: task, connection: connection, among: connections,
+            idleTimeoutSeconds: limits.idleTimeoutSeconds)
         let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
         exchange.restartIdleTime()
         let late = "the node did not respond within \(limits.responseTimeoutSeconds) s; try again"
@@ -115,8 +118,9 @@ final class Responder: Sendable {
         }
     }
 
-    private func send(_ response: HTTPServerResponse, on connection: OpaquePointer, exchange: Exchange? = nil) -> MHD_Result
-    {
+    private func send(
+        _ response: HTTPServerResponse, on connection: OpaquePointer, exchange: Exchange? = nil
+    ) -> MHD_Result {
         let made: OpaquePointer?
         switch response.body {
         case .bytes(let bytes):

@@ -81,7 +81,8 @@ package enum RootlessNamespace {
 
     private static func mapSubordinateIDs(to holder: pid_t) throws(RootlessError) {
         guard let name = getpwuid(geteuid())?.pointee.pw_name.map({ String(cString: $0) }) else {
-            throw RootlessError("user \(geteuid()) has no account, so it has no subordinate IDs; add one with `useradd`")
+            throw RootlessError(
+                "user \(geteuid()) has no account, so it has no subordinate IDs; add one with `useradd`")
         }
         var commands: [[String]] = []
         for (kind, own) in [("uid", geteuid()), ("gid", getegid())] {
@@ -119,8 +120,10 @@ package enum RootlessNamespace {
         } catch {
             throw RootlessError("\(error)")
         }
-        let message = String(decoding: errorOutput, as: UTF8.self).split(separator: "\n").first ?? "\(command[0]) failed"
-        let hasNoNewPrivileges = FileDescriptor.text(at: "/proc/self/status")?.split(separator: "\n").contains("NoNewPrivs:\t1")
+        let message =
+            String(decoding: errorOutput, as: UTF8.self).split(separator: "\n").first ?? "\(command[0]) failed"
+        let hasNoNewPrivileges = FileDescriptor.text(at: "/proc/self/status")?.split(separator: "\n").contains(
+            "NoNewPrivs:\t1")
         throw RootlessError(
             hasNoNewPrivileges == true
                 ? "\(message); this process may not run setuid programs: remove NoNewPrivileges and what implies it "

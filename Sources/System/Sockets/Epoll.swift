@@ -20,7 +20,8 @@ package final class Epoll: Sendable {
 
     /// Starts to watch a descriptor; `id` identifies it in events and must not be 0.
     package func add(_ descriptor: Int32, id: UInt64) throws(SystemError) {
-        try add(descriptor, id: id, events: EPOLLIN.rawValue | EPOLLOUT.rawValue | EPOLLRDHUP.rawValue | EPOLLET.rawValue)
+        try add(
+            descriptor, id: id, events: EPOLLIN.rawValue | EPOLLOUT.rawValue | EPOLLRDHUP.rawValue | EPOLLET.rawValue)
     }
 
     private func add(_ descriptor: Int32, id: UInt64, events: UInt32) throws(SystemError) {

@@ -30,7 +30,9 @@ package struct UnixListener: Sendable {
     }
 
     /// Accepts a pending connection; returns nil if there is none.
-    package func acceptConnection() -> FileDescriptor? { (try? acceptSocket(on: listener.number)).map(FileDescriptor.init) }
+    package func acceptConnection() -> FileDescriptor? {
+        (try? acceptSocket(on: listener.number)).map(FileDescriptor.init)
+    }
 
     /// Accepts a pending connection and returns the descriptor that it sends (`SCM_RIGHTS`), close-on-exec.
     ///

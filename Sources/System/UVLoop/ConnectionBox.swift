@@ -43,7 +43,8 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
     }
 
     func startReading(
-        into provideBuffer: (@Sendable () -> ReadBuffer)?, _ receive: @escaping @Sendable (TCPConnection.ReadEvent) -> Void
+        into provideBuffer: (@Sendable () -> ReadBuffer)?,
+        _ receive: @escaping @Sendable (TCPConnection.ReadEvent) -> Void
     ) throws(UVError) {
         guard let stream else { throw .stopping("uv_read_start") }
         self.receive = receive

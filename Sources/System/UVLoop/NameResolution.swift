@@ -26,7 +26,8 @@ extension LoopThread {
                     uv_freeaddrinfo(answers)
                 }, host, nil, &hints)
         } completed: { request, status in
-            completed(status == 0 ? .success(Self.addresses(in: request.pointee.addrinfo, port: port)) : failure(status))
+            completed(
+                status == 0 ? .success(Self.addresses(in: request.pointee.addrinfo, port: port)) : failure(status))
         }
         if status != 0 { completed(failure(status)) }
     }

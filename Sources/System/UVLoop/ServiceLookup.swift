@@ -32,7 +32,10 @@ extension LoopThread {
             perform {
                 let failure = ServiceLookupError(name: name, reason: "the node is shutting down", isAnswer: false)
                 guard !self.isStopping else { return continuation.resume(returning: .failure(failure)) }
-                self.offload { continuation.resume(returning: Self.queryServiceRecords(of: name)) } then: {}
+                self.offload {
+                    continuation.resume(returning: Self.queryServiceRecords(of: name))
+                } then: {
+                }
             }
         }
         return try answer.get()

@@ -110,8 +110,12 @@ package struct PatchSearch: ~Copyable {
         near.insert(position, nearHash)
         if Self.half(here + 1) == Self.half(here + 1 - last) { return (position + 1, last) }
         if Self.half(here) == Self.half(here - shift) { return (position, shift) }
-        if farPosition < position, Self.word(here) == Self.word(bytes + farPosition) { return (position, position - farPosition) }
-        if nearPosition < position, Self.half(here) == Self.half(bytes + nearPosition) { return (position, position - nearPosition) }
+        if farPosition < position, Self.word(here) == Self.word(bytes + farPosition) {
+            return (position, position - farPosition)
+        }
+        if nearPosition < position, Self.half(here) == Self.half(bytes + nearPosition) {
+            return (position, position - nearPosition)
+        }
         return nil
     }
 

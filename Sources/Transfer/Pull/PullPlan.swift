@@ -179,7 +179,9 @@ package struct PullPlan: Sendable {
     }
 
     private mutating func arrived(_ holder: Holder, _ number: Int, at now: MonotonicInstant) -> [Effect] {
-        guard let index = index(of: holder), let position = active[index].inFlight.firstIndex(of: number) else { return [] }
+        guard let index = index(of: holder), let position = active[index].inFlight.firstIndex(of: number) else {
+            return []
+        }
         active[index].inFlight.remove(at: position)
         active[index].progressed(.answer, at: now)
         let seconds = max(1e-4, (now - active[index].lastArrival).inSeconds)
@@ -265,7 +267,8 @@ package struct PullPlan: Sendable {
         precondition(!isStarved || active.isEmpty, "\(active.count) holders are active in a starved pull")
         guard !queue.isEmpty else { return }
         for state in active where state.inFlight.count < window(of: state) {
-            preconditionFailure("holder \(state.holder) has only \(state.inFlight) in flight while \(queue.count) requests are queued")
+            preconditionFailure(
+                "holder \(state.holder) has only \(state.inFlight) in flight while \(queue.count) requests are queued")
         }
     }
 

@@ -19,7 +19,8 @@ package struct StallDetector: Sendable {
 
     /// Starts the detector when a request is sent.
     package init(_ limits: TransferLimits, at now: MonotonicInstant) {
-        precondition(limits.idleTimeout > .zero && limits.rateInterval > .zero, "transfer timeouts must be positive: \(limits)")
+        precondition(
+            limits.idleTimeout > .zero && limits.rateInterval > .zero, "transfer timeouts must be positive: \(limits)")
         self.limits = limits
         (lastProgress, periodStart) = (now, now)
     }
@@ -46,5 +47,7 @@ package struct StallDetector: Sendable {
     }
 
     /// The earliest time at which the peer can become stalled.
-    package var nextCheck: MonotonicInstant { min(lastProgress + limits.idleTimeout, periodStart + limits.rateInterval) }
+    package var nextCheck: MonotonicInstant {
+        min(lastProgress + limits.idleTimeout, periodStart + limits.rateInterval)
+    }
 }

@@ -23,7 +23,8 @@ package enum TransferError: Error, Hashable, CustomStringConvertible {
         switch self {
         case .malformedMessage(let reason): "the peer sent a malformed transfer message: \(reason)"
         case .unexpectedMessage(let what): "the peer unexpectedly sent \(what)"
-        case .manifestMismatch(let expected, let actual): "the peer sent layer manifest \(actual) instead of \(expected)"
+        case .manifestMismatch(let expected, let actual):
+            "the peer sent layer manifest \(actual) instead of \(expected)"
         case .manifest(let error): "the peer sent an invalid layer manifest: \(error)"
         case .chunkMismatch(let path, let expected):
             "the data that the peer sent for \(path) does not match chunk \(expected)"

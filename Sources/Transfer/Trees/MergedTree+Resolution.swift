@@ -46,7 +46,8 @@ extension MergedTree {
     func resolve(
         _ path: some Collection<UInt8>, followsLast: Bool, visited: inout [[[UInt8]]]?
     ) throws(TreeError) -> Resolved {
-        let displayPath = { () -> String in "/" + String(decoding: path.drop { $0 == UInt8(ascii: "/") }, as: UTF8.self) }
+        let displayPath = { () -> String in "/" + String(decoding: path.drop { $0 == UInt8(ascii: "/") }, as: UTF8.self)
+        }
         var pending = Self.components(path)
         pending.reverse()
         var stack: [(name: [UInt8], node: Node)] = []

@@ -69,7 +69,8 @@ package actor PeerLinks {
         (keyMismatches, keyMismatchFeed) = AsyncStream.makeStream(
             of: KeyMismatch.self, bufferingPolicy: .bufferingNewest(WireLimits.loggedSourcesMax))
         peerKeys = PeerKeyTracker(notices: keyMismatchFeed)
-        datagramPort = try DatagramPort(configuration: configuration, inbox: inbox, keys: peerKeys, telemetry: telemetry)
+        datagramPort = try DatagramPort(
+            configuration: configuration, inbox: inbox, keys: peerKeys, telemetry: telemetry)
         ownsLoop = sharedLoop == nil
         loop = try sharedLoop ?? LoopThread()
     }

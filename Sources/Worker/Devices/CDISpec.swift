@@ -59,7 +59,9 @@ struct CDISpec: Hashable, Sendable {
         }
         for hook in try list(value, "hooks") {
             let time = try text(hook, "hookName")
-            guard CDIContainerEdits.hookNames.contains(time) else { throw CDISpecError("unknown hook name \"\(time)\"") }
+            guard CDIContainerEdits.hookNames.contains(time) else {
+                throw CDISpecError("unknown hook name \"\(time)\"")
+            }
             edits.hooks.append(
                 CDIContainerEdits.Hook(
                     time: time, path: try path(hook, "path"), arguments: try texts(hook, "args"),

@@ -1,6 +1,6 @@
 package import ClusterModel
-package import LLB
 internal import Interfaces
+package import LLB
 
 extension ContainerExecutor {
     /// Checks that this node has a step's devices, before the step's inputs are fetched.
@@ -8,7 +8,9 @@ extension ContainerExecutor {
     /// `required` lists the devices of its placement constraints.
     ///
     /// - Throws: `OperationError.deviceMissing` if another node should be tried.
-    package func checkDevices(of op: Pb_ExecOp, entitlements: Set<Entitlement>, required: [String]) throws(OperationError) {
+    package func checkDevices(
+        of op: Pb_ExecOp, entitlements: Set<Entitlement>, required: [String]
+    ) throws(OperationError) {
         guard !op.cdiDevices.isEmpty else { return }
         _ = try configuration.devices.catalog().edits(
             for: op.cdiDevices, entitlements: entitlements, required: required)

@@ -85,7 +85,9 @@ struct FileActions {
         var made: [RootedTree.Location] = []
         for path in paths {
             let location = try source.resolve(path, followsLast: action.followSymlink)
-            guard location.exists, let status = source.status(location) else { throw OperationError.notFound(path: path) }
+            guard location.exists, let status = source.status(location) else {
+                throw OperationError.notFound(path: path)
+            }
             // Required paths are relative to the source root, whichever part is copied (BuildKit's `COPY --parents`).
             for required in action.requiredPaths where try source.resolve(required).exists == false {
                 throw OperationError.notFound(path: required.hasPrefix("/") ? required : "/\(required)")

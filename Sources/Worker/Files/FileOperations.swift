@@ -1,7 +1,7 @@
 package import ClusterModel
 internal import Glibc
-package import LLB
 package import Interfaces
+package import LLB
 package import Snapshots
 internal import Tasks
 

@@ -91,7 +91,8 @@ struct TreeCopier {
         overwritesMetadata: Bool
     ) throws {
         try copyEntry(
-            DirectoryEntry(source, in: from), DirectoryEntry(target, in: to), relative: "", overwritesMetadata: overwritesMetadata,
+            DirectoryEntry(source, in: from), DirectoryEntry(target, in: to), relative: "",
+            overwritesMetadata: overwritesMetadata,
             isFree: false, depth: 0)
         try finishWaiting()
         lastDirectory = nil
@@ -99,7 +100,8 @@ struct TreeCopier {
 
     /// Copies an entry; `isFree` means that this copy created the target's parent, so the name cannot exist.
     private mutating func copyEntry(
-        _ source: DirectoryEntry, _ target: DirectoryEntry, relative: String, overwritesMetadata: Bool, isFree: Bool, depth: Int
+        _ source: DirectoryEntry, _ target: DirectoryEntry, relative: String, overwritesMetadata: Bool, isFree: Bool,
+        depth: Int
     ) throws {
         guard let status = source.status else { throw OperationError.notFound(path: source.shown) }
         // Skip whiteouts.
@@ -170,7 +172,9 @@ struct TreeCopier {
 
     private func finish(_ directory: Listed) throws {
         let target = directory.entry.target
-        if directory.isRemovedIfEmpty, unlinkat(target.directory.number, target.name, Int32(AT_REMOVEDIR)) == 0 { return }
+        if directory.isRemovedIfEmpty, unlinkat(target.directory.number, target.name, Int32(AT_REMOVEDIR)) == 0 {
+            return
+        }
         guard !directory.takesMetadata else { return try copyMetadata(directory.entry) }
         // An existing directory keeps its metadata, except for the modification time.
         try RootedTree.setMetadata(

@@ -1,7 +1,7 @@
 package import ClusterModel
 internal import Files
-internal import LLB
 package import Interfaces
+internal import LLB
 internal import Processes
 internal import Tasks
 

@@ -1,7 +1,7 @@
 internal import Files
 internal import Glibc
-internal import PathPatterns
 internal import Interfaces
+internal import PathPatterns
 
 /// Reads a mount of a gateway container while its processes may modify it; no path or link escapes the mount.
 struct ContainerFiles {

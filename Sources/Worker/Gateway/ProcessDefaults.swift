@@ -1,5 +1,5 @@
-internal import LLB
 internal import Interfaces
+internal import LLB
 
 /// Default values for the fields that a client leaves out of a gateway process.
 enum ProcessDefaults {

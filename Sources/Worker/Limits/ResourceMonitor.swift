@@ -58,7 +58,8 @@ final class ResourceMonitor {
             memoryDue = now + Self.memoryInterval
             checkMemory(code: 0)
             subject.limiter.update(
-                subject.cgroup, unreclaimableBytes: memoryMonitor.unreclaimableBytes, hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
+                subject.cgroup, unreclaimableBytes: memoryMonitor.unreclaimableBytes,
+                hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
         }
         if now >= diskDue {
             if violation == nil, let limit = subject.disk?.exceededLimit() { violation = .disk(limit) }

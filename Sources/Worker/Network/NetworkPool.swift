@@ -66,7 +66,8 @@ final class NetworkPool: Sendable {
         self.directory = directory
         guard let unavailableReason = HostNetwork.unavailableReason() else { return }
         switch settings.mode {
-        case .bridge: throw .unsupported("cannot create networks for steps: \(unavailableReason); or choose another mode")
+        case .bridge:
+            throw .unsupported("cannot create networks for steps: \(unavailableReason); or choose another mode")
         case .automatic: record(unavailableReason: unavailableReason)
         case .host, .none: break
         }
@@ -214,7 +215,9 @@ final class NetworkPool: Sendable {
         return try routerLock.withLock { _ in
             if let router = state.withLock(\.router) { return router }
             if state.withLock(\.isClosed) { throw OperationError.unsupported("the node is stopping") }
-            if let unavailableReason = HostNetwork.unavailableReason() { throw OperationError.unsupported(unavailableReason) }
+            if let unavailableReason = HostNetwork.unavailableReason() {
+                throw OperationError.unsupported(unavailableReason)
+            }
             let router = try StepRouter(
                 settings, blocked: state.withLock(\.ports), root: root, directory: directory)
             state.withLock { $0.router = router }
@@ -307,7 +310,8 @@ extension NetworkNamespace {
     /// Traffic leaves state behind, such as ports in TIME_WAIT and replies in flight.
     var isUnused: Bool {
         let counters = try? run {
-            ["snmp", "snmp6"].map { FileDescriptor.text(at: "/proc/thread-self/net/\($0)") ?? "" }.joined(separator: "\n")
+            ["snmp", "snmp6"].map { FileDescriptor.text(at: "/proc/thread-self/net/\($0)") ?? "" }.joined(
+                separator: "\n")
         }
         return counters.map(Self.showsNoTraffic) ?? false
     }

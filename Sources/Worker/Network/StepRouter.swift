@@ -81,7 +81,8 @@ final class StepRouter: Sendable {
         let machine = HostNetwork.current()
         let resolvers = ResolvConf.ofHost.overridden(by: settings.dns).nameServers
         let hasIPv6 = HostNetwork.addresses().contains { $0.contains(":") && !$0.hasPrefix("fe80:") }
-        var failure: any Error = OperationError.unsupported("all \(ranges.count) candidate subnets overlap routes of the machine")
+        var failure: any Error = OperationError.unsupported(
+            "all \(ranges.count) candidate subnets overlap routes of the machine")
         for attempt in 0..<attemptsMax {
             let id = String(Digest.of(Array("\(root)\0\(attempt)".utf8)).hex.prefix(8))
             // The name belongs to a node in another container with the same root path.
@@ -187,7 +188,8 @@ final class StepRouter: Sendable {
         guard uplink == nil else { return nil }
         let probe = FirewallProbe(scripts: scripts, ip: ip, router: router)
         guard (try? probe.passes()) == false else { return nil }
-        return "this machine's firewall does not forward the packets of steps: allow forwarding from and to the interface "
+        return
+            "this machine's firewall does not forward the packets of steps: allow forwarding from and to the interface "
             + "\(scripts.interface) (`nft list ruleset` and `iptables-legacy -S FORWARD` show the rules)"
     }
 

@@ -38,7 +38,9 @@ extension ContainerExecutor {
         _ specification: OCIRuntimeSpec, _ runtime: ContainerRuntime, _ cgroup: Cgroup
     ) throws(OperationError) {
         guard let namespace = UserNamespace.current else { return }
-        guard runtime.supportsExternalCgroups else { throw .needsRoot("a rootless node needs crun: install the package crun") }
+        guard runtime.supportsExternalCgroups else {
+            throw .needsRoot("a rootless node needs crun: install the package crun")
+        }
         guard !specification.isInsecure else {
             throw .needsRoot("a rootless node cannot run a step with security.insecure")
         }

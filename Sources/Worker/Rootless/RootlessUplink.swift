@@ -75,7 +75,9 @@ final class RootlessUplink: Sendable {
 
     /// Both programs create their own mount namespace, so the guard process kills them if the node is killed.
     private func start() throws -> ChildProcess {
-        guard let program = Self.program else { throw OperationError.needsRoot(Self.unavailableReason() ?? "no uplink") }
+        guard let program = Self.program else {
+            throw OperationError.needsRoot(Self.unavailableReason() ?? "no uplink")
+        }
         let log = try FileDescriptor.open(ip.directory + "/uplink.log", O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
         let command = [program] + options(isPasta: program.hasSuffix("/pasta"))
         let process = try ChildProcess(command, input: router.descriptor, output: log, errors: log)

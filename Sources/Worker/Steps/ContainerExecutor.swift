@@ -254,7 +254,9 @@ package final class ContainerExecutor: Sendable {
         case .notStarted(let reason): throw OperationError.notStarted(arguments: meta.args, reason: reason)
         case .exited(let code):
             guard meta.accepts(exitCode: code) else {
-                if let failureHint = networks.failureHint(connection) { request.context.log(2, Array(failureHint.utf8)) }
+                if let failureHint = networks.failureHint(connection) {
+                    request.context.log(2, Array(failureHint.utf8))
+                }
                 request.context.onFailure?(mounts.commitPartialResults(by: request.op.mounts), nil)
                 throw failure(meta.args, code)
             }

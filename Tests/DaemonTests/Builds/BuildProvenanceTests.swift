@@ -1,11 +1,11 @@
 import CacheMap
+import CacheRecords
+import Cluster
 import Foundation
+import Interfaces
 import LLB
 import OCI
-import Cluster
-import Interfaces
 import Provenance
-import CacheRecords
 import Sodium
 import Testing
 

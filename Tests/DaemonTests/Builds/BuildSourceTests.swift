@@ -1,7 +1,7 @@
 import Foundation
+import Interfaces
 import LLB
 import OCI
-import Interfaces
 import RegistryFixtures
 import SwiftProtobuf
 import Synchronization

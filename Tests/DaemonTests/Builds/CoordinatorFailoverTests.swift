@@ -29,7 +29,8 @@ struct CoordinatorFailoverTests {
             let coordinator = cluster.nodes[0]
             try await coordinator.setDraining(node: "n0", true)
             let definition = try TestGraph.chain(["echo begun; " + script])
-            let build = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            let build = try await coordinator.builds.beginBuild(
+                BuildRequest(reference: "b", session: cluster.session("s")))
             let reference = try await build.load(definition)
             let screen = Screen()
             try await withThrowingTaskGroup(of: Void.self) { group in
@@ -69,8 +70,7 @@ struct CoordinatorFailoverTests {
         }
     }
 
-    @Test func `cancelling a build stops its remote step at once, also after a failover`() async throws
-    {
+    @Test func `cancelling a build stops its remote step at once, also after a failover`() async throws {
         for hasLostCoordinator in [false, true] {
             try await Self.withStepElsewhere("sleep 1000") { cluster, definition, build in
                 if hasLostCoordinator {

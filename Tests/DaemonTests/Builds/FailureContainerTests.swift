@@ -1,9 +1,9 @@
+import Cluster
+import Coordinator
 import Foundation
 import Gossip
-import Coordinator
-import LLB
-import Cluster
 import Interfaces
+import LLB
 import SwiftProtobuf
 import Testing
 

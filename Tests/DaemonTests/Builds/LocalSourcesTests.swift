@@ -1,8 +1,8 @@
 import ClusterModel
 import Foundation
 import Glibc
-import OCI
 import Interfaces
+import OCI
 import Snapshots
 import Testing
 

@@ -1,7 +1,7 @@
 import Foundation
+import Interfaces
 import LLB
 import OCI
-import Interfaces
 import SourcePolicies
 import SwiftProtobuf
 import Synchronization
@@ -69,7 +69,8 @@ struct SourcePolicyEvaluatorTests {
             #expect(refusal?.message.contains("denied by policy") == true)
         }
         let other = SourcePolicy.Rule(.deny, .init("git://other/*"))
-        let admitted = try await Self.policy([other]).evaluate(SourceQuery(Self.source("git://ssh://git@h/a.git#v1")), [])
+        let admitted = try await Self.policy([other]).evaluate(
+            SourceQuery(Self.source("git://ssh://git@h/a.git#v1")), [])
         #expect(admitted.identifier == "git://h/a.git#v1" && admitted.attrs == ["git.fullurl": "ssh://git@h/a.git"])
     }
 
@@ -144,7 +145,8 @@ struct SourcePolicyEvaluatorTests {
         #expect(count.withLock { $0 } == SourcePolicyEvaluator.requestsMax)
         let curious = Self.policy { _, _ in .needsMetadata(SourceQuery(Self.source(Self.busybox))) }
         #expect(
-            await Self.failure { try await curious.evaluate(query, []) }?.message.contains("different source identifier")
+            await Self.failure { try await curious.evaluate(query, []) }?.message.contains(
+                "different source identifier")
                 == true)
         var request = BuildRequest(reference: "one")
         request.policySession = "gone"

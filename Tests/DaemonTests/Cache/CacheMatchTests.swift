@@ -1,5 +1,5 @@
-import RemoteCache
 import OCI
+import RemoteCache
 import Solver
 import Testing
 

@@ -19,7 +19,9 @@ struct ClusterUsageTests {
         _ node: Node, _ request: UsageRequest, at names: [String] = []
     ) async throws -> [String: [UsageEvent]] {
         let events = Mutex<[String: [UsageEvent]]>([:])
-        try await node.usage(request, at: names) { name, event in events.withLock { $0[name, default: []].append(event) } }
+        try await node.usage(request, at: names) { name, event in
+            events.withLock { $0[name, default: []].append(event) }
+        }
         return events.withLock(\.self)
     }
 

@@ -222,7 +222,8 @@ private final class BreakingDialer: PeerDialer {
 
     private static func serve(some content: [UInt8], on stream: MemoryStream) async {
         defer { stream.reset() }
-        guard let message = try? await stream.receive(), case .fetch(let fetchRequest)? = try? ShareMessage(decoding: message)
+        guard let message = try? await stream.receive(),
+            case .fetch(let fetchRequest)? = try? ShareMessage(decoding: message)
         else { return }
         let some = [UInt8](content.dropFirst(Int(fetchRequest.offset)).prefix(bytesGiven))
         try? await stream.send(ShareMessage.bytes(some).proto)

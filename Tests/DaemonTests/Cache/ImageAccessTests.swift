@@ -1,7 +1,7 @@
 import Foundation
+import Interfaces
 import LLB
 import OCI
-import Interfaces
 import Registry
 import RegistryFixtures
 import Sodium
@@ -9,8 +9,8 @@ import SwiftProtobuf
 import Testing
 
 @testable import Coordinator
-@testable import ImageSource
 @testable import Daemon
+@testable import ImageSource
 
 /// Access to cached images: the registry decides who may use an image that another build has pulled.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct ImageAccessTests {
@@ -23,7 +23,8 @@ import Testing
     ) async throws {
         let id = UUID().uuidString
         let session = DirectorySession(
-            id: id, directory: "/", registryCredentials: registryCredentials.map { RegistryCredentials(username: $0.user, secret: $0.secret) })
+            id: id, directory: "/",
+            registryCredentials: registryCredentials.map { RegistryCredentials(username: $0.user, secret: $0.secret) })
         let source = try Pb_Op.with { $0.source.identifier = "docker-image://" + name }.serializedBytes() as [UInt8]
         let target = try Pb_Op.with { $0.inputs = [.with { $0.digest = Digest.of(source).description }] }
             .serializedData()

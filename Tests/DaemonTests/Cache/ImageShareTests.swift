@@ -1,9 +1,5 @@
-@testable import ClusterCache
 import ClusterModel
-@testable import Coordinator
-@testable import Daemon
 import Foundation
-@testable import ImageSource
 import Interfaces
 import Logging
 import OCI
@@ -11,6 +7,11 @@ import Registry
 import RegistryFixtures
 import Sodium
 import Testing
+
+@testable import ClusterCache
+@testable import Coordinator
+@testable import Daemon
+@testable import ImageSource
 
 @Suite(.serialized) struct ImageShareTests {
     private static let layers = 5

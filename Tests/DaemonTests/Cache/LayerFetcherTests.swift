@@ -1,10 +1,5 @@
 import CacheMap
-@testable import Cluster
-@testable import ClusterCache
 import ClusterModel
-@testable import Coordinator
-@testable import Daemon
-@testable import Execution
 import Exporters
 import Foundation
 import Gossip
@@ -18,6 +13,12 @@ import SwiftProtobuf
 import Synchronization
 internal import Tasks
 import Testing
+
+@testable import Cluster
+@testable import ClusterCache
+@testable import Coordinator
+@testable import Daemon
+@testable import Execution
 
 /// Leases and pins on layers that a node has not fetched yet.
 @Suite(.serialized, .timeLimit(.minutes(3)))
@@ -79,7 +80,8 @@ struct LayerFetcherTests {
             let quick = graph.run("echo made > /quick", on: root)
             let slow = graph.run("sleep 1000", on: root)
             let target = graph.run("cat /side/quick", on: slow, reading: quick)
-            let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            let handle = try await coordinator.builds.beginBuild(
+                BuildRequest(reference: "b", session: cluster.session("s")))
             let reference = try await handle.load(try graph.definition(for: target))
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask {
@@ -127,7 +129,8 @@ struct LayerFetcherTests {
             }
             let fetcher = fetcher(of: node, dialer, period: LeaseRenewal.defaultInterval)
             let prefetcher = Prefetcher(fetcher, jobs: node.jobs)
-            let reading = SnapshotSelection(tree: Assignment.Input(chain: chain, holders: [holder.selfID]), selections: nil)
+            let reading = SnapshotSelection(
+                tree: Assignment.Input(chain: chain, holders: [holder.selfID]), selections: nil)
             prefetcher.add([reading])
             try await TestCluster.wait("it comes early") { dialer.count(of: .layer) == 1 }
 
@@ -190,7 +193,8 @@ struct LayerFetcherTests {
                 config: nil,
                 baseConfig: nil)
             let request = ExportRunner.Request(
-                build: BuildIdentity(id: "b"), exporter: try #require(ExporterRegistry.exporter(for: .image)), index: 0, items: [item],
+                build: BuildIdentity(id: "b"), exporter: try #require(ExporterRegistry.exporter(for: .image)), index: 0,
+                items: [item],
                 attributes: [:], metadata: [:], isMultiPlatform: false, session: nil)
             let response = try await push.run(request) { _ in }
             #expect(response["containerimage.digest"] != nil)
@@ -243,7 +247,8 @@ struct LayerFetcherTests {
             }
         ]
         return StepRequest(
-            requester: .build("b"), build: BuildIdentity(id: "b"), coordinator: coordinator, operation: operation, resources: nil, name: "mkdir /made",
+            requester: .build("b"), build: BuildIdentity(id: "b"), coordinator: coordinator, operation: operation,
+            resources: nil, name: "mkdir /made",
             key: CacheKey(Digest.of(Array("mkdir".utf8))), aliases: [], inputs: [tree], session: nil,
             ignoresCache: true, priority: .local)
     }

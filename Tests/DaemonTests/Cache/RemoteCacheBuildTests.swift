@@ -1,9 +1,9 @@
-import RemoteCache
 import Foundation
+import Interfaces
 import LLB
 import OCI
-import Interfaces
 import RegistryFixtures
+import RemoteCache
 import Sodium
 import SwiftProtobuf
 import Testing

@@ -58,7 +58,9 @@ struct ScrubTests {
     @Test func `the scrub finds corrupt layers and blobs without exceeding its rate`() async throws {
         let (rate, size): (Int64, Int) = (4_000_000, 4_000_000)
         let start = ContinuousClock.now
-        let change = { (node: inout NodeConfiguration) in (node.scrub.bytesPerSecond, node.scrub.interval) = (rate, .seconds(1)) }
+        let change = { (node: inout NodeConfiguration) in
+            (node.scrub.bytesPerSecond, node.scrub.interval) = (rate, .seconds(1))
+        }
         try await TestCluster.with(1, change: change) { cluster in
             let node = cluster.nodes[0]
             let (snapshots, blobs) = (node.parts.snapshots, node.parts.blobs)

@@ -52,7 +52,9 @@ import Testing
         }
     }
 
-    @Test(arguments: UInt8(0)..<32) func `a node that sent corrupt data is never an owner and is tried last`(_ seed: UInt8) {
+    @Test(arguments: UInt8(0)..<32) func `a node that sent corrupt data is never an owner and is tried last`(
+        _ seed: UInt8
+    ) {
         let blob = Digest.of([seed])
         for node in Self.nodes {
             let others = Self.nodes.filter { $0 != node }
@@ -92,8 +94,10 @@ import Testing
                 mode: .get, blob: Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1 << 40),
                 offset: 77, repository: "registry.example:5000/team/image")),
         .refused("no"), .credentialsRequest(host: "registry.example"), .registryCredentials(nil),
-        .registryCredentials(RegistryCredentials(username: "ann", secret: "s3cr3t\n")), .waiting, .bytes([]), .bytes([1, 2, 3]), .end,
-        .tokenRequest(RegistryTokenRequest(host: "h", realm: "https://h/token", service: "", scopes: ["a:b:c", "d:e:f"])),
+        .registryCredentials(RegistryCredentials(username: "ann", secret: "s3cr3t\n")), .waiting, .bytes([]),
+        .bytes([1, 2, 3]), .end,
+        .tokenRequest(
+            RegistryTokenRequest(host: "h", realm: "https://h/token", service: "", scopes: ["a:b:c", "d:e:f"])),
         .token(nil), .token(RegistryToken(text: "jwt", lifetimeSeconds: 300)),
         .resolve("a/b:1", credentialsHashes: [Digest.of([1]), Digest.of([2])]),
         .resolution(Descriptor(mediaType: "t", digest: Digest.of([2]), size: 3), ageSeconds: 9),

@@ -32,8 +32,9 @@ struct DrainTests {
     }
 
     /// Drains a node, and returns the final progress message.
-    private static func drain(_ name: String, from node: Node, within limit: Duration? = nil) async throws -> DrainProgress
-    {
+    private static func drain(
+        _ name: String, from node: Node, within limit: Duration? = nil
+    ) async throws -> DrainProgress {
         let last = Mutex<DrainProgress?>(nil)
         try await node.drain(node: name, within: limit) { update in last.withLock { $0 = update } }
         return try #require(last.withLock { $0 })
@@ -89,7 +90,9 @@ struct DrainTests {
                 try await TestCluster.wait("the drain has begun") { other.admissionGate.refusal != nil }
                 for name in ["n1", "n0"] { try await coordinator.setDraining(node: name, false) }
                 #expect(await waiting == nil)
-                try await TestCluster.wait("the coordinator accepts steps") { other.cluster.livePeers.allSatisfy(\.takesWork) }
+                try await TestCluster.wait("the coordinator accepts steps") {
+                    other.cluster.livePeers.allSatisfy(\.takesWork)
+                }
                 _ = try await Self.drain("n1", from: coordinator, within: .milliseconds(200))
                 try await TestCluster.wait("the step has moved") {
                     other.slots.current.running == 0 && coordinator.slots.current.running == 1
@@ -99,9 +102,9 @@ struct DrainTests {
         }
     }
 
-    @Test func `expensive results and their bases are replicated, and again when a holder leaves`() async throws
-    {
-        try await TestCluster.with(3, change: { ($0.disk.copiesMin, $0.disk.replicatedCostMin) = (2, 3_600) }) { cluster in
+    @Test func `expensive results and their bases are replicated, and again when a holder leaves`() async throws {
+        try await TestCluster.with(3, change: { ($0.disk.copiesMin, $0.disk.replicatedCostMin) = (2, 3_600) }) {
+            cluster in
             let coordinator = cluster.nodes[0]
             try await Self.build(["echo 1 > /1", "echo 2 > /2", Self.random], at: coordinator, cluster)
             let records = try coordinator.store.leastRecentlyUsed(3).sorted { $0.bytes < $1.bytes }
@@ -151,9 +154,13 @@ struct DrainTests {
     }
 
     @Test func `a draining node admits active clients only, and polling does not keep a client active`() {
-        let (admissionGate, objects, start) = (AdmissionGate(), [NSObject(), NSObject(), NSObject()], ContinuousClock.now)
+        let (admissionGate, objects, start) = (
+            AdmissionGate(), [NSObject(), NSObject(), NSObject()], ContinuousClock.now
+        )
         func admits(_ client: Int, isBuild: Bool = false, at seconds: Int) -> Bool {
-            admissionGate.admit(ObjectIdentifier(objects[client]), isBuild: isBuild, at: start + .seconds(seconds)) { true }
+            admissionGate.admit(ObjectIdentifier(objects[client]), isBuild: isBuild, at: start + .seconds(seconds)) {
+                true
+            }
                 == nil
         }
         var answers = [admits(0, isBuild: true, at: 0), admits(1, at: 0)]

@@ -1,5 +1,5 @@
-import OCI
 import Interfaces
+import OCI
 import Testing
 
 @testable import Coordinator

@@ -1,8 +1,8 @@
+import Cluster
 import Foundation
 import History
-import OCI
-import Cluster
 import Interfaces
+import OCI
 import Testing
 
 @testable import Daemon

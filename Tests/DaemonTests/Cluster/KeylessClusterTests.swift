@@ -61,11 +61,13 @@ struct KeylessClusterTests {
         let registryCredentials = RegistryCredentials(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
         let source = SharedSource(
-            reference: reference, provider: ClosedRegistry(), credentials: ClosureCredentials { _ in registryCredentials })
+            reference: reference, provider: ClosedRegistry(),
+            credentials: ClosureCredentials { _ in registryCredentials })
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
         await #expect(throws: ClosedRegistry.Closed.self) { try await share.fetchBlob(blob, from: source) }
         #expect(Set(dialer.received) == [hasKey ? "login of ann" : "no login"])
-        _ = await share.resolutionFromPeers(of: reference, to: [CredentialsHash(registryCredentials, host: "registry.test")])
+        _ = await share.resolutionFromPeers(
+            of: reference, to: [CredentialsHash(registryCredentials, host: "registry.test")])
         #expect(dialer.received.last == (hasKey ? "1 marks" : "0 marks"))
     }
 }
@@ -109,7 +111,9 @@ private final class CredentialsProbingDialer: PeerDialer {
                 return messages.withLock { $0.append("\(marks.count) marks") }
             }
             try await far.send(ShareMessage.credentialsRequest(host: "registry.test").proto)
-            guard let bytes = try await far.receive(), case .registryCredentials(let registryCredentials) = try ShareMessage(decoding: bytes) else {
+            guard let bytes = try await far.receive(),
+                case .registryCredentials(let registryCredentials) = try ShareMessage(decoding: bytes)
+            else {
                 return
             }
             messages.withLock { $0.append(registryCredentials.map { "login of \($0.username)" } ?? "no login") }

@@ -47,7 +47,8 @@ struct ListenerLabelTests {
         let omitted = try Self.label("0.0.0.0:7946", ["0.0.0.0:1234"], addresses: addresses).write(to: &metadata)
         let announced = addresses.count - omitted.count
         #expect(announced > 10 && !omitted.isEmpty && omitted == Array(addresses.dropFirst(announced)))
-        #expect(metadata.labels[ListenerLabel.key] == (["1234", "@m"] + addresses.prefix(announced)).joined(separator: ","))
+        #expect(
+            metadata.labels[ListenerLabel.key] == (["1234", "@m"] + addresses.prefix(announced)).joined(separator: ","))
         #expect(metadata.isAcceptable)
     }
 

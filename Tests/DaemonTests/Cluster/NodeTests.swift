@@ -1,17 +1,17 @@
 import ClusterModel
 import Foundation
 import Gossip
+import Interfaces
 import LLB
 import OCI
-import Interfaces
 import Sodium
 import Synchronization
 import Testing
 
-@testable import Execution
+@testable import Cluster
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
+@testable import Execution
 
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct NodeTests {

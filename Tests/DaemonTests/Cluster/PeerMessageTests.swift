@@ -1,14 +1,14 @@
 import CacheMap
 import ClusterModel
 import Foundation
-import OCI
 import Interfaces
+import OCI
 import Solver
 import SwiftProtobuf
 import Testing
 
-@testable import Daemon
 @testable import Cluster
+@testable import Daemon
 
 struct PeerMessageTests {
     private func layer(_ seed: UInt64) -> LayerDescriptor {

@@ -7,8 +7,8 @@ import SwiftProtobuf
 import Testing
 import Wire
 
-@testable import Daemon
 @testable import Cluster
+@testable import Daemon
 
 /// Requests that no correct peer would send.
 @Suite(.serialized, .timeLimit(.minutes(1)))

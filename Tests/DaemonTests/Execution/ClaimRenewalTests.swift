@@ -1,17 +1,17 @@
 import CacheMap
 import ClusterModel
+import Interfaces
 import Logging
 import OCI
-import Interfaces
 import Scheduler
 import Solver
 import Synchronization
 import Testing
 
+@testable import Cluster
+@testable import Daemon
 @testable import Execution
 @testable import Gossip
-@testable import Daemon
-@testable import Cluster
 
 /// Renewing a run's claim while arbiters join and leave.
 @Suite(.timeLimit(.minutes(1)))
@@ -79,7 +79,8 @@ struct ClaimRenewalTests {
     private let key: CacheKey
 
     init() throws {
-        claims = ClaimClient(claimServer: ClaimServer(), dialer: arbiters, logger: Logger(label: "test") { _ in LogLines() })
+        claims = ClaimClient(
+            claimServer: ClaimServer(), dialer: arbiters, logger: Logger(label: "test") { _ in LogLines() })
         let found = Self.key(arbitratedBy: first, then: second)
         key = try #require(found)
     }

@@ -6,9 +6,9 @@ import Solver
 import SwiftProtobuf
 import Testing
 
-@testable import Execution
-@testable import Daemon
 @testable import Cluster
+@testable import Daemon
+@testable import Execution
 
 @Suite(.timeLimit(.minutes(1)))
 struct ClaimServerTests {

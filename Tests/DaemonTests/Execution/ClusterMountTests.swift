@@ -129,7 +129,9 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `initializing a mount from its source on a second node does not undo another node's writes`() async throws {
+    @Test func `initializing a mount from its source on a second node does not undo another node's writes`()
+        async throws
+    {
         try await Self.with(2) { cluster in
             for name in ["a", "b"] {
                 try Data("0\n".utf8).write(to: URL(fileURLWithPath: "\(cluster.context)/etc/\(name)"))
@@ -259,7 +261,9 @@ struct ClusterMountTests {
                 try await TestCluster.wait("it has gone") { !cluster.nodes[2].cluster.isLive(node.selfID) }
             }
             #expect(try await Self.run("cat f", at: 2, cluster) == "kept\n")
-            #expect(events.text.contains("n1 is drained") && events.text.contains("1 cache mount without"), "\(events.text)")
+            #expect(
+                events.text.contains("n1 is drained") && events.text.contains("1 cache mount without"), "\(events.text)"
+            )
         }
     }
 

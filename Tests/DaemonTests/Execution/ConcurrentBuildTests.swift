@@ -1,13 +1,13 @@
 import ClusterModel
 import Foundation
-import LLB
 import Interfaces
+import LLB
 import SwiftProtobuf
 import Testing
 
-@testable import Execution
 @testable import Coordinator
 @testable import Daemon
+@testable import Execution
 @testable import Worker
 
 /// Builds that share real nodes.
@@ -118,7 +118,9 @@ struct ConcurrentBuildTests {
             try confine(cluster.nodes[0], mebibytes: 150)
             await other.cancel()
             try await killed.task.value
-            #expect(killed.screen.log.contains("ran out of memory; retrying the step once with no other steps on the node\n"))
+            #expect(
+                killed.screen.log.contains(
+                    "ran out of memory; retrying the step once with no other steps on the node\n"))
 
             let pair = try await Run((1...2).map { Self.hungry + " && sleep 100\($0)" }, of: cluster)
             try await pair.waits(for: "waiting for memory on n0")

@@ -1,17 +1,17 @@
-import Cluster
 import CacheMap
+import Cluster
 import ClusterModel
 import Coordinator
+import Interfaces
 import LLB
 import OCI
-import Interfaces
 import Scheduler
 import Solver
 import Testing
 import Worker
 
-@testable import Execution
 @testable import Daemon
+@testable import Execution
 
 /// Placement on real nodes that differ in entitlements, labels, platforms and networks.
 @Suite(.serialized, .timeLimit(.minutes(3)))
@@ -38,7 +38,8 @@ struct ConstraintTests {
     }
 
     private static func addLabels(_ parameters: inout NodeConfiguration) {
-        parameters.worker.labels = ["n1": ["disk": "hdd", "zone": "a"], "n2": ["disk": "nvme"]][parameters.name] ?? [:]
+        parameters.worker.labels =
+            ["n1": ["disk": "hdd", "zone": "a"], "n2": ["disk": "nvme"]][parameters.name] ?? [:]
     }
 
     @Test func `a privileged step runs on a node that allows it, whichever node coordinates`() async throws {

@@ -1,6 +1,6 @@
 import ClusterModel
-import Foundation
 import Coordinator
+import Foundation
 import Interfaces
 import Testing
 import Worker

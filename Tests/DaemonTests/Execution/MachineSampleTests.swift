@@ -4,9 +4,9 @@ import Scheduler
 import Solver
 import Testing
 
+@testable import Daemon
 @testable import Execution
 @testable import Gossip
-@testable import Daemon
 
 /// Sampling the machine for load records: parsing kernel files, and deciding which changes to publish.
 struct MachineSampleTests {
@@ -60,7 +60,8 @@ struct MachineSampleTests {
         #expect(split.map(\.directory) == ["/sys/fs/cgroup/memory/a", "/sys/fs/cgroup/memory"])
         let anyUnified = split.contains(where: \.isUnified)
         #expect(!anyUnified)
-        #expect(MemoryCgroup.enclosing(cgroup: "0::/../../x\n").map(\.directory) == ["/sys/fs/cgroup/x", "/sys/fs/cgroup"])
+        #expect(
+            MemoryCgroup.enclosing(cgroup: "0::/../../x\n").map(\.directory) == ["/sys/fs/cgroup/x", "/sys/fs/cgroup"])
         #expect(MemoryCgroup.enclosing(cgroup: "").isEmpty && MemoryCgroup.enclosing(cgroup: "0:/").isEmpty)
     }
 

@@ -40,16 +40,17 @@ struct NodeFaultTests {
     }
 
     private func build(_ script: String, at coordinator: Node, _ cluster: TestCluster) async throws {
-        let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: script, session: cluster.session("s")))
+        let handle = try await coordinator.builds.beginBuild(
+            BuildRequest(reference: script, session: cluster.session("s")))
         let reference = try await handle.load(try TestGraph.chain([script]))
         _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
     }
 
-    @Test func `a node with a broken runtime requeues its step, reports why and gets no more steps`() async throws
-    {
+    @Test func `a node with a broken runtime requeues its step, reports why and gets no more steps`() async throws {
         let runtime = try Runtime()
         defer { runtime.remove() }
-        try await TestCluster.with(2, change: { if $0.name == "n1" { $0.worker.runtimePath = runtime.path } }) { cluster in
+        try await TestCluster.with(2, change: { if $0.name == "n1" { $0.worker.runtimePath = runtime.path } }) {
+            cluster in
             let (coordinator, sick) = (cluster.nodes[0], cluster.nodes[1])
             try await coordinator.setDraining(node: "n0", true)
             try await build("echo 1 > /1", at: coordinator, cluster)
@@ -66,7 +67,8 @@ struct NodeFaultTests {
             try await TestCluster.wait("the other is known to be unable") {
                 await conditions() == ["unable", "no-runtime"]
             }
-            #expect(await coordinator.gossip().warnings.contains { $0.hasPrefix("node n1 gets no steps: the OCI runtime") })
+            #expect(
+                await coordinator.gossip().warnings.contains { $0.hasPrefix("node n1 gets no steps: the OCI runtime") })
             #expect(await sick.gossip().warnings.contains { $0.contains("creating cgroup directory") })
             try await build("echo 3 > /3", at: coordinator, cluster)
             #expect(await coordinator.report(ofBuild: "echo 3 > /3")?.vertices.allSatisfy { $0.attempts <= 1 } == true)
@@ -116,6 +118,8 @@ struct NodeFaultTests {
             #expect(FailureCause(code: cause.code) == cause)
         }
         // An unrecognized code means an unknown cause.
-        #expect(FailureCause(code: 6) == .node(.privileges) && FailureCause(code: 7) == .node(.other) && FailureCause(code: 99) == .unknown)
+        #expect(
+            FailureCause(code: 6) == .node(.privileges) && FailureCause(code: 7) == .node(.other)
+                && FailureCause(code: 99) == .unknown)
     }
 }

@@ -1,17 +1,17 @@
 import CacheMap
+import CacheRecords
 import ClusterModel
+import Coordinator
 import Foundation
 import Glibc
 import Gossip
-import Coordinator
-import OCI
 import Interfaces
-import CacheRecords
+import OCI
 import Synchronization
 import Testing
 
-@testable import Daemon
 @testable import Cluster
+@testable import Daemon
 
 /// Load records, packet size limits and clock jumps in a cluster of real nodes.
 @Suite(.serialized, .timeLimit(.minutes(2)))
@@ -64,7 +64,8 @@ struct NodeLoadTests {
     func `nodes learn each other's cache keys within the configured packet size limit`(limit: Int) async throws {
         try await TestCluster.with(3, change: { $0.cluster.packetLimit = limit }) { cluster in
             let coordinator = cluster.nodes[0]
-            let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            let handle = try await coordinator.builds.beginBuild(
+                BuildRequest(reference: "b", session: cluster.session("s")))
             let definition = try TestGraph.chain(["echo 1 > /1"])
             _ = try await handle.run(exporting: BuildResult(references: .single(try await handle.load(definition))))
             var keys: [(owner: Node, key: CacheKey)] = []
@@ -121,7 +122,8 @@ struct NodeLoadTests {
             }
             // It works as before, and was never declared dead.
             try await coordinator.setDraining(node: "n0", true)
-            let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            let handle = try await coordinator.builds.beginBuild(
+                BuildRequest(reference: "b", session: cluster.session("s")))
             let definition = try TestGraph.chain(["echo 1 > /1"])
             _ = try await handle.run(exporting: BuildResult(references: .single(try await handle.load(definition))))
             let report = try #require(await coordinator.report(ofBuild: "b"))

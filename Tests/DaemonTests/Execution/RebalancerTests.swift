@@ -1,13 +1,13 @@
 import ClusterModel
 import Coordinator
-import LLB
 import Interfaces
+import LLB
 import Scheduler
 import Solver
 import Testing
 
-@testable import Execution
 @testable import Daemon
+@testable import Execution
 
 /// Steps that wait in the queue of one node while another one becomes free.
 @Suite(.serialized, .timeLimit(.minutes(3)))

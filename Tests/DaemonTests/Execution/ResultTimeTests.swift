@@ -2,10 +2,10 @@ internal import ClusterModel
 internal import OCI
 internal import Testing
 
-@testable import Execution
+@testable import Cluster
 @testable import Coordinator
 @testable internal import Daemon
-@testable import Cluster
+@testable import Execution
 
 @Suite struct ResultTimeTests {
     @Test func `a step's new layers get its time, and other layers keep theirs`() throws {

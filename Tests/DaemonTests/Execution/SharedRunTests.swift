@@ -1,14 +1,14 @@
+import Cluster
 import Interfaces
 import Logging
 import OCI
-import Cluster
 import Solver
 import Synchronization
 import Tasks
 import Testing
 
-@testable import Execution
 @testable import Daemon
+@testable import Execution
 
 @Suite(.timeLimit(.minutes(1)))
 struct SharedRunTests {
@@ -29,7 +29,8 @@ struct SharedRunTests {
 
     private static let outcome = StepRequest.Outcome.failed(VertexFailure("exit code: 3", exitCode: 3))
 
-    @Test func `a late follower receives the output from the beginning, then new output and the outcome`() async throws {
+    @Test func `a late follower receives the output from the beginning, then new output and the outcome`() async throws
+    {
         let run = SharedRun(abandon: { Issue.record("somebody waits") }, orphaned: { _, _ in })
         let (early, late) = (RecordingFollower(), RecordingFollower())
         let first = try #require(run.join(early.follower))
@@ -70,7 +71,8 @@ struct SharedRunTests {
         let (ends, ended) = AsyncStream.makeStream(of: Void.self)
         let lines = LogLines()
         let orphans = OrphanedRuns(
-            jobs: TaskRegistry(), logger: Logger(label: "test") { _ in lines }, clock: SystemClock(), orphanTimeout: .milliseconds(1))
+            jobs: TaskRegistry(), logger: Logger(label: "test") { _ in lines }, clock: SystemClock(),
+            orphanTimeout: .milliseconds(1))
         let run = SharedRun(abandon: { ended.finish() }, orphaned: { orphans.keep($0, $1, step: "RUN make") })
         run.observer.started()
         let (coordinator, executor) = MemoryStream.pair()

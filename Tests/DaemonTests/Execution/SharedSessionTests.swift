@@ -2,8 +2,8 @@ import Interfaces
 import Synchronization
 import Testing
 
-@testable import Execution
 @testable import Daemon
+@testable import Execution
 
 @Suite struct SharedSessionTests {
     private struct Gone: Error {}
@@ -38,7 +38,9 @@ import Testing
         func hasSSHAgent(_ id: String) async throws -> Bool { secrets?["agent"] == id }
     }
 
-    @Test func `a shared session tries its clients in order, skipping those that lack the item or are gone`() async throws {
+    @Test func `a shared session tries its clients in order, skipping those that lack the item or are gone`()
+        async throws
+    {
         let clients = [Client(nil), Client(["a": "first"]), Client(["a": "second", "b": "only", "agent": "key"])]
         let session = SharedSession { clients }
         #expect(try await session.secret("a") == Array("first".utf8))

@@ -1,14 +1,14 @@
-import Foundation
 import Coordinator
-import LLB
+import Foundation
 import Interfaces
+import LLB
 import Scheduler
 import Solver
 import SwiftProtobuf
 import Testing
 
-@testable import Execution
 @testable import Daemon
+@testable import Execution
 
 /// Steps and directories that several builds need at once.
 @Suite(.serialized, .timeLimit(.minutes(3)))

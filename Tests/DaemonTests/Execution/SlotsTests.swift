@@ -5,8 +5,8 @@ import Synchronization
 import Tasks
 import Testing
 
-@testable import Execution
 @testable import Daemon
+@testable import Execution
 
 struct SlotsTests {
     /// Counts concurrent work.

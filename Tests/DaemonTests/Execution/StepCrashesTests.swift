@@ -1,7 +1,7 @@
 import CacheMap
 import ClusterModel
-import OCI
 import Interfaces
+import OCI
 import Solver
 import Synchronization
 import Testing
@@ -38,7 +38,8 @@ struct StepCrashesTests {
             client.counted.withLock { $0 = counts ? $0.union([attempt.text]) : $0.subtracting([attempt.text]) }
         }
         func carried() -> [String] {
-            ClientTraits(headerValues: client.counted.withLock { $0.map { "crash=" + $0 } }).crashes.map(\.nodeName).sorted()
+            ClientTraits(headerValues: client.counted.withLock { $0.map { "crash=" + $0 } }).crashes.map(\.nodeName)
+                .sorted()
         }
         crashes.began(key, on: node(2), named: "n2")
         #expect(carried() == [])

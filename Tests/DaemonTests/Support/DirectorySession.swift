@@ -1,7 +1,7 @@
 import Foundation
+import Interfaces
 import LLB
 import OCI
-import Interfaces
 import Synchronization
 
 /// A client with one directory and some secrets, in this process.

@@ -1,15 +1,15 @@
 import ClusterModel
 import Foundation
 import HTTP
+import Interfaces
 import Logging
 import OCI
-import Interfaces
 import Sodium
 import Synchronization
 import Testing
 
-@testable import Daemon
 @testable import Cluster
+@testable import Daemon
 
 /// Real nodes in this process, connected over loopback.
 ///

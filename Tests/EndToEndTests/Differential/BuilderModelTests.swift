@@ -77,7 +77,9 @@ struct BuilderModelTests {
     }
 
     @Test(arguments: History.Build.RemoteCacheExport.allCases, [false, true])
-    func `the model rejects a rerun of the steps that an imported cache has`(export: History.Build.RemoteCacheExport, executesAll: Bool) {
+    func `the model rejects a rerun of the steps that an imported cache has`(
+        export: History.Build.RemoteCacheExport, executesAll: Bool
+    ) {
         var scenario = Scenario()
         scenario.build { $0.cacheTo = export }
         let (cached, _) = scenario.executeAll()

@@ -1,7 +1,7 @@
 internal import Client
-internal import Protos
 internal import Foundation
 internal import GRPCCore
+internal import Protos
 internal import Provenance
 internal import RegistryFixtures
 internal import Synchronization

@@ -18,8 +18,9 @@ struct CorruptibleCluster {
     let cluster: TestCluster
     let registry: String
 
-    static func with(_ names: [String], more: [String] = [], _ body: (CorruptibleCluster) async throws -> Void) async throws
-    {
+    static func with(
+        _ names: [String], more: [String] = [], _ body: (CorruptibleCluster) async throws -> Void
+    ) async throws {
         try await withWorkspace { workspace in
             let registry = try await DockerRegistry.start()
             defer { registry.stop() }

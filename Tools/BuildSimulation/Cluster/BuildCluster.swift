@@ -151,7 +151,8 @@ final class BuildCluster {
     func recordRunTime(of name: String, seconds: Double, at coordinator: SimulatedNode) {
         guard settings.placement == .scored else { return }
         coordinator.shells.recordRunTime(of: name, seconds: seconds)
-        let owner = EstimateOwners.owner(of: RunTimeEstimates.normalize(name), among: coordinator.peers + [coordinator.id])
+        let owner = EstimateOwners.owner(
+            of: RunTimeEstimates.normalize(name), among: coordinator.peers + [coordinator.id])
         if let owner, owner != coordinator.id, coordinator.reaches(self[owner]) {
             self[owner].shells.recordRunTime(of: name, seconds: seconds)
         }

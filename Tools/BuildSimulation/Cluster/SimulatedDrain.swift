@@ -29,7 +29,9 @@ final class SimulatedDrain {
     private func poll() {
         var status = DrainState.Status()
         (status.builds, status.steps) = (node.builds.count, node.shells.drainingStepCount)
-        (status.resultCount, status.hasTargets, status.isReplicating) = (node.store.resultCount, !targets.isEmpty, isReplicating)
+        (status.resultCount, status.hasTargets, status.isReplicating) = (
+            node.store.resultCount, !targets.isEmpty, isReplicating
+        )
         for action in state.actions(for: status, after: cluster.now - began) {
             switch action {
             case .replicate: pass()

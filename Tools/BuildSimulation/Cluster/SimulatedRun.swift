@@ -29,7 +29,9 @@ class SimulatedRun {
     var hasResult = false
     var phase = Phase.fetching {
         didSet {
-            if case .queued(let since) = oldValue { node.cluster.outcome.waitSeconds += (node.cluster.now - since).inSeconds }
+            if case .queued(let since) = oldValue {
+                node.cluster.outcome.waitSeconds += (node.cluster.now - since).inSeconds
+            }
         }
     }
 

@@ -1,8 +1,8 @@
 internal import CacheMap
 internal import ClusterModel
 internal import GarbageCollection
-internal import OCI
 internal import Interfaces
+internal import OCI
 internal import Solver
 
 /// A node's layers and records; a model of `RecordIndex`, `LayerFetcher` and `GarbageCollector`.
@@ -118,7 +118,9 @@ final class SimulatedStore {
             cluster.network.query(peers, from: node, timeout: HaveExchange.responseTimeout) {
                 peer -> (PeerID, RecordSearch.Answer)? in
                 let load = peer.shells.load
-                return (peer.id, peer.store.leasedRecord(of: key) == nil ? .denied : .held(load: load.running + load.queued))
+                return (
+                    peer.id, peer.store.leasedRecord(of: key) == nil ? .denied : .held(load: load.running + load.queued)
+                )
             } then: { came in
                 let answers = Dictionary(came + peers.map { ($0, .timedOut) }) { first, _ in first }
                 self.follow(search, .answered(answers), for: key, then: then)

@@ -87,7 +87,9 @@ final class ModelClaim {
             guard arbiter === node || !arbiter.refusesClaims else {
                 return stream.send(to: node) { self.received(.refuse(id)) }
             }
-            arbiter.model.claims.open(id, for: self) { effect in stream.send(to: stream.opener) { self.received(effect) } }
+            arbiter.model.claims.open(id, for: self) { effect in
+                stream.send(to: stream.opener) { self.received(effect) }
+            }
         }
     }
 

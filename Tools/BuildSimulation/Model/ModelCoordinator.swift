@@ -5,7 +5,7 @@ internal import OCI
 internal import Scheduler
 internal import Solver
 
-/// A model of `SolverShell`, `SchedulerShell`, `StepTimes` and `Dispatcher`.
+/// A model of `SolverShell`, `SchedulerShell`, `DurationSharing` and `Dispatcher`.
 final class ModelCoordinator {
     /// The cancellable work on a vertex.
     private final class Job {
@@ -191,7 +191,8 @@ final class ModelCoordinator {
         for effect in placements.handle(event) {
             let id = effect.placement
             switch effect.action {
-            case .listNodes: node.after(.zero) { [self] in decide(.nodesListed(id, coordinator: node.info, peers: node.known)) }
+            case .listNodes:
+                node.after(.zero) { [self] in decide(.nodesListed(id, coordinator: node.info, peers: node.known)) }
             case .ask(let query):
                 node.model.offers(query, isWaiting: false, timeout: .seconds(1)) { self.decide(.offered(id, $0)) }
             case .finish(let decision): placing.removeValue(forKey: id)?(decision?.node)

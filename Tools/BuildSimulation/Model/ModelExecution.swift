@@ -36,7 +36,10 @@ final class ModelExecution {
     /// The run that it waits for, on any node, and its number among that run's subscribers.
     var subscription: (run: ModelRun, number: Int)?
 
-    init(_ assignment: Assignment, cost: BuildWorkload.Cost, build: BuildID, coordinator: PeerID, excludedNodes: [PeerID]?) {
+    init(
+        _ assignment: Assignment, cost: BuildWorkload.Cost, build: BuildID, coordinator: PeerID,
+        excludedNodes: [PeerID]?
+    ) {
         self.assignment = assignment
         self.cost = cost
         self.build = build

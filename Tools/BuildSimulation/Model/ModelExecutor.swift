@@ -104,13 +104,16 @@ final class ModelExecutor {
     }
 
     private func leave(_ subscription: (run: ModelRun, number: Int), isLost: Bool) {
-        follow(subscription.run.subscribers.leave(subscription.number, isLost: isLost && subscription.run.claims != nil), of: subscription.run)
+        follow(
+            subscription.run.subscribers.leave(subscription.number, isLost: isLost && subscription.run.claims != nil),
+            of: subscription.run)
     }
 
     private func follow(_ effect: StepSubscribers.Effect, of run: ModelRun) {
         switch effect {
         case .keepRunning: break
-        case .startGracePeriod(let number): node.after(Self.gracePeriod) { self.follow(run.subscribers.gracePeriodExpired(number), of: run) }
+        case .startGracePeriod(let number):
+            node.after(Self.gracePeriod) { self.follow(run.subscribers.gracePeriodExpired(number), of: run) }
         case .stop: if node.isUp { end(run, nil) }
         }
     }

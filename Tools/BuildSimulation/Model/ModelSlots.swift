@@ -34,14 +34,17 @@ final class ModelSlots {
         if let excludedNodes = execution.excludedNodes, cluster.settings.rebalances {
             movable.append(
                 RebalancePolicy.Step(
-                    number: run.number, since: cluster.now, inputs: execution.assignment.inputs, excludedNodes: excludedNodes,
+                    number: run.number, since: cluster.now, inputs: execution.assignment.inputs,
+                    excludedNodes: excludedNodes,
                     estimate: execution.estimate))
             node.model.rebalancesFrom = min(node.model.rebalancesFrom, movable[movable.count - 1].canMoveAnywhereFrom)
         }
         decide(
             .requested(
                 run.number,
-                SlotRequest(build: execution.build, isFromPeer: execution.coordinator != node.id, estimate: execution.estimate)))
+                SlotRequest(
+                    build: execution.build, isFromPeer: execution.coordinator != node.id, estimate: execution.estimate))
+        )
         if !isRebalancing { scheduleRebalancing() }
     }
 
@@ -75,7 +78,9 @@ final class ModelSlots {
 
     private func scheduleRebalancing() {
         isRebalancing = !movable.isEmpty
-        if isRebalancing { node.after(RebalancePolicy.interval) { [self] in rebalance(.due(movable, peers: node.known)) } }
+        if isRebalancing {
+            node.after(RebalancePolicy.interval) { [self] in rebalance(.due(movable, peers: node.known)) }
+        }
     }
 
     private func rebalance(_ event: RebalancePolicy.Event) {

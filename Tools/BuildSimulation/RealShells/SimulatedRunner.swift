@@ -91,7 +91,9 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
     ) async throws -> Int? {
         let run = currentRun
         await beforeGC()
-        let failure = try await callback { machine.store.fetch(run.inputs, while: { run.phase == .fetching }, then: $0) }
+        let failure = try await callback {
+            machine.store.fetch(run.inputs, while: { run.phase == .fetching }, then: $0)
+        }
         switch failure {
         case .inputLost(let index): return index
         case .diskFull: throw SimulatedStore.diskFull

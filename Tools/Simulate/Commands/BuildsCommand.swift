@@ -14,7 +14,8 @@ extension BuildRun.Shells: ExpressibleByArgument {}
 /// bound.
 struct BuildsCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "builds", abstract: "Run whole builds, check their invariants and compare their time with the lower bound")
+        commandName: "builds",
+        abstract: "Run whole builds, check their invariants and compare their time with the lower bound")
 
     /// The total number of builds in the runs that shrink one script: about a minute with the model.
     private static let shrinkingBuildsMax = 30_000
@@ -33,7 +34,8 @@ struct BuildsCommand: ParsableCommand {
     @Flag(inversion: .prefixedNo, help: "Also run each seed with random placement") var random = true
     @Flag(inversion: .prefixedNo, help: "Start with run time estimates from an earlier run of each build")
     var history = true
-    @Option(help: "Run the real shells or their faster model (default: real up to \(BuildRun.realShellsNodesMax) nodes)")
+    @Option(
+        help: "Run the real shells or their faster model (default: real up to \(BuildRun.realShellsNodesMax) nodes)")
     var shells: BuildRun.Shells?
     @Option(help: "Fail if the total time exceeds this multiple of the lower bound")
     var ratioAtMost: Double?
@@ -48,7 +50,9 @@ struct BuildsCommand: ParsableCommand {
     func run() throws {
         let all = try outcomes(random ? [.scored, .random] : [.scored])
         let (scored, randomOutcomes) = (Array(all.prefix(seeds.seeds.count)), Array(all.dropFirst(seeds.seeds.count)))
-        print("\(nodes) nodes with \(slots) slots, \(settings(for: 0).shells) shells, seeds \(seeds.defaultValueDescription)")
+        print(
+            "\(nodes) nodes with \(slots) slots, \(settings(for: 0).shells) shells, seeds \(seeds.defaultValueDescription)"
+        )
         print(BuildsTable(columns: [("peerbuild", scored)] + (random ? [("random", randomOutcomes)] : [])))
         for (seed, outcome) in zip(seeds.seeds, scored) {
             if let failure = outcome.failures.first { print("seed \(seed): a build failed: \(failure)") }

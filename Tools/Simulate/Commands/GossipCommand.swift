@@ -6,7 +6,8 @@ internal import Simulation
 /// `simulate gossip`: measures the speed, accuracy and traffic of the membership protocol.
 struct GossipCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "gossip", abstract: "Measure failure detection, false deaths, joins, traffic and partition healing")
+        commandName: "gossip", abstract: "Measure failure detection, false deaths, joins, traffic and partition healing"
+    )
 
     enum Format: String, ExpressibleByArgument, CaseIterable { case json, text }
 
@@ -29,7 +30,8 @@ struct GossipCommand: ParsableCommand {
     @Option(help: "Protocol period in milliseconds") var period = 1_000
     @Flag(help: "Run a random fault script for each seed, and shrink those that fail") var random = false
     @Option(help: "Replay the fault script that a failed --random run printed") var script: String?
-    @Option(help: "Fail if a metric exceeds a bound, such as detectionPeriodsMean=3.5 (format: METRIC=VALUE; repeatable)")
+    @Option(
+        help: "Fail if a metric exceeds a bound, such as detectionPeriodsMean=3.5 (format: METRIC=VALUE; repeatable)")
     var atMost: [String] = []
     @Option(help: "Output format") var format = Format.text
 

@@ -65,7 +65,9 @@ struct ScriptRuns {
         let kind = Self.kind(violations)
         var last = violations
         let minimal = shrinker.shrink(script) { smaller in
-            guard let found = try? scriptRun(seed).run(smaller).violations, Self.kind(found) == kind else { return false }
+            guard let found = try? scriptRun(seed).run(smaller).violations, Self.kind(found) == kind else {
+                return false
+            }
             last = found
             return true
         }

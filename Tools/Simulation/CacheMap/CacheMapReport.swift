@@ -103,11 +103,11 @@ package struct CacheMapReport: Sendable {
             "bytesPerNodeAndSecond": JSONValue(["quiet": trafficJSON(quiet), "load": trafficJSON(busy)]),
             "bitsPerKey": sizes.json,
             "counters": JSONValue([
-                    "deltasPublished": sum(\.deltasPublished), "gaps": sum(\.gaps), "fetches": sum(\.fetches),
-                    "fetchesFailed": sum(\.fetchesFailed), "wholeDigests": sum(\.wholeDigests),
-                    "rootDifferences": sum(\.rootDifferences), "damaged": sum(\.damaged),
-                    "malformed": sum(\.malformed), "refused": sum(\.refused),
-                ]),
+                "deltasPublished": sum(\.deltasPublished), "gaps": sum(\.gaps), "fetches": sum(\.fetches),
+                "fetchesFailed": sum(\.fetchesFailed), "wholeDigests": sum(\.wholeDigests),
+                "rootDifferences": sum(\.rootDifferences), "damaged": sum(\.damaged),
+                "malformed": sum(\.malformed), "refused": sum(\.refused),
+            ]),
             "invariantViolations": violations,
             "traceHash": String(traceHash, radix: 16),
         ]).text

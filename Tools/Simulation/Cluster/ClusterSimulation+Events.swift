@@ -4,7 +4,8 @@ internal import Gossip
 // Delivers events to the nodes, and their effects to the network.
 extension ClusterSimulation {
     mutating func membership(
-        of index: Int, as identity: Int, boot: UInt64, remembered: [MemberSnapshot], sharedTable: SharedMemberTable? = nil
+        of index: Int, as identity: Int, boot: UInt64, remembered: [MemberSnapshot],
+        sharedTable: SharedMemberTable? = nil
     ) throws(GossipConfigurationError) -> Membership {
         var settings = configuration
         // Clocks of a cluster agree to about 100 ms.

@@ -171,7 +171,8 @@ package struct ClusterSimulation: Sendable {
         for index in 0..<count {
             nodes.append(
                 Node(
-                    membership: try membership(of: index, as: index, boot: 1, remembered: [], sharedTable: sharedTable), boots: 1,
+                    membership: try membership(of: index, as: index, boot: 1, remembered: [], sharedTable: sharedTable),
+                    boots: 1,
                     startedAt: now, identity: index))
             startKeys(of: index)
             nodes[index].seeds = [Self.address(of: index == 0 ? 1 : 0)]

@@ -99,11 +99,13 @@ extension ClusterSimulation {
             let delay = network.connectDelay()
             heap.plan(
                 .keys(
-                    .request(requester: index, number: number, of: peer, ring, process: nodes[index].process), node: target,
+                    .request(requester: index, number: number, of: peer, ring, process: nodes[index].process),
+                    node: target,
                     process: nodes[target].process), at: now + delay)
             // Time out a request whose target process is gone.
             planKeys(
-                .event(.exchangeFailed(number: number, wasReached: false)), of: index, at: now + Self.keyExchangeTimeout)
+                .event(.exchangeFailed(number: number, wasReached: false)), of: index, at: now + Self.keyExchangeTimeout
+            )
         case .answer(let token, let ring): keyAnswers[token] = ring
         case .adopt(let ring, _):
             nodes[index].keys?.kept = ring

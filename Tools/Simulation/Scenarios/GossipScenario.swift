@@ -75,7 +75,9 @@ package struct GossipScenario: Sendable {
                 cluster.run(for: max(.zero, began + start - cluster.now))
                 _ = try cluster.start(seeds: cluster.nodes.isEmpty ? [] : [0])
             }
-            guard cluster.run(within: period * Self.timeoutPeriods, every: step, until: { ConvergenceChecker().holds($0) })
+            guard
+                cluster.run(
+                    within: period * Self.timeoutPeriods, every: step, until: { ConvergenceChecker().holds($0) })
             else {
                 outcome.violations.append("bootstrap: not one cluster after \(Self.timeoutPeriods) periods")
                 return

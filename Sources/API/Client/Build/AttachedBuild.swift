@@ -1,5 +1,5 @@
-internal import Protos
 internal import GRPCCore
+internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 

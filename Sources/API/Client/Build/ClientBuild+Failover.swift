@@ -1,6 +1,6 @@
-internal import Protos
 internal import GRPCCore
 internal import GRPCTransport
+internal import Protos
 internal import Synchronization
 
 extension ClientBuild {
@@ -45,7 +45,8 @@ extension ClientBuild {
         do {
             while true {
                 do {
-                    return try await withFailover(at: failoverOrder, tls: tls, onFailover: onFailover) { [failoverOrder] connection in
+                    return try await withFailover(at: failoverOrder, tls: tls, onFailover: onFailover) {
+                        [failoverOrder] connection in
                         var run = ClientBuild(request, on: connection, reference: reference)
                         run.traits = ["keeps-reference"]
                         if !FailoverPolicy(failoverOrder).alternatives(to: connection.address).isEmpty {
@@ -56,7 +57,8 @@ extension ClientBuild {
                         }
                         run.failover = failover
                         if request.detachment != nil { run.traits.append("detached") }
-                        let migration = BuildMigration(reference: reference, coordinator: connection, addresses: addresses, tls: tls)
+                        let migration = BuildMigration(
+                            reference: reference, coordinator: connection, addresses: addresses, tls: tls)
                         do {
                             var outcome = try await migration.during { [run] in try await run.run(report) }
                             if wantsReport { outcome.report = await connection.report(of: reference) }
@@ -71,7 +73,9 @@ extension ClientBuild {
                     onFailover(move.from, move)
                     // The old address comes last: its node may be back by then, or it may be a load balancer.
                     failoverOrder =
-                        [move.to] + Self.failoverOrder(after: move.from, in: addresses).filter { $0 != move.to } + [move.from]
+                        [move.to] + Self.failoverOrder(after: move.from, in: addresses).filter { $0 != move.to } + [
+                            move.from
+                        ]
                 }
             }
         } catch var failure as SolveError where failure.isConnectionLost {

@@ -1,8 +1,8 @@
-internal import Protos
 internal import Foundation
 internal import GRPCCore
 internal import LLB
 internal import OCI
+internal import Protos
 internal import SwiftProtobuf
 
 /// Runs one build on a node through BuildKit's gateway API, as `buildctl` and `buildx` do.

@@ -1,8 +1,8 @@
-internal import Protos
 internal import Foundation
 internal import GRPCCore
 internal import LLB
 internal import OCI
+internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 
@@ -28,7 +28,8 @@ package final class Detachment: Sendable {
         let references = [result.ref] + result.refs.refs.values + attested
         guard references.allSatisfy({ $0.id.isEmpty || $0.hasDef }) else {
             throw RPCError(
-                code: .unknown, message: "the build's graph is too large to find its local sources; build without --detach")
+                code: .unknown,
+                message: "the build's graph is too large to find its local sources; build without --detach")
         }
         for graph in references.map(\.def) {
             for bytes in graph.def {

@@ -50,7 +50,8 @@ package struct FailoverPolicy: Sendable {
         let isLoss = failure == .lost || (failure == .refused && now - start > Self.redialTimeout)
         if isLoss { lossesLeft -= 1 }
         if isLoss || (failure == .refused && deadline == nil) { deadline = now + Self.redialTimeout }
-        candidates = mayRedial(at: now) ? alternatives(to: address) : ClientBuild.failoverOrder(after: address, in: candidates)
+        candidates =
+            mayRedial(at: now) ? alternatives(to: address) : ClientBuild.failoverOrder(after: address, in: candidates)
         guard lossesLeft >= 0, !candidates.isEmpty else { return nil }
         return isLoss || !mayRedial(at: now) ? .zero : Self.redialDelay
     }

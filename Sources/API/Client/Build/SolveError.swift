@@ -1,7 +1,7 @@
-internal import Protos
 internal import Foundation
 package import GRPCCore
 internal import OCI
+internal import Protos
 internal import SwiftProtobuf
 
 /// A build failure that the node reported.

@@ -1,7 +1,7 @@
 internal import GRPCCore
-internal import SwiftProtobuf
 internal import LLB
 package import Protos
+internal import SwiftProtobuf
 
 /// The failure of a call other than a build, with the node's message.
 package struct CallError: Error, Sendable, CustomStringConvertible {
@@ -38,7 +38,9 @@ extension NodeConnection {
 
     /// Explains a build, or the last build if `reference` is nil.
     package func explain(_ reference: String?) async throws -> Peerbuild_V1_ExplainResponse {
-        try await call("explain") { try await cluster.explain(.with { $0.ref = reference ?? "" }, options: Self.options) }
+        try await call("explain") {
+            try await cluster.explain(.with { $0.ref = reference ?? "" }, options: Self.options)
+        }
     }
 
     /// Cordons or uncordons a node.

@@ -1,7 +1,7 @@
-package import Protos
 internal import Foundation
 package import GRPCCore
 package import GRPCTransport
+package import Protos
 
 /// A connection to one node or buildkitd, for the duration of one command.
 package struct NodeConnection: Sendable {

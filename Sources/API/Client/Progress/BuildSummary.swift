@@ -74,7 +74,9 @@ package struct BuildSummary: Sendable {
         ].filter { $0.0 > 0 }.map { "\(ProgressText.bytes($0.0)) \($0.1)" }
         add("moved", ScreenText.wrapped(moved.isEmpty ? "nothing" : moved.joined(separator: ", "), to: available))
         if let report, report.nodes > 1, report.slots > 0, !runs.isEmpty {
-            add("on one node", ScreenText.wrapped(Self.singleNodeEstimate(runs, seconds: seconds, report), to: available))
+            add(
+                "on one node",
+                ScreenText.wrapped(Self.singleNodeEstimate(runs, seconds: seconds, report), to: available))
         }
         return "\n" + lines.joined(separator: "\n")
     }
@@ -145,6 +147,7 @@ package struct BuildSummary: Sendable {
         }
         let estimate = max(0, seconds - Double(busy) / 1e9) + (slots.max() ?? 0)
         let ratio = String(format: "%.1f", estimate / max(seconds, 0.001))
-        return "about \(time(estimate)) at \(report.coordinator) with \(count(report.slots, "slot")), \(ratio) times as long"
+        return
+            "about \(time(estimate)) at \(report.coordinator) with \(count(report.slots, "slot")), \(ratio) times as long"
     }
 }

@@ -1,6 +1,6 @@
-internal import Protos
 internal import Foundation
 internal import LLB
+internal import Protos
 internal import SwiftProtobuf
 
 /// One message of the status stream.

@@ -1,7 +1,7 @@
-internal import Protos
 internal import Foundation
 internal import GRPCCore
 internal import GRPCTransport
+internal import Protos
 
 /// Forwards connections to the user's SSH agents (`SSH.ForwardAgent`).
 struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {

@@ -1,7 +1,7 @@
-internal import Protos
 internal import Foundation
 internal import GRPCCore
 internal import GRPCTransport
+internal import Protos
 
 /// A build's session: the client's gRPC services, which the node calls through `Control.Session`.
 ///

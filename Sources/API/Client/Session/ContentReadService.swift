@@ -1,8 +1,8 @@
-internal import Protos
 internal import Foundation
 internal import GRPCCore
 internal import GRPCProtobuf
 internal import OCI
+internal import Protos
 
 /// Serves the blobs of OCI layout directories to the node (`Content.Info` and `Content.Read`).
 struct ContentReadService: RegistrableRPCService {

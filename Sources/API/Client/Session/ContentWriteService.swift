@@ -1,8 +1,8 @@
-internal import Protos
 internal import Foundation
 internal import GRPCCore
 internal import GRPCProtobuf
 internal import OCI
+internal import Protos
 
 /// Receives the blobs of a `type=local` cache export (`Content.Write`).
 struct ContentWriteService: RegistrableRPCService {

@@ -1,5 +1,5 @@
-internal import Protos
 internal import GRPCCore
+internal import Protos
 
 /// Provides registry credentials to the node that pulls or pushes (`Auth.Credentials`).
 ///

@@ -1,6 +1,6 @@
-internal import Protos
 internal import FileSync
 internal import GRPCCore
+internal import Protos
 
 /// Lets the node read the build's local sources (`FileSync.DiffCopy`).
 struct DirectoryService: Moby_Filesync_V1_FileSync.ServiceProtocol {

@@ -65,12 +65,15 @@ package struct DockerConfig: Sendable, Hashable {
         store = file.credsStore.flatMap { $0.isEmpty ? nil : $0 }
         helpers = file.credHelpers ?? [:]
         for (key, entry) in file.auths ?? [:] {
-            if let credentials = try Self.credentials(entry, key: key, path: path) { auths[Self.host(of: key)] = credentials }
+            if let credentials = try Self.credentials(entry, key: key, path: path) {
+                auths[Self.host(of: key)] = credentials
+            }
             if let token = entry.registrytoken, !token.isEmpty { registryTokens[Self.host(of: key)] = token }
         }
     }
 
-    private static func credentials(_ entry: Entry, key: String, path: String) throws(DockerConfigError) -> Credentials? {
+    private static func credentials(_ entry: Entry, key: String, path: String) throws(DockerConfigError) -> Credentials?
+    {
         if let token = entry.identitytoken, !token.isEmpty { return Credentials(username: "", secret: token) }
         if let auth = entry.auth, !auth.isEmpty {
             guard let data = Data(base64Encoded: auth) else {

@@ -1,9 +1,9 @@
-internal import GRPCTransport
-internal import Protos
 internal import FileSync
 internal import Foundation
 internal import GRPCCore
+internal import GRPCTransport
 internal import Glibc
+internal import Protos
 internal import SwiftProtobuf
 
 /// Receives the output of exporters (`FileSend.DiffCopy`).

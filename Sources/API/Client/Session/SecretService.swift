@@ -1,6 +1,6 @@
-internal import Protos
 internal import Foundation
 internal import GRPCCore
+internal import Protos
 
 /// Provides the build's secrets to the node that needs them (`Secrets.GetSecret`).
 struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {

@@ -1,6 +1,6 @@
-internal import Protos
 internal import GRPCCore
 internal import GRPCProtobuf
+internal import Protos
 
 /// Answers the node's health checks of the session (`grpc.health.v1.Health/Check`).
 struct SessionHealthService: RegistrableRPCService {

@@ -1,6 +1,6 @@
-internal import Protos
 internal import Foundation
 internal import GRPCCore
+internal import Protos
 
 /// Serves a context that was read from standard input (`Upload.Pull`).
 struct UploadService: Moby_Upload_V1_Upload.ServiceProtocol {

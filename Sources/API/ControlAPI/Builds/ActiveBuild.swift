@@ -1,6 +1,6 @@
 internal import GRPCCore
-internal import LLB
 internal import Interfaces
+internal import LLB
 internal import Synchronization
 internal import Telemetry
 

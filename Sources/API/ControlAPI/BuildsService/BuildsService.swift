@@ -19,7 +19,8 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     ///
     /// A coordinator's crash or the end of the build causes one.
     private static let silentLogFailuresMax = 5
-    private static let logUnavailableNotice = "cannot stream the log from the build's coordinator; waiting for the build to end"
+    private static let logUnavailableNotice =
+        "cannot stream the log from the build's coordinator; waiting for the build to end"
 
     let history: any BuildHistory
     let local: BuildRegistry
@@ -79,7 +80,9 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                         continue
                     }
                     logFailures += 1
-                    if logFailures == Self.silentLogFailuresMax { try await response.write(.with { $0.notice = Self.logUnavailableNotice }) }
+                    if logFailures == Self.silentLogFailuresMax {
+                        try await response.write(.with { $0.notice = Self.logUnavailableNotice })
+                    }
                 case .wait: break
                 case .announceLoss: try await response.write(.with { $0.notice = Self.loss(of: request.ref) })
                 case .end(let showsLog): return try await end(record, showsLog: showsLog, response)
@@ -107,7 +110,8 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 switch state.next(status, now: .now - start) {
                 case .follow:
                     guard .now - start < AttachState.failoverTimeout + Self.completionTimeout else {
-                        throw RPCError(code: .deadlineExceeded, message: "build \(request.ref) is still running; try again")
+                        throw RPCError(
+                            code: .deadlineExceeded, message: "build \(request.ref) is still running; try again")
                     }
                     // Repeated, because the build may have failed over and its earlier coordinator may be back.
                     await running.cancel(request.ref)
@@ -125,7 +129,9 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     }
 
     /// Looks a build up on the live nodes; the record is empty if it is unknown.
-    private func observe(at reference: String) async throws -> (AttachState.BuildStatus, Moby_Buildkit_V1_BuildHistoryRecord) {
+    private func observe(
+        at reference: String
+    ) async throws -> (AttachState.BuildStatus, Moby_Buildkit_V1_BuildHistoryRecord) {
         guard HistoryEntry.isReference(reference), !reference.isEmpty else {
             throw RPCError(
                 code: .invalidArgument,

@@ -1,8 +1,8 @@
-internal import Protos
-internal import Foundation
-internal import OCI
-package import Interfaces
 package import CacheMiss
+internal import Foundation
+package import Interfaces
+internal import OCI
+internal import Protos
 internal import SwiftProtobuf
 
 /// Explains the cache misses of a finished build from the cluster's history (`peerbuild why`).
@@ -150,7 +150,8 @@ package struct CacheMissQuery: Sendable {
     private func read(_ record: Record) async throws -> BuildComparison.Build {
         guard let blob = record.entry.blobs.first(where: { $0.digest == record.blob }),
             blob.size <= BuildInputs.bytesMax, let bytes = await history.contents(of: blob),
-            Digest.of(bytes) == record.blob, let inputs = BuildInputs(decoding: bytes) else {
+            Digest.of(bytes) == record.blob, let inputs = BuildInputs(decoding: bytes)
+        else {
             throw Failure(
                 description: "cannot read the step inputs of build \(record.entry.reference) from any live node; "
                     + "try again when its coordinator is back, or choose another build")

@@ -4,7 +4,8 @@ internal import Synchronization
 ///
 /// After `timeout` without activity, cancels it and returns nil.
 func withIdleTimeout<Value: Sendable>(
-    _ timeout: Duration, _ operation: @escaping @Sendable (_ recordActivity: @escaping @Sendable () -> Void) async throws -> Value
+    _ timeout: Duration,
+    _ operation: @escaping @Sendable (_ recordActivity: @escaping @Sendable () -> Void) async throws -> Value
 ) async throws -> Value? {
     let activity = ActivityClock()
     return try await withThrowingTaskGroup(of: Value?.self) { group in

@@ -62,7 +62,8 @@ extension ControlService {
         wanted.sourcePolicies = try SourcePolicyMessage.policies([request.sourcePolicy])
         wanted.policySession = request.sourcePolicySession
         wanted.cacheImports = request.cache.imports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
-        for cache in try FrontendCacheOptions.imports(request.frontendAttrs) where !wanted.cacheImports.contains(cache) {
+        for cache in try FrontendCacheOptions.imports(request.frontendAttrs) where !wanted.cacheImports.contains(cache)
+        {
             wanted.cacheImports.append(cache)
         }
         wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }

@@ -66,7 +66,6 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
             return [:]
         }
     }
-
 }
 
 /// The status stream and the session stream.

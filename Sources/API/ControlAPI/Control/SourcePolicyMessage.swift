@@ -1,5 +1,5 @@
-internal import Protos
 internal import GRPCCore
+internal import Protos
 internal import SourcePolicies
 
 /// Decodes the source policies of requests.

@@ -1,5 +1,5 @@
-internal import Protos
 internal import Interfaces
+internal import Protos
 internal import SwiftProtobuf
 
 /// Converts between cache entries or GC policies and BuildKit's messages.

@@ -10,7 +10,6 @@ internal import Telemetry
 
 /// `moby.buildkit.v1.frontend.LLBBridge`: the gateway API, through which a client or frontend drives its build.
 struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
-
     let backend: any BuildBackend
     let builds: BuildRegistry
     let shutdown: ServerShutdown

@@ -136,7 +136,8 @@ enum AttestationMessage {
         var subjects: [Attestation.Subject] = []
         for subject in message.inTotoSubjects { subjects.append(try self.subject(subject)) }
         return Attestation(
-            kind: kind, predicateType: message.inTotoPredicateType, contents: .tree(try build.exposedReference(message.ref.id)),
+            kind: kind, predicateType: message.inTotoPredicateType,
+            contents: .tree(try build.exposedReference(message.ref.id)),
             path: message.path, subjects: subjects, metadata: message.metadata.mapValues { Array($0) })
     }
 

@@ -1,8 +1,8 @@
-internal import Protos
 internal import FoundationEssentials
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
+internal import Protos
 internal import SwiftProtobuf
 
 /// Decodes source metadata requests from clients and policies, and encodes the responses.
@@ -76,5 +76,4 @@ enum SourceMetaMessage {
             }
         }
     }
-
 }

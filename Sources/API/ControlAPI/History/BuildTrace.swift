@@ -1,7 +1,7 @@
 internal import Foundation
 internal import GoFormats
-internal import OCI
 internal import Interfaces
+internal import OCI
 
 /// Encodes the times of a build's steps as OpenTelemetry spans, in the format that BuildKit's clients read:
 /// concatenated JSON objects.

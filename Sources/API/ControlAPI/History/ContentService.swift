@@ -1,10 +1,10 @@
-internal import GoFormats
-internal import Protos
-internal import GarbageCollection
 internal import Foundation
 internal import GRPCCore
-internal import OCI
+internal import GarbageCollection
+internal import GoFormats
 internal import Interfaces
+internal import OCI
+internal import Protos
 internal import SwiftProtobuf
 
 /// `containerd.services.content.v1.Content`: read-only access to the blobs of history records.

@@ -1,7 +1,7 @@
-internal import Protos
 internal import FoundationEssentials
 internal import GRPCCore
 internal import Interfaces
+internal import Protos
 
 /// The history of the cluster's builds.
 extension ControlService {

@@ -1,8 +1,8 @@
-internal import Protos
-internal import DashboardModel
-internal import OCI
-internal import Interfaces
 internal import CacheMiss
+internal import DashboardModel
+internal import Interfaces
+internal import OCI
+internal import Protos
 internal import Synchronization
 
 /// Reads the history for the dashboard.

@@ -1,5 +1,5 @@
-internal import Interfaces
 internal import GoFormats
+internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 

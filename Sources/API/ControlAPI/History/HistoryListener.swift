@@ -1,5 +1,5 @@
-internal import Protos
 internal import Interfaces
+internal import Protos
 internal import SwiftProtobuf
 
 /// Tracks which history events one client has received, to find those that are new to it.

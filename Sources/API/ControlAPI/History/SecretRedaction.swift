@@ -1,6 +1,6 @@
 internal import Foundation
-internal import OCI
 internal import Interfaces
+internal import OCI
 
 /// Removes passwords and tokens from a build's options.
 ///

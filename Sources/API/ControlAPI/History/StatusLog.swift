@@ -1,7 +1,7 @@
-internal import Protos
 internal import GRPCCore
-internal import OCI
 internal import Interfaces
+internal import OCI
+internal import Protos
 internal import SwiftProtobuf
 
 /// The stored log of a build: BuildKit's status messages, each prefixed with its length as a little-endian 32-bit

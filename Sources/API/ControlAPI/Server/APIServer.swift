@@ -46,7 +46,8 @@ package final class APIServer: Sendable {
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
-        live: (any DashboardStream)? = nil, gate: AdmissionGate = AdmissionGate(), telemetry: APITelemetry = APITelemetry(),
+        live: (any DashboardStream)? = nil, gate: AdmissionGate = AdmissionGate(),
+        telemetry: APITelemetry = APITelemetry(),
         isJoining: @escaping @Sendable () -> Bool = { false }, logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try CurrentTLS(tls) }
@@ -75,7 +76,8 @@ package final class APIServer: Sendable {
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             HealthService(gate: gate, isJoining: isJoining),
             ClusterService(cluster: cluster),
-            BuildsService(history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown),
+            BuildsService(
+                history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
         records = DashboardHistory(history: history, running: running ?? builds)

@@ -61,7 +61,8 @@ extension APITLS {
         do throws(APIServerError) { _ = try context() } catch {
             return [
                 Finding(
-                    .error, .certificates, "\(error)", remedy: "use readable PEM files, and the key that matches the certificate")
+                    .error, .certificates, "\(error)",
+                    remedy: "use readable PEM files, and the key that matches the certificate")
             ]
         }
         return Self.diagnoseValidity(certificate: certificate, authority: authority)

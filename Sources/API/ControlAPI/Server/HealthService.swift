@@ -1,6 +1,6 @@
-internal import Protos
 internal import GRPCCore
 internal import Interfaces
+internal import Protos
 internal import SwiftProtobuf
 
 /// `grpc.health.v1.Health`: a node is serving unless it rejects new clients or has not joined its cluster yet.

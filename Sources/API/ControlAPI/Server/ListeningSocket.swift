@@ -112,7 +112,6 @@ package struct ListeningSocket: Sendable {
         }
     }
 
-
     private static func withUnixAddress(
         _ path: String, _ body: (UnsafePointer<sockaddr>, socklen_t) -> CInt
     ) -> CInt {

@@ -1,8 +1,8 @@
-internal import Protos
 internal import FoundationEssentials
 internal import GRPCCore
 internal import GRPCProtobuf
 internal import Interfaces
+internal import Protos
 internal import SwiftProtobuf
 internal import Tasks
 
@@ -21,7 +21,8 @@ final class AgentConnection: ByteDuplex {
 
     func write(_ bytes: [UInt8]) async throws {
         if let outcome = closed.outcome { try outcome.get() }
-        try await ChunkingSink(pieceBytesMax: Self.pieceBytesMax) { try await self.outgoing.send(Array($0)) }.write(bytes)
+        try await ChunkingSink(pieceBytesMax: Self.pieceBytesMax) { try await self.outgoing.send(Array($0)) }.write(
+            bytes)
     }
 
     func finishWriting() async { outgoing.finish() }

@@ -96,7 +96,6 @@ struct ChunkingSink: ByteSink {
     let pieceBytesMax: Int
     let send: @Sendable (ArraySlice<UInt8>) async throws -> Void
 
-
     func write(_ bytes: [UInt8]) async throws {
         var rest = bytes[...]
         while !rest.isEmpty {

@@ -1,8 +1,8 @@
-internal import Protos
 internal import FoundationEssentials
 internal import GRPCCore
-internal import OCI
 internal import Interfaces
+internal import OCI
+internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 
@@ -126,7 +126,8 @@ struct TunneledContentStore: SessionContentStore {
         _ call: WriteCall
     ) async throws -> Containerd_Services_Content_V1_WriteContentResponse {
         guard let answer = try await call.receive() else {
-            throw SessionError.invalidResponse(method: "Content/Write", reason: "it ended before the blob was committed")
+            throw SessionError.invalidResponse(
+                method: "Content/Write", reason: "it ended before the blob was committed")
         }
         return answer
     }

@@ -51,7 +51,8 @@ final class TunneledSession: ClientSession {
 
     /// Runs the session until the client ends it; all calls in progress fail then.
     func run(
-        from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>, to outgoing: RPCWriter<SessionTransport.Message>
+        from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>,
+        to outgoing: RPCWriter<SessionTransport.Message>
     ) async {
         await withDiscardingTaskGroup { group in
             group.addTask {
@@ -72,7 +73,8 @@ final class TunneledSession: ClientSession {
 
     /// Pumps the tunnel until the client ends the session or fails its health checks.
     private func carry(
-        from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>, to outgoing: RPCWriter<SessionTransport.Message>
+        from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>,
+        to outgoing: RPCWriter<SessionTransport.Message>
     ) async {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { try? await self.tunnel.pump(from: incoming, to: outgoing) }

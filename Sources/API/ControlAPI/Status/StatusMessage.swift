@@ -1,7 +1,7 @@
-internal import Protos
 internal import FoundationEssentials
-internal import OCI
 internal import Interfaces
+internal import OCI
+internal import Protos
 internal import SwiftProtobuf
 
 /// Encodes build events as BuildKit's messages.

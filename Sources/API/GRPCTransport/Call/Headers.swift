@@ -145,7 +145,9 @@ enum ResponseHead {
     /// Returns the trailers that follow the messages.
     static func trailers(_ status: Status, _ metadata: Metadata) -> [HeaderField] {
         var fields = [HeaderField("grpc-status", String(status.code.rawValue))]
-        if !status.message.isEmpty { fields.append(HeaderField("grpc-message", GRPCMessageEncoding.encoded(status.message))) }
+        if !status.message.isEmpty {
+            fields.append(HeaderField("grpc-message", GRPCMessageEncoding.encoded(status.message)))
+        }
         // Send the status even if its metadata is invalid.
         try? fields.append(metadata)
         return fields
@@ -174,7 +176,8 @@ enum ResponseHead {
         }
         guard RequestHead.isGRPC(fields["content-type"]) else {
             return RPCError(
-                code: .unknown, message: "the response has the content type '\(fields["content-type"] ?? "")', not gRPC")
+                code: .unknown, message: "the response has the content type '\(fields["content-type"] ?? "")', not gRPC"
+            )
         }
         return nil
     }
@@ -225,5 +228,4 @@ enum GRPCMessageEncoding {
     private static func digit(_ value: UInt8) -> UInt8 {
         value < 10 ? UInt8(ascii: "0") + value : UInt8(ascii: "A") + value - 10
     }
-
 }

@@ -122,7 +122,8 @@ enum GzipMessage {
             stream.pointee.next_out = destination.baseAddress?.assumingMemoryBound(to: UInt8.self)
             stream.pointee.avail_out = UInt32(destination.count)
             let code = inflate(stream, Z_NO_FLUSH)
-            message.append(contentsOf: UnsafeRawBufferPointer(rebasing: destination.dropLast(Int(stream.pointee.avail_out))))
+            message.append(
+                contentsOf: UnsafeRawBufferPointer(rebasing: destination.dropLast(Int(stream.pointee.avail_out))))
             // Concatenated gzip members form one stream.
             return code == Z_STREAM_END && stream.pointee.avail_in > 0 ? inflateReset(stream) : code
         }

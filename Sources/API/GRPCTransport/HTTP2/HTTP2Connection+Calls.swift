@@ -116,7 +116,9 @@ extension HTTP2Connection {
             case .failed(let error): throw error
             case .nothingYet:
                 // Bytes received since `take` may have exhausted the window; the next `take` reopens it.
-                await wait(on: state, \.readers) { state.received.isEmpty && state.end == nil && state.unacknowledgedBytes == 0 }
+                await wait(on: state, \.readers) {
+                    state.received.isEmpty && state.end == nil && state.unacknowledgedBytes == 0
+                }
             }
         }
     }

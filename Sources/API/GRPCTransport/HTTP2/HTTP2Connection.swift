@@ -115,7 +115,9 @@ final class HTTP2Connection: @unchecked Sendable {
         guard bytes.isEmpty else { return (bytes, false) }
         if phase == .draining, states.isEmpty { phase = .flushing }
         // By now the library has responded to any input that it rejected.
-        if session.isOver { beginFlushing(RPCError(code: .unavailable, message: "the connection ended: \(HTTP2Session.over)")) }
+        if session.isOver {
+            beginFlushing(RPCError(code: .unavailable, message: "the connection ended: \(HTTP2Session.over)"))
+        }
         return (nil, phase == .flushing)
     }
 

@@ -11,7 +11,8 @@ extension Socket {
     /// Connects to a Unix socket.
     ///
     /// Throws a `SocketError`, with `ETIMEDOUT` after `timeout`.
-    package static func connect(path: String, within timeout: Duration, on poller: SocketPoller) async throws -> Socket {
+    package static func connect(path: String, within timeout: Duration, on poller: SocketPoller) async throws -> Socket
+    {
         try await withTimeout(timeout, orThrow: timedOut) { try await connect(path: path, on: poller) }
     }
 

@@ -1,5 +1,5 @@
-internal import Foundation
 internal import Exporters
+internal import Foundation
 internal import GoFormats
 package import OCI
 
@@ -20,7 +20,9 @@ extension CacheConfig {
     /// The config in BuildKit's format.
     ///
     /// Equal configs have equal bytes.
-    package var json: [UInt8] { JSONValue(omittingEmpty: ["layers": layers.map(Self.json), "records": records.map(Self.json)]).compact }
+    package var json: [UInt8] {
+        JSONValue(omittingEmpty: ["layers": layers.map(Self.json), "records": records.map(Self.json)]).compact
+    }
 
     /// Only the records, for an image's inline cache.
     package var inlineRecords: [UInt8] { records.map(Self.json).json.compact }

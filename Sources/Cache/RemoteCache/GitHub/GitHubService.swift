@@ -85,7 +85,9 @@ struct GitHubService: Sendable {
         guard (200..<300).contains(response.status) else {
             let responseError = await requests.responseError(response)
             if response.status == 409 { return nil }
-            if case .httpStatus(_, let message, _) = responseError, message.lowercased().contains("already exists") { return nil }
+            if case .httpStatus(_, let message, _) = responseError, message.lowercased().contains("already exists") {
+                return nil
+            }
             throw responseError
         }
         let json = try await requests.body(of: response)

@@ -12,7 +12,8 @@ extension BuildKitKey {
 
     /// Returns the operation without the fields that do not affect its result.
     private static func normalized(_ exec: Pb_ExecOp, _ inputs: [Input]) -> Pb_ExecOp {
-        let ambiguous = Set(inputs.indices.filter { inputs[$0].content != nil && !isUnambiguous($0, of: exec) }.map(Int64.init))
+        let ambiguous = Set(
+            inputs.indices.filter { inputs[$0].content != nil && !isUnambiguous($0, of: exec) }.map(Int64.init))
         var exec = exec
         exec.meta.clearProxyEnv()
         for index in exec.meta.extraHosts.indices { exec.meta.extraHosts[index].ip = "" }
@@ -59,7 +60,9 @@ extension BuildKitKey {
             part.removeLast()
             destination.removeLast()
         }
-        return zip(parts, destinations).allSatisfy { $0.starts(with: part) && destination + $0.dropFirst(part.count) == $1 }
+        return zip(parts, destinations).allSatisfy {
+            $0.starts(with: part) && destination + $0.dropFirst(part.count) == $1
+        }
     }
 
     private static func mounts(of index: Int, in exec: Pb_ExecOp) -> [Pb_Mount] {

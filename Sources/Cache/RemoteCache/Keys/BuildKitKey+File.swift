@@ -10,7 +10,8 @@ extension BuildKitKey {
         let actions = file.actions.map { Data(Self.text(of: $0, reads)).base64EncodedString() }
         let actionIndexes = file.actions.map { [$0.input, $0.secondaryInput, $0.output] }
         let key = JSONValue(omittingEmpty: [
-            "Type": "buildkit.file.v0", "Actions": actions, "indexes": Self.hasDefaultIndexes(actionIndexes) ? nil : actionIndexes,
+            "Type": "buildkit.file.v0", "Actions": actions,
+            "indexes": Self.hasDefaultIndexes(actionIndexes) ? nil : actionIndexes,
         ])
         self.init(digest: Digest.of(key.compact), inputs: reads.map(Self.input))
     }

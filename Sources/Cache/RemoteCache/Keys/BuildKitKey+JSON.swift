@@ -23,7 +23,9 @@ extension JSONValue {
             "args": meta.args, "env": meta.env, "cwd": meta.cwd, "user": meta.user,
             "extraHosts": meta.extraHosts.map { JSONValue(omittingEmpty: ["Host": $0.host, "IP": $0.ip]) },
             "hostname": meta.hostname,
-            "ulimit": meta.ulimit.map { JSONValue(omittingEmpty: ["Name": $0.name, "Soft": $0.soft, "Hard": $0.hard]) },
+            "ulimit": meta.ulimit.map {
+                JSONValue(omittingEmpty: ["Name": $0.name, "Soft": $0.soft, "Hard": $0.hard])
+            },
             "cgroupParent": meta.cgroupParent, "removeMountStubsRecursive": meta.removeMountStubsRecursive,
             "validExitCodes": meta.validExitCodes,
         ])

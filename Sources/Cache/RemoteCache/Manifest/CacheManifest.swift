@@ -1,5 +1,5 @@
-internal import Foundation
 internal import ContentStore
+internal import Foundation
 internal import ImageSource
 internal import OCI
 

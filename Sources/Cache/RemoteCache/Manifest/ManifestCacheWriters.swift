@@ -1,6 +1,6 @@
 internal import ImageSource
-internal import OCI
 internal import Interfaces
+internal import OCI
 internal import Registry
 
 /// Exports a cache to a registry repository.

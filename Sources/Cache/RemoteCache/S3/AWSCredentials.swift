@@ -1,7 +1,7 @@
+internal import Exporters
 internal import Foundation
 internal import GoFormats
 internal import HTTP
-internal import Exporters
 
 /// The keys that sign the requests of one S3 cache: those of the client's request, or else the node's own.
 ///
@@ -60,7 +60,8 @@ actor AWSCredentials {
         ].map { $0 + "=" + AWSSignature.escaped($1) }.joined(separator: "&")
         var request = HTTPRequest("POST", url: url ?? "https://sts.amazonaws.com", body: HTTPBody(Array(form.utf8)))
         request.set("Content-Type", "application/x-www-form-urlencoded")
-        let xml = try await Self.text(of: request, from: BackendClient(backend: "STS at \(request.url)", limits: limits))
+        let xml = try await Self.text(
+            of: request, from: BackendClient(backend: "STS at \(request.url)", limits: limits))
         return try Self.lease(from: "STS") { BackendClient.element($0 == "Token" ? "SessionToken" : $0, in: xml) }
     }
 

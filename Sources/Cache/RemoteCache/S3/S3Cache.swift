@@ -1,7 +1,7 @@
+internal import Exporters
 internal import Foundation
 internal import GoFormats
 internal import HTTP
-internal import Exporters
 internal import ImageSource
 internal import OCI
 internal import Registry
@@ -23,7 +23,8 @@ struct S3Cache: CacheReader, CacheWriter {
         self.backend = backend
         credentials = AWSCredentials(given: backend.keys, environment: environment, limits: limits)
         requests = BackendClient(
-            backend: "bucket \(backend.bucket) at \(backend.origin.host)", limits: limits, attemptsMax: backend.attemptsMax)
+            backend: "bucket \(backend.bucket) at \(backend.origin.host)", limits: limits,
+            attemptsMax: backend.attemptsMax)
     }
 
     var name: String { requests.backend }
@@ -72,7 +73,8 @@ struct S3Cache: CacheReader, CacheWriter {
     /// Resets an object's age by copying it onto itself, which S3 allows only with new metadata.
     private func refresh(_ key: String) async throws {
         let headers = [
-            "x-amz-copy-source": AWSSignature.escaped(backend.bucket + "/" + key), "x-amz-metadata-directive": "REPLACE",
+            "x-amz-copy-source": AWSSignature.escaped(backend.bucket + "/" + key),
+            "x-amz-metadata-directive": "REPLACE",
             "x-amz-meta-updated-at": Self.now(),
         ]
         let response = try await send("PUT", key, headers: headers, body: HTTPBody([]))
@@ -92,7 +94,9 @@ struct S3Cache: CacheReader, CacheWriter {
 
     func finish(_ config: CacheConfig, blobs: [Digest: Descriptor]) async throws -> [String: String] {
         let text = try AnnotatedCache.text(of: config, blobs: blobs)
-        for name in backend.names { try await put(backend.manifestsPrefix + name, HTTPBody(text), digest: Digest.of(text)) }
+        for name in backend.names {
+            try await put(backend.manifestsPrefix + name, HTTPBody(text), digest: Digest.of(text))
+        }
         return [:]
     }
 

@@ -40,7 +40,8 @@ package struct S3Options: Sendable, Hashable {
             "bucket": environment["AWS_BUCKET"], "region": environment["AWS_REGION"],
             "endpoint_url": environment["AWS_ENDPOINT_URL_S3"] ?? environment["AWS_ENDPOINT_URL"],
         ]
-        let attributes = RemoteCacheAttributes(values: defaults.compactMapValues(\.self).merging(attributes.values) { $1 })
+        let attributes = RemoteCacheAttributes(
+            values: defaults.compactMapValues(\.self).merging(attributes.values) { $1 })
         bucket = try attributes.required(
             "bucket", "bucket ($AWS_BUCKET) not set for s3 cache", remedy: "add bucket=NAME")
         region = try attributes.required(

@@ -1,6 +1,6 @@
 internal import GoFormats
-package import OCI
 package import Interfaces
+package import OCI
 
 /// An in-toto statement whose subjects are filled in when the result is exported.
 package struct StatementDraft: Sendable, Hashable {

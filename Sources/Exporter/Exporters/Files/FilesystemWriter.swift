@@ -4,8 +4,8 @@ package import ContentStore
 internal import Files
 internal import Foundation
 internal import Glibc
-internal import OCI
 package import Interfaces
+internal import OCI
 package import Snapshots
 internal import Synchronization
 internal import Tasks

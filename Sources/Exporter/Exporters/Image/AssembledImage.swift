@@ -1,6 +1,6 @@
+internal import Foundation
 internal import GoFormats
 package import ImageSource
-internal import Foundation
 package import OCI
 
 /// An image or multi-platform image whose manifests and configs are in the content store, ready to be pushed or sent.

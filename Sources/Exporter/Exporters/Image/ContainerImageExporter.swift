@@ -1,4 +1,3 @@
-internal import Interfaces
 internal import ContentStore
 internal import ImageSource
 internal import Interfaces

@@ -66,7 +66,9 @@ struct ImageAnnotations: Sendable {
         var platform: String?
         if let open = head.firstIndex(of: "["), head.last == "]" {
             let text = String(head[head.index(after: open)...].dropLast())
-            guard let parsed = Platform(text) else { throw .attribute(name, value, "\"\(text)\" is not a valid platform") }
+            guard let parsed = Platform(text) else {
+                throw .attribute(name, value, "\"\(text)\" is not a valid platform")
+            }
             platform = parsed.description
             head = head[..<open]
         }

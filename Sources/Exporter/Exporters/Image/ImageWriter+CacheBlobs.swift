@@ -1,6 +1,6 @@
-package import ImageSource
 package import ClusterModel
 package import ContentStore
+package import ImageSource
 package import OCI
 package import Registry
 

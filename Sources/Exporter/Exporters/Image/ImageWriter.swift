@@ -194,7 +194,8 @@ package struct ImageWriter: Sendable {
             try await require(draft.predicate, origins: [])
             var predicate = try content.read(draft.predicate.digest)
             if draft.isCoreSBOM, draft.predicateType == StatementDraft.spdx {
-                let layers = SBOMLayers(tree: try loader.snapshots.tree(of: item.chain), chain: item.chain, blobs: part.layers)
+                let layers = SBOMLayers(
+                    tree: try loader.snapshots.tree(of: item.chain), chain: item.chain, blobs: part.layers)
                 predicate = layers.added(to: predicate)
             }
             if draft.predicateType.hasPrefix(StatementDraft.provenance) {

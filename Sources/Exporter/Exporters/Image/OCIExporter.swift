@@ -1,4 +1,3 @@
-internal import GoFormats
 internal import Archive
 internal import ContentStore
 internal import GoFormats

@@ -1,5 +1,5 @@
-internal import ContentStore
 internal import Archive
+internal import ContentStore
 internal import Foundation
 internal import GoFormats
 internal import OCI

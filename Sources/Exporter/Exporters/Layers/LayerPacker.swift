@@ -1,7 +1,7 @@
-internal import GoFormats
-internal import ImageSource
 internal import ClusterModel
 internal import ContentStore
+internal import GoFormats
+internal import ImageSource
 internal import OCI
 internal import Snapshots
 internal import Tasks
@@ -53,7 +53,9 @@ struct LayerPacker: Sendable {
                 created: try created(layer))
         }
         var made: LayerBlobIndex.Packed
-        if let known = loader.index.packed(layer.id, compression, epoch: epoch), loader.content.contains(known.blob.digest) {
+        if let known = loader.index.packed(layer.id, compression, epoch: epoch),
+            loader.content.contains(known.blob.digest)
+        {
             made = known
         } else {
             made = try await BlockingThread.run { try archive(layer.id, epoch) }
@@ -122,7 +124,8 @@ struct LayerPacker: Sendable {
     private func created(_ layer: LayerDescriptor) throws -> String {
         if let created = layer.created { return Timestamp(unixNanoseconds: created).rfc3339 }
         var newest = FileTime()
-        for entry in try loader.snapshots.manifest(of: layer.id).entries where !entry.isWhiteout && entry.modified > newest {
+        for entry in try loader.snapshots.manifest(of: layer.id).entries
+        where !entry.isWhiteout && entry.modified > newest {
             newest = entry.modified
         }
         return Timestamp(seconds: newest.seconds, nanoseconds: newest.nanoseconds).rfc3339

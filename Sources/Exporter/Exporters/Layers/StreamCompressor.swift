@@ -1,5 +1,5 @@
-package import ContentStore
 internal import CZstd
+package import ContentStore
 
 /// Compresses a byte stream deterministically.
 ///

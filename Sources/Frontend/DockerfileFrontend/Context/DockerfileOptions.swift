@@ -151,7 +151,9 @@ struct DockerfileOptions: Sendable {
     private static func hosts(_ text: String) throws(DockerfileError) -> [(host: String, address: String)] {
         try list(text).map { (entry) throws(DockerfileError) in
             let parts = entry.split(separator: "=", maxSplits: 1).map(String.init)
-            guard parts.count == 2 else { throw failure("invalid key-value pair \(entry): add-hosts expects host=address") }
+            guard parts.count == 2 else {
+                throw failure("invalid key-value pair \(entry): add-hosts expects host=address")
+            }
             // An IPv4 address has four numbers, and an IPv6 address has colons.
             let numbers = parts[1].split(separator: ".", omittingEmptySubsequences: false).compactMap { UInt8($0) }
             let isAddress = numbers.count == 4 && parts[1].count { $0 == "." } == 3

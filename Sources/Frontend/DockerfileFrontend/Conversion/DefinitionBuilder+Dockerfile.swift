@@ -34,7 +34,8 @@ extension DefinitionBuilder {
         command: String? = nil, locations: [Pb_Location] = []
     ) -> Edge {
         add(
-            .source(Pb_SourceOp(identifier, attributes)), platform: platform, metadata: .named(name, command: command), locations: locations)
+            .source(Pb_SourceOp(identifier, attributes)), platform: platform, metadata: .named(name, command: command),
+            locations: locations)
     }
 
     mutating func addLocal(

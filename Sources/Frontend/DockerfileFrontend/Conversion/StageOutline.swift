@@ -45,7 +45,9 @@ struct StageOutline: Hashable, Sendable {
         for secret in other.secrets where !secrets.contains(where: { $0.name == secret.name }) {
             secrets.append(secret)
         }
-        for agent in other.sshAgents where !sshAgents.contains(where: { $0.name == agent.name }) { sshAgents.append(agent) }
+        for agent in other.sshAgents where !sshAgents.contains(where: { $0.name == agent.name }) {
+            sshAgents.append(agent)
+        }
     }
 
     /// Records an ARG instruction with its effective `value`.

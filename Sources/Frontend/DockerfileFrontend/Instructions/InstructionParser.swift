@@ -268,7 +268,9 @@ struct InstructionParser {
     }
 
     private func sources(_ raw: RawInstruction, isAdd: Bool) throws(DockerfileError) -> Instruction.Copy {
-        let words = try execForm(raw.arguments) ?? (raw.heredocs.isEmpty ? Self.words(raw.arguments) : Heredoc.words(in: raw.arguments))
+        let words =
+            try execForm(raw.arguments)
+            ?? (raw.heredocs.isEmpty ? Self.words(raw.arguments) : Heredoc.words(in: raw.arguments))
         guard let destination = words.last else { throw failure("\(raw.name) requires at least one argument") }
         guard words.count > 1 else {
             throw failure(

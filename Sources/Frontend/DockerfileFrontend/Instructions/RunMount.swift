@@ -153,7 +153,9 @@ struct RunMount: Hashable, Sendable {
 
     /// Splits one CSV record.
     static func fields(of text: String) throws(DockerfileError) -> [String] {
-        guard let fields = CSVRecord.fields(of: text) else { throw failure("failed to parse csv: unclosed quote in \(text)") }
+        guard let fields = CSVRecord.fields(of: text) else {
+            throw failure("failed to parse csv: unclosed quote in \(text)")
+        }
         return fields
     }
 }

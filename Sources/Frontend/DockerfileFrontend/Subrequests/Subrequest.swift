@@ -33,7 +33,8 @@ enum Subrequest: String {
         let list = requests.map { request, description in
             JSONValue([
                 "name": request.rawValue, "version": version, "type": "rpc", "description": description,
-                "opts": request == .outline ? [JSONValue(["name": "target", "description": "Target build stage"])] : [],
+                "opts": request == .outline
+                    ? [JSONValue(["name": "target", "description": "Target build stage"])] : [],
                 "metadata": ["result.json", "result.txt"].map { JSONValue(["name": $0, "description": ""]) },
             ])
         }
@@ -104,7 +105,8 @@ enum Subrequest: String {
             text += "\(source.filename):\(line)\n"
         }
         if let failure { text += "\nERROR: \(failure.message)\n" }
-        var result = try output(JSONValue(["warnings": warnings, "sources": [file], "buildError": buildError]), text: text)
+        var result = try output(
+            JSONValue(["warnings": warnings, "sources": [file], "buildError": buildError]), text: text)
         result.metadata["result.statuscode"] = Array((failure != nil || !violations.isEmpty ? "1" : "0").utf8)
         return result
     }

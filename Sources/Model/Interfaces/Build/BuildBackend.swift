@@ -83,7 +83,6 @@ package protocol BuildHandle: AnyObject, Sendable {
     func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs?
 }
 
-
 /// An in-toto predicate that a history record refers to.
 package struct RecordedStatement: Sendable, Hashable {
     /// Such as `https://slsa.dev/provenance/v1`.

@@ -166,7 +166,7 @@ package struct BuildError: Error, Sendable, CustomStringConvertible {
         self.vertex = vertex
         self.exitCode = exitCode
         self.sources = sources
-        }
+    }
 
     package var description: String { message }
 }

@@ -115,7 +115,8 @@ extension BuildHistory {
     package func contents(of blob: HistoryBlob) async -> [UInt8]? {
         var bytes: [UInt8] = []
         while bytes.count < blob.size {
-            guard let piece = try? await read(blob.digest, from: Int64(bytes.count), count: readBytesMax), !piece.isEmpty
+            guard let piece = try? await read(blob.digest, from: Int64(bytes.count), count: readBytesMax),
+                !piece.isEmpty
             else { return nil }
             bytes += piece
         }

@@ -70,7 +70,8 @@ package struct DefinitionGraph: Sendable {
         var inputs: [Edge] = []
         for input in operation.inputs {
             guard let from = Digest(input.digest) else {
-                throw .invalid("invalid LLB: op \(digest) has the input \"\(input.digest)\", which is not a sha256 digest")
+                throw .invalid(
+                    "invalid LLB: op \(digest) has the input \"\(input.digest)\", which is not a sha256 digest")
             }
             guard input.index >= 0, let index = Int(exactly: input.index) else {
                 throw .invalid("invalid LLB: op \(digest) takes output \(input.index) of \(from)")

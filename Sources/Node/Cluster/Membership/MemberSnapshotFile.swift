@@ -20,7 +20,8 @@ package struct MemberSnapshotFile: Sendable {
         do {
             return try JSONDecoder().decode([MemberSnapshot].self, from: data)
         } catch {
-            logger.warning("ignoring a corrupt membership snapshot", metadata: ["path": "\(path)", "error": "\(error)"])
+            logger.warning(
+                "ignoring a corrupt membership snapshot", metadata: ["path": "\(path)", "error": "\(error)"])
             return []
         }
     }

@@ -287,7 +287,8 @@ package actor MembershipShell {
             let answer = try await withTimeout(Self.exchangeTimeout) { try await stream.exchange(message) }
             handle(answer.map { .exchangeAnswered(id, $0) } ?? .exchangeFailed(id))
         } catch {
-            logger.debug("a state exchange with a member failed", metadata: ["address": "\(address)", "error": "\(error)"])
+            logger.debug(
+                "a state exchange with a member failed", metadata: ["address": "\(address)", "error": "\(error)"])
             handle(.exchangeFailed(id))
         }
     }

@@ -1,6 +1,6 @@
 package import ClusterModel
-package import Logging
 package import Interfaces
+package import Logging
 package import Wire
 
 /// Resolves the configured seeds, and remembers their last addresses and errors.

@@ -1,8 +1,8 @@
 package import CacheMap
 package import ClusterModel
 package import Foundation
-package import OCI
 package import Interfaces
+package import OCI
 package import Solver
 internal import SwiftProtobuf
 

@@ -96,7 +96,8 @@ package actor GarbageCollector {
     ///
     /// Messages use `path` to name the disk that `disk` measures.
     package init(
-        _ limits: DiskLimits, at path: String, jobs: TaskRegistry, logger: Logger, meters: MetricCounters = MetricCounters(),
+        _ limits: DiskLimits, at path: String, jobs: TaskRegistry, logger: Logger,
+        meters: MetricCounters = MetricCounters(),
         disk: @escaping @Sendable () -> (free: Int64, total: Int64)?
     ) {
         self.limits = limits
@@ -240,7 +241,9 @@ package actor GarbageCollector {
         }
         if entries > 0 {
             meters.update { $0.gcFreedBytes += UInt64(clamping: freed) }
-            logger.notice("garbage collection evicted unused cache", metadata: ["entries": "\(entries)", "bytesFreed": "\(freed)"])
+            logger.notice(
+                "garbage collection evicted unused cache",
+                metadata: ["entries": "\(entries)", "bytesFreed": "\(freed)"])
         }
         if !hasSpace { warn() }
         return hasSpace

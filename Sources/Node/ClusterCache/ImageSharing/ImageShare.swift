@@ -97,7 +97,9 @@ package final class ImageShare: ImageSharing {
 
     private var isBusy: Bool { transfers.withLock { $0.count >= Self.inFlightMax } }
 
-    package func resolutionFromPeers(of reference: Reference, to credentialsHashes: Set<CredentialsHash>) async -> CachedResolution? {
+    package func resolutionFromPeers(
+        of reference: Reference, to credentialsHashes: Set<CredentialsHash>
+    ) async -> CachedResolution? {
         for member in dialer.livePeers {
             // A credentials hash allows guessing passwords offline.
             let request = ShareMessage.resolve(
@@ -121,7 +123,8 @@ package final class ImageShare: ImageSharing {
     /// restarts from the first byte with one source at a time, which identifies the corrupt source.
     ///
     /// - Throws: the registry's error if there was one, otherwise the first error.
-    private func lead(_ first: InFlightBlob, _ blob: Descriptor, _ plan: SharePlan, _ source: SharedSource) async throws {
+    private func lead(_ first: InFlightBlob, _ blob: Descriptor, _ plan: SharePlan, _ source: SharedSource) async throws
+    {
         var transfer = first
         var isStored = false
         defer {
@@ -143,7 +146,9 @@ package final class ImageShare: ImageSharing {
                 guard try await pull(blob, attempt, into: transfer, source) else { continue }
                 try transfer.writer.commit(expected: blob.digest)
                 isStored = true
-                source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: transfer.written, isDone: true))
+                source.progress(
+                    ProgressStatus(
+                        blob.digest.description, current: transfer.written, total: transfer.written, isDone: true))
                 return
             } catch is BlobRestart {
                 // A mirror sent corrupt data. Retry with the next mirror or the registry itself.
@@ -158,7 +163,8 @@ package final class ImageShare: ImageSharing {
                 }
                 if failure == nil { failure = error }
                 logger.debug(
-                    "the received blob does not match its digest", metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
+                    "the received blob does not match its digest",
+                    metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
                 guard !isSingleSource else { continue }
                 isSingleSource = true
                 attempts = Attempt.all(of: self.plan(for: blob.digest, skipsOwners: true))[...]
@@ -216,7 +222,8 @@ package final class ImageShare: ImageSharing {
 
     // MARK: From the registry
 
-    private func pullFromRegistry(_ blob: Descriptor, into transfer: InFlightBlob, _ source: SharedSource) async throws {
+    private func pullFromRegistry(_ blob: Descriptor, into transfer: InFlightBlob, _ source: SharedSource) async throws
+    {
         let isDocument = Self.isManifest(blob.mediaType)
         // Skip the bytes that a peer supplied before it failed. The digest check detects any mismatch.
         let skipped = Mutex(transfer.written)
@@ -231,7 +238,9 @@ package final class ImageShare: ImageSharing {
             }
             guard skip < bytes.count else { return }
             try transfer.write(skip == 0 ? bytes : Array(bytes[skip...]))
-            source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
+            source.progress(
+                ProgressStatus(
+                    blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
         }
         if isDocument {
             try append(try await source.provider.document(blob, bytesMax: Int(clamping: blob.size)))
@@ -270,21 +279,28 @@ package final class ImageShare: ImageSharing {
                 try transfer.write(bytes)
                 counters.add(pulled: Int64(bytes.count), from: peer)
                 TransferStats.current?.add(pulled: Int64(bytes.count), from: peer)
-                source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
+                source.progress(
+                    ProgressStatus(
+                        blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
             case .waiting: continue
             case .credentialsRequest(let host):
                 requests += 1
-                guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many requests for credentials") }
+                guard requests <= Self.credentialsRequestsMax else {
+                    throw ShareError.malformed("too many requests for credentials")
+                }
                 let registryCredentials = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
                 try await stream.send(ShareMessage.registryCredentials(registryCredentials).proto)
             case .tokenRequest(let request):
                 requests += 1
-                guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many requests for tokens") }
+                guard requests <= Self.credentialsRequestsMax else {
+                    throw ShareError.malformed("too many requests for tokens")
+                }
                 let token = hasClusterKey ? try await source.credentials.token(for: request) : nil
                 try await stream.send(ShareMessage.token(token).proto)
             case .end: return
             case .refused(let reason): throw ShareError.refused(reason)
-            case .fetch, .registryCredentials, .token, .resolve, .resolution: throw ShareError.malformed("an unexpected message")
+            case .fetch, .registryCredentials, .token, .resolve, .resolution:
+                throw ShareError.malformed("an unexpected message")
             }
         }
     }
@@ -401,7 +417,10 @@ package final class ImageShare: ImageSharing {
 
     private func resolution(of text: String, to credentialsHashes: [Digest], _ stream: any PeerStream) async throws {
         let reference = try Reference(parsing: text)
-        guard let recent = await resolutions.recent(reference, to: Set(credentialsHashes.map(CredentialsHash.init(digest:)))) else {
+        guard
+            let recent = await resolutions.recent(
+                reference, to: Set(credentialsHashes.map(CredentialsHash.init(digest:))))
+        else {
             return try await refuse("it has not resolved the reference for these credentials", stream)
         }
         let age = UInt32(clamping: recent.age.components.seconds)
@@ -451,7 +470,8 @@ private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
-        guard case .registryCredentials(let registryCredentials) = try await reply(to: .credentialsRequest(host: host)) else {
+        guard case .registryCredentials(let registryCredentials) = try await reply(to: .credentialsRequest(host: host))
+        else {
             throw ShareError.malformed("an unexpected response to a request for credentials")
         }
         return registryCredentials

@@ -1,7 +1,7 @@
 internal import Cluster
 internal import Foundation
-internal import OCI
 internal import Interfaces
+internal import OCI
 internal import SwiftProtobuf
 
 /// A message of the `image` peer service.
@@ -59,7 +59,9 @@ enum ShareMessage: Equatable {
         case .credentialsRequest(let host): message.credentialsHost = host
         case .registryCredentials(nil): message.anonymous = true
         case .registryCredentials(let registryCredentials?):
-            message.credentials = .with { ($0.username, $0.secret) = (registryCredentials.username, registryCredentials.secret) }
+            message.credentials = .with {
+                ($0.username, $0.secret) = (registryCredentials.username, registryCredentials.secret)
+            }
         case .tokenRequest(let request): message.tokenRequest = PeerMessage.tokenRequest(request)
         case .token(nil): message.noToken = true
         case .token(let token?):
@@ -71,7 +73,9 @@ enum ShareMessage: Equatable {
         case .end: message.end = true
         case .resolve(let reference, let credentialsHashes):
             message.resolve.reference = reference
-            message.resolve.credentialsHashes = credentialsHashes.prefix(Self.credentialsHashesMax).map { Data($0.bytes) }
+            message.resolve.credentialsHashes = credentialsHashes.prefix(Self.credentialsHashesMax).map {
+                Data($0.bytes)
+            }
         case .resolution(let descriptor, let age):
             message.resolution = .with { ($0.blob, $0.ageSeconds) = (Self.blob(descriptor), age) }
         }
@@ -88,7 +92,9 @@ enum ShareMessage: Equatable {
         case .refused(let reason): self = .refused(try Self.text(reason))
         case .credentialsHost(let host): self = .credentialsRequest(host: try Self.text(host))
         case .anonymous: self = .registryCredentials(nil)
-        case .credentials(let registryCredentials): self = .registryCredentials(RegistryCredentials(username: registryCredentials.username, secret: registryCredentials.secret))
+        case .credentials(let registryCredentials):
+            self = .registryCredentials(
+                RegistryCredentials(username: registryCredentials.username, secret: registryCredentials.secret))
         case .tokenRequest(let request): self = .tokenRequest(PeerMessage.tokenRequest(request))
         case .noToken: self = .token(nil)
         case .token(let token):
@@ -104,7 +110,9 @@ enum ShareMessage: Equatable {
         }
     }
 
-    private static func text(_ text: String) throws -> String { try PeerMessage.text(text, bytesMax: shortTextBytesMax) }
+    private static func text(_ text: String) throws -> String {
+        try PeerMessage.text(text, bytesMax: shortTextBytesMax)
+    }
 
     private static func blob(_ blob: Descriptor) -> Peerbuild_Peer_V1_Blob {
         .with { ($0.mediaType, $0.digest, $0.size) = (blob.mediaType, Data(blob.digest.bytes), blob.size) }
@@ -112,6 +120,7 @@ enum ShareMessage: Equatable {
 
     private static func descriptor(_ blob: Peerbuild_Peer_V1_Blob) throws -> Descriptor {
         guard blob.size >= 0 else { throw PeerCallError.malformed("a blob of \(blob.size) bytes") }
-        return Descriptor(mediaType: try text(blob.mediaType), digest: try PeerMessage.digest(blob.digest), size: blob.size)
+        return Descriptor(
+            mediaType: try text(blob.mediaType), digest: try PeerMessage.digest(blob.digest), size: blob.size)
     }
 }

@@ -52,7 +52,9 @@ package final class StoreIntegrity: Sendable {
     /// Fulfilled when the last queued repair has ended; repairs run one at a time.
     private let lastRepair = Mutex<Promise<Bool>?>(nil)
 
-    package init(stores: NodeStores, records: RecordIndex, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger) throws {
+    package init(
+        stores: NodeStores, records: RecordIndex, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger
+    ) throws {
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
         log = try VerificationLog(in: stores.records)
         self.records = records

@@ -192,7 +192,9 @@ package struct LayerFetcher: Sendable {
         if blobs.contains(blob.digest) { return true }
         // A busy peer may not even have the blob, so it is only waited for after all others were tried.
         let peers = dialer.livePeers.map(\.id)
-        var candidates = (peers.filter { $0 == first } + peers.filter { $0 != first }).map { (peer: $0, waitsIfBusy: false) }[...]
+        var candidates = (peers.filter { $0 == first } + peers.filter { $0 != first }).map {
+            (peer: $0, waitsIfBusy: false)
+        }[...]
         while let (peer, waitsIfBusy) = candidates.popFirst() {
             try Task.checkCancellation()
             do {

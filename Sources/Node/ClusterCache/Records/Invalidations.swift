@@ -44,7 +44,9 @@ package actor Invalidations: InvalidationProvider {
     private var peerHorizon: Int64 = 0
     private let sweeps = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
 
-    package init(store: RecordStore, digests: CacheMapShell, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger) throws {
+    package init(
+        store: RecordStore, digests: CacheMapShell, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger
+    ) throws {
         state = Mutex(try store.invalidations())
         self.store = store
         self.digests = digests

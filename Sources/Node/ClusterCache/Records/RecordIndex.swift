@@ -156,7 +156,9 @@ package final class RecordIndex: RecordProvider {
     /// Starts evicting those layers that have no lease, and returns them.
     ///
     /// Lookups no longer find their records.
-    package func beginEviction(_ layers: [Digest]) -> [Digest] { leases.withLock { $0.beginEviction(layers, at: Self.now) } }
+    package func beginEviction(_ layers: [Digest]) -> [Digest] {
+        leases.withLock { $0.beginEviction(layers, at: Self.now) }
+    }
 
     /// Ends an eviction, whether or not it succeeded.
     package func finishEviction(of layers: [Digest]) { leases.withLock { $0.finish(layers) } }
@@ -181,7 +183,8 @@ package final class RecordIndex: RecordProvider {
         if let record = await findByDigests(key, accepts) { return record }
         // A refreshed result is produced without a claim, so no arbiter knows it while its holder's digest propagates.
         let refresher = [invalidations.table[key]?.holder].compactMap(\.self).filter(live.contains)
-        for (peer, answer) in await query(refresher + peers.prefix(Self.queriedWithoutHintMax), for: key, areHinted: false)
+        for (peer, answer) in await query(
+            refresher + peers.prefix(Self.queriedWithoutHintMax), for: key, areHinted: false)
         {
             // The query is a datagram, which may be lost.
             guard answer != .denied, answer != .timedOut || refresher.contains(peer),
@@ -251,7 +254,9 @@ package final class RecordIndex: RecordProvider {
                 return confirmed
             }
         } catch {
-            logger.debug("a peer did not confirm a cache hit", metadata: ["peer": "\(dialer.name(of: peer))", "error": "\(error)"])
+            logger.debug(
+                "a peer did not confirm a cache hit",
+                metadata: ["peer": "\(dialer.name(of: peer))", "error": "\(error)"])
         }
         counters.add(\.bloomHitsDenied, 1)
         return nil

@@ -81,7 +81,9 @@ package actor RecordReconciliation {
     }
 
     private func requestComparison(_ peer: PeerID, since: Int64) async throws {
-        let request = Peerbuild_Peer_V1_ReconcileRequest.with { $0.ageSeconds = UInt32(clamping: UnixTime.seconds - since) }
+        let request = Peerbuild_Peer_V1_ReconcileRequest.with {
+            $0.ageSeconds = UInt32(clamping: UnixTime.seconds - since)
+        }
         let _: Google_Protobuf_Empty = try await dialer.call(.reconcile, at: peer, request)
     }
 

@@ -81,7 +81,8 @@ package struct ReplicationClient: Sendable {
     ///
     /// - Throws: if the node accepts no more replicas because it is draining, is full or does not respond.
     func replicate(
-        _ offers: [Peerbuild_Peer_V1_ReplicaOffer], onResponse: @Sendable (Int, Peerbuild_Peer_V1_ReplicaResponse) async -> Void
+        _ offers: [Peerbuild_Peer_V1_ReplicaOffer],
+        onResponse: @Sendable (Int, Peerbuild_Peer_V1_ReplicaResponse) async -> Void
     ) async throws {
         try await dialer.withStream(.copies, to: target) { stream in
             func response(within timeout: Duration) async throws -> Peerbuild_Peer_V1_ReplicaResponse {

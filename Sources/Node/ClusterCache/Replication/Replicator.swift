@@ -74,7 +74,8 @@ package actor Replicator {
             guard checks == 1 || checks.isMultiple(of: Self.checksPerIdlePass) else { continue }
             await runPass()
             if status.remaining > 0, !hasWarned, let lastError = status.lastError {
-                logger.warning("--min-copies is \(copies + 1), and \(status.remaining) results have fewer: \(lastError)")
+                logger.warning(
+                    "--min-copies is \(copies + 1), and \(status.remaining) results have fewer: \(lastError)")
             }
             hasWarned = status.remaining > 0
         }
@@ -132,17 +133,23 @@ package actor Replicator {
                 status.remaining -= 1
             }
         }
-        let offers = try page.map { ReplicationClient.offer($0, aliases: try stores.records.aliasesWithReads(of: $0.key)) }
+        let offers = try page.map {
+            ReplicationClient.offer($0, aliases: try stores.records.aliasesWithReads(of: $0.key))
+        }
         let hints = await digests.holders(of: page.map(\.key))
         plan = ReplicationPlan(
-            zip(page, hints).map { .init(anchor: Self.anchor(of: $0), hinted: $1 + (replicated[$0.key]?.confirmedBy ?? [])) },
+            zip(page, hints).map {
+                .init(anchor: Self.anchor(of: $0), hinted: $1 + (replicated[$0.key]?.confirmedBy ?? []))
+            },
             copies: copies, among: targets)
         for record in page { update([], of: record) }
         while case let round = plan.nextRound(), !round.isEmpty {
             await withDiscardingTaskGroup { [page] group in
                 for (target, results) in round {
                     for stream in 0..<min(Self.streamsPerTarget, results.count) {
-                        let some = stride(from: stream, to: results.count, by: Self.streamsPerTarget).map { results[$0] }
+                        let some = stride(from: stream, to: results.count, by: Self.streamsPerTarget).map {
+                            results[$0]
+                        }
                         group.addTask { await self.replicate(some, of: page, offers, to: target) }
                     }
                 }
@@ -163,17 +170,21 @@ package actor Replicator {
         _ some: [Int], of page: [CacheRecord], _ offers: [Peerbuild_Peer_V1_ReplicaOffer], to target: PeerID
     ) async {
         do {
-            try await ReplicationClient(dialer: dialer, target: target).replicate(some.map { offers[$0] }) { position, response in
+            try await ReplicationClient(dialer: dialer, target: target).replicate(some.map { offers[$0] }) {
+                position, response in
                 await self.handle(response, of: target, on: page[some[position]], at: some[position])
             }
         } catch {
             plan.markFailed(on: target)
-            if !Task.isCancelled { status.lastError = "node \(dialer.name(of: target)) does not accept replicas: \(error)" }
+            if !Task.isCancelled {
+                status.lastError = "node \(dialer.name(of: target)) does not accept replicas: \(error)"
+            }
         }
     }
 
-    private func handle(_ response: Peerbuild_Peer_V1_ReplicaResponse, of target: PeerID, on record: CacheRecord, at index: Int)
-    {
+    private func handle(
+        _ response: Peerbuild_Peer_V1_ReplicaResponse, of target: PeerID, on record: CacheRecord, at index: Int
+    ) {
         guard response.refusal.isEmpty else {
             status.lastError = "node \(dialer.name(of: target)) refused a replica: \(response.refusal)"
             return

@@ -1,8 +1,8 @@
 internal import ClusterModel
 internal import ContentStore
 internal import Exporters
-internal import OCI
 internal import Interfaces
+internal import OCI
 internal import Snapshots
 
 /// Reads a result's attestations and turns them into draft statements, which exporters complete.

@@ -3,8 +3,8 @@ internal import ClusterCache
 internal import ClusterModel
 internal import ContentStore
 internal import Execution
-internal import Foundation
 internal import Exporters
+internal import Foundation
 internal import Interfaces
 internal import LLB
 internal import Logging
@@ -184,7 +184,9 @@ final class Build: BuildHandle {
             let tree = try await tree(of: reference)
             if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
             do {
-                let (_, moved) = try await CoordinatorDiskFullError.explaining("the build's result", at: node.snapshots.root) {
+                let (_, moved) = try await CoordinatorDiskFullError.explaining(
+                    "the build's result", at: node.snapshots.root
+                ) {
                     try await TransferStats.counting {
                         try await node.fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
                     }

@@ -1,4 +1,3 @@
-internal import ClusterCache
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -62,7 +61,8 @@ package final class BuildController: BuildBackend {
     ///   or the node is stopping or has too many builds.
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         // Devices need only the client's consent.
-        for name in request.identity.entitlements.sorted() where !name.isDevice && !coordinator.scheduler.isAllowed(name) {
+        for name in request.identity.entitlements.sorted()
+        where !name.isDevice && !coordinator.scheduler.isAllowed(name) {
             var constraints = PlacementConstraints()
             constraints.entitlements = NodeCapabilities.restrictedEntitlements.filter { $0 == name }
             let reason = await coordinator.scheduler.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
@@ -90,9 +90,12 @@ package final class BuildController: BuildBackend {
         await coordinator.solver.begin(
             SolverShell.Client(
                 identity: request.identity, session: request.session, progress: build.progress,
-                findSession: request.findSession, imports: imports.map { [$0] } ?? [], debugSnapshots: build.debugSnapshots,
+                findSession: request.findSession, imports: imports.map { [$0] } ?? [],
+                debugSnapshots: build.debugSnapshots,
                 antiAffinity: StepAntiAffinity(options: request.attributes), limits: limits, traits: request.client,
-                link: build.link, checkpoints: request.client.hasOtherNodes ? coordinator.makeCheckpointReplicator(request.reference) : nil,
+                link: build.link,
+                checkpoints: request.client.hasOtherNodes
+                    ? coordinator.makeCheckpointReplicator(request.reference) : nil,
                 crashes: crashes(of: build)))
         if let timeout = limits.timeout { stop(build, after: timeout) }
         return build

@@ -39,6 +39,4 @@ struct BuildLimits: Hashable, Sendable {
             timeout = duration > .zero ? duration : nil
         }
     }
-
-
 }

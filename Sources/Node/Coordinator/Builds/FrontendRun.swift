@@ -1,8 +1,8 @@
 internal import DockerfileFrontend
 internal import Foundation
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization
 
@@ -138,7 +138,6 @@ extension BuildResult {
 
 /// Serves the Dockerfile frontend's requests from its build.
 private final class Environment: FrontendEnvironment {
-
     private let build: Build
     let buildPlatforms: [Platform]
     /// An image reference resolves to one digest for the whole build, however often it is used.

@@ -1,8 +1,8 @@
 internal import ClusterModel
 internal import Foundation
+internal import Interfaces
 internal import OCI
 internal import PathPatterns
-internal import Interfaces
 internal import Snapshots
 internal import Transfer
 

@@ -1,7 +1,7 @@
 internal import GitSource
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
 internal import SourcePolicies
 
 /// Applies a build's source policies: first the rules in the request, then the client's policy session.
@@ -41,7 +41,9 @@ struct SourcePolicyEvaluator: Sendable {
         return replaced.isEmpty ? graph : try DefinitionGraph(try definition.replacing(replaced))
     }
 
-    private func evaluate(_ vertex: Vertex, in graph: DefinitionGraph, _ rules: SourcePolicyEngine) async throws -> Pb_SourceOp {
+    private func evaluate(
+        _ vertex: Vertex, in graph: DefinitionGraph, _ rules: SourcePolicyEngine
+    ) async throws -> Pb_SourceOp {
         do {
             return try await evaluate(SourceQuery(vertex.operation.source, platform: vertex.platform), rules)
         } catch {
@@ -127,7 +129,9 @@ struct SourcePolicyEvaluator: Sendable {
     private static func spellings(of source: Pb_SourceOp) -> [Pb_SourceOp] {
         var result = source
         if let name = source.imageName {
-            if let reference = try? Reference(parsing: name) { result.identifier = Pb_SourceOp(image: reference).identifier }
+            if let reference = try? Reference(parsing: name) {
+                result.identifier = Pb_SourceOp(image: reference).identifier
+            }
         } else if source.isGit {
             guard let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs) else {
                 return [source]

@@ -80,7 +80,8 @@ package final class ContextReplicator: Sendable {
     /// Asks another node to pull a replica of a context now.
     func replicate(_ layer: LayerDescriptor, of directory: Digest) async {
         let members = dialer.livePeers.map(\.id)
-        guard let replicaNode = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members) else { return }
+        guard let replicaNode = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members)
+        else { return }
         do {
             _ = try await call(replicaNode, about: directory, offering: layer)
         } catch {
@@ -199,7 +200,9 @@ package final class ContextReplicator: Sendable {
             state.lastSequence += 1
             state.entries[directory] = Entry(layer: layer, sequence: state.lastSequence)
             guard state.entries.count > Self.entriesMax else { return }
-            if let oldest = state.entries.min(by: { $0.value.sequence < $1.value.sequence }) { state.entries[oldest.key] = nil }
+            if let oldest = state.entries.min(by: { $0.value.sequence < $1.value.sequence }) {
+                state.entries[oldest.key] = nil
+            }
         }
     }
 }

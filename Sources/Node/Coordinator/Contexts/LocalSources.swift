@@ -40,8 +40,10 @@ package actor LocalSources {
     private var directories: [String: Entry] = [:]
     private var uses: UInt64 = 0
 
-    init(root: String, snapshots: SnapshotStore, contextReplicator: ContextReplicator? = nil, integrity: StoreIntegrity? = nil) throws
-    {
+    init(
+        root: String, snapshots: SnapshotStore, contextReplicator: ContextReplicator? = nil,
+        integrity: StoreIntegrity? = nil
+    ) throws {
         self.integrity = integrity
         self.root = root
         self.contextReplicator = contextReplicator
@@ -137,7 +139,8 @@ package actor LocalSources {
                 let doubted = layer.id
                 layer = try await sync(request, into: name, session: session, progress: progress)
                 if layer.id != doubted {
-                    integrity?.recordCorruption(.context, "\(context.path)\(first.displayPath) differed from the client's file")
+                    integrity?.recordCorruption(
+                        .context, "\(context.path)\(first.displayPath) differed from the client's file")
                 }
             }
         }
@@ -253,7 +256,10 @@ package actor LocalSources {
 
     package func usage() -> [Usage] {
         directories.sorted { $0.key < $1.key }.map { name, tree in
-            (name, PersistentDirectory(path: root + "/" + name), tree.isBusy, CachedContext(path: root + "/" + name).baseline)
+            (
+                name, PersistentDirectory(path: root + "/" + name), tree.isBusy,
+                CachedContext(path: root + "/" + name).baseline
+            )
         }
     }
 

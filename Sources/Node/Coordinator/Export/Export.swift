@@ -112,7 +112,8 @@ struct Export: Sendable {
                 if let response = try await export(request, of: trees, by: holders, progress) { return response }
             } catch let error as BuildError where isPush {
                 // This node may be the only one that reaches the registry.
-                node.logger.info("a holder could not push an image; retrying on this node", metadata: ["error": "\(error)"])
+                node.logger.info(
+                    "a holder could not push an image; retrying on this node", metadata: ["error": "\(error)"])
             }
         }
         let held = LayerPins(node.snapshots)
@@ -232,4 +233,3 @@ struct Export: Sendable {
             attributes: build.request.compatibility.attributes(of: exporter, hasAttestations: hasAttestations))
     }
 }
-

@@ -1,10 +1,10 @@
 internal import CacheMap
-internal import ClusterModel
-internal import LLB
-internal import DashboardModel
-internal import OCI
 internal import Cluster
+internal import ClusterModel
+internal import DashboardModel
 internal import Interfaces
+internal import LLB
+internal import OCI
 internal import Solver
 
 /// The build's timeline for the dashboard.
@@ -30,7 +30,9 @@ extension Build {
         progress.updateTimeline { notes in
             var (blobs, others) = ([Digest: Int64](), Set<Digest>())
             for (digest, outcome) in outcomes {
-                if notes.activities[digest]?.key == nil { notes.activities[digest, default: .init()].key = outcome.key?.digest }
+                if notes.activities[digest]?.key == nil {
+                    notes.activities[digest, default: .init()].key = outcome.key?.digest
+                }
                 for blob in outcome.result?.outputs.flatMap({ $0?.layers.compactMap(\.blob) ?? [] }) ?? [] {
                     blobs[blob.digest] = max(0, blob.size)
                     if notes.kinds[digest] == .source { others.insert(blob.digest) }

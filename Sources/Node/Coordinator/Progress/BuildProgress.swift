@@ -1,11 +1,11 @@
-internal import ClusterModel
-internal import Foundation
-internal import LLB
-internal import DashboardModel
-internal import OCI
-internal import Interfaces
-internal import Solver
 internal import CacheMiss
+internal import ClusterModel
+internal import DashboardModel
+internal import Foundation
+internal import Interfaces
+internal import LLB
+internal import OCI
+internal import Solver
 internal import Synchronization
 internal import Telemetry
 

@@ -1,5 +1,5 @@
-internal import OCI
 internal import Interfaces
+internal import OCI
 internal import Synchronization
 
 /// The events of one build, kept from the start for clients that attach late.

@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import DashboardModel
-internal import OCI
 internal import Interfaces
+internal import OCI
 internal import Synchronization
 
 /// Broadcasts a vertex's progress to every build that waits for it, and replays it to builds that join later.

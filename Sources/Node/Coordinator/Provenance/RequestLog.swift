@@ -1,6 +1,6 @@
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
 internal import Provenance
 internal import SwiftProtobuf
 internal import Synchronization

@@ -1,5 +1,5 @@
-internal import RemoteCache
 internal import OCI
+internal import RemoteCache
 
 /// Builds a `CacheConfig` record by record, merging equal records and layers.
 ///
@@ -11,7 +11,6 @@ struct CacheConfigBuilder: Sendable {
         var blobs: [Digest]
         /// Nanoseconds since 1970; nil if unknown.
         var created: Int64?
-
     }
 
     private struct LayerName: Hashable {
@@ -28,7 +27,6 @@ struct CacheConfigBuilder: Sendable {
     private var layerIndexes: [LayerName: Int] = [:]
     private var records: [CacheConfig.Record] = []
     private var recordIndexes: [RecordName: Int] = [:]
-
 
     /// Adds a record and returns its index.
     ///

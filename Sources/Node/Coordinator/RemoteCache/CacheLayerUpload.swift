@@ -36,7 +36,8 @@ struct CacheLayerUpload: Sendable {
                 let isHere = node.snapshots.contains(layer.id)
                 return .init(
                     id: layer.id, bytes: layer.bytes,
-                    holders: isHere || !isShared ? [coordinator] : holders.filter { $0 != coordinator && node.dialer.isLive($0) })
+                    holders: isHere || !isShared
+                        ? [coordinator] : holders.filter { $0 != coordinator && node.dialer.isLive($0) })
             }, coordinator: coordinator)
         let blobs = try await withThrowingTaskGroup(of: [Digest: Descriptor].self) { group in
             for (holder, share) in shares.sorted(by: { $0.key < $1.key }) {

@@ -1,5 +1,5 @@
-internal import LLB
 internal import CacheMap
+internal import LLB
 internal import OCI
 internal import RemoteCache
 internal import Solver
@@ -46,7 +46,8 @@ struct CacheLookup: Sendable {
         match.reads = Lineage(merging: inputs.filter { dependencies[$0] != .definition }.map { lineages[$0] })
         if let key {
             let results = (match.records[0] ?? []).sorted().lazy.flatMap { [cache] in cache.results(ofRecord: $0) }
-            match.lineage[key] = view.vertex.operation.run(of: key, endedAt: results.first?.created ?? Lineage.Run.remote)
+            match.lineage[key] = view.vertex.operation.run(
+                of: key, endedAt: results.first?.created ?? Lineage.Run.remote)
         }
         vertices[view.id] = match
     }
@@ -94,7 +95,6 @@ struct CacheMatches: Sendable {
         /// The selected part of the input; empty for all of it.
         var selector = ""
         var records: Set<Int>
-
     }
 
     let config: CacheConfig

@@ -1,6 +1,3 @@
-internal import Exporters
-internal import ImageSource
-internal import Execution
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel

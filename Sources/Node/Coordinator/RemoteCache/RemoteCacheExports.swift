@@ -22,13 +22,16 @@ struct RemoteCacheExports: Sendable {
         self.keys = keys
         let stores = node.cacheStores(for: build.request.session)
         destinations = try build.request.cacheExports.compactMap { option in
-            do { return try CacheDestination(option, stores: stores, sharesLoopback: node.dialer.sharesLoopback) } catch {
+            do { return try CacheDestination(option, stores: stores, sharesLoopback: node.dialer.sharesLoopback) } catch
+            {
                 guard option.attributes["ignore-error"] == "true" else { throw error }
                 build.progress.warn("ignoring a failed cache export", "the cache will not be exported: \(error)")
                 return nil
             }
         }
-        for warning in destinations.flatMap(\.target.warnings) { build.progress.warn("checking cache exports", warning) }
+        for warning in destinations.flatMap(\.target.warnings) {
+            build.progress.warn("checking cache exports", warning)
+        }
     }
 
     private var export: RemoteCacheExport { RemoteCacheExport(build: build, node: node, keys: keys) }
@@ -129,8 +132,7 @@ extension Coordinator {
         }
         return RemoteCacheImports(backends, keys: keys, node: self, progress: progress)
     }
-
-    }
+}
 
 extension CacheTarget.Backend {
     fileprivate var isClientDirectory: Bool { if case .directory = self { true } else { false } }

@@ -1,4 +1,3 @@
-internal import Execution
 internal import CacheMap
 internal import Cluster
 internal import ClusterCache

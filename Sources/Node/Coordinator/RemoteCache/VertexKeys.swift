@@ -60,7 +60,8 @@ actor VertexKeys {
             var part: LayerChain? = tree.chain
             if !tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
                 // Nothing is fetched if a cache has reported the content.
-                part = learned[view.id]?[index] == nil ? await fetch(SnapshotSelection(tree: tree, selections: read)) : nil
+                part =
+                    learned[view.id]?[index] == nil ? await fetch(SnapshotSelection(tree: tree, selections: read)) : nil
             }
             guard let part else { continue }
             digests[index] = await digest(read, of: part, isLocalSource: directories.contains(index))

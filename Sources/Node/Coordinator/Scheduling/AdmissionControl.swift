@@ -1,6 +1,6 @@
-internal import Interfaces
 internal import ClusterModel
 internal import Execution
+internal import Interfaces
 internal import LLB
 internal import Scheduler
 internal import Solver

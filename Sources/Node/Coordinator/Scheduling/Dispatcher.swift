@@ -93,7 +93,8 @@ package struct Dispatcher: Sendable {
 
     /// A step waits up to `placementTimeout` for a node that can run it.
     package init(
-        scheduler: SchedulerShell, executor: Executor, dialer: any PeerDialer, clock: any NodeClock, hasClusterKey: Bool,
+        scheduler: SchedulerShell, executor: Executor, dialer: any PeerDialer, clock: any NodeClock,
+        hasClusterKey: Bool,
         placementTimeout: Duration, jobs: TaskRegistry, logger: Logger
     ) {
         self.scheduler = scheduler
@@ -109,7 +110,9 @@ package struct Dispatcher: Sendable {
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
         var activity = StepActivity()
-        (activity.build, activity.key, activity.queued) = (work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds)
+        (activity.build, activity.key, activity.queued) = (
+            work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds
+        )
         activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
         work.broadcaster.updateActivity { $0 = activity }
         do { return try await admission.admitting(work) { await dispatch(work, placed: placed) } } catch {
@@ -264,7 +267,8 @@ package struct Dispatcher: Sendable {
                 return .ended(failed(VertexFailure("\(error)", cause: .unknown), on: node))
             }
             logger.info(
-                "remote execution of a step failed", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
+                "remote execution of a step failed",
+                metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
             if !Task.isCancelled, dialer.livePeers.contains(where: { $0.id == node && !$0.load.isDraining }) {
                 lost = node
             }
@@ -273,7 +277,9 @@ package struct Dispatcher: Sendable {
     }
 
     private func executeHere(_ execution: StepRequest, _ work: Work) async throws -> StepRequest.Outcome {
-        guard let checkpoints = work.checkpoints else { return try await executor.executeInSpan(execution, observer(of: work)) }
+        guard let checkpoints = work.checkpoints else {
+            return try await executor.executeInSpan(execution, observer(of: work))
+        }
         let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
         return try await checkpoints.running(work.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
             try await executor.executeInSpan(execution, observer(of: work))
@@ -363,8 +369,10 @@ extension Dispatcher {
     func constraints(of work: Work, hasSecrets: Bool) throws(VertexFailure) -> [PlacementConstraints] {
         let operation = work.vertex.operation
         // If no other node may run the step, it runs without the optional devices that this node lacks.
-        let requiresOptionalDevices = work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
-        var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
+        let requiresOptionalDevices =
+            work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
+        var own = try PlacementConstraints(
+            of: operation, granted: work.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
             var seen: Set<[LabelConstraint]> = []

@@ -1,8 +1,8 @@
+package import Cluster
 internal import ClusterModel
 internal import Gossip
 internal import LLB
 internal import OCI
-package import Cluster
 internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf

@@ -1,7 +1,7 @@
+package import Cluster
 internal import ClusterModel
 package import Execution
 internal import Gossip
-package import Cluster
 internal import Scheduler
 internal import Solver
 package import Tasks

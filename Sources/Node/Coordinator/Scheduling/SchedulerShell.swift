@@ -1,10 +1,10 @@
+package import Cluster
 internal import ClusterCache
 internal import ClusterModel
 package import Execution
 internal import Gossip
 internal import LLB
 internal import OCI
-package import Cluster
 internal import Scheduler
 internal import Solver
 package import Tasks
@@ -114,7 +114,9 @@ package actor SchedulerShell {
     func downloaded(bytes: Int64, seconds: Double) { _ = queue.handle(.downloaded(bytes: bytes, seconds: seconds)) }
 
     /// Adds this node's fetch and run time estimates to a remote cache hit.
-    func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit { queue.withEstimates(offer, step: name) }
+    func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
+        queue.withEstimates(offer, step: name)
+    }
 
     /// Handles an event, resumes other placements, and returns this placement's next order once it is its turn.
     private func next(for id: PlacementID, after event: PlacementQueue.Event) async -> PlacementQueue.Action {

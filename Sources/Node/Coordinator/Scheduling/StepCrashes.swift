@@ -1,7 +1,7 @@
 internal import CacheMap
 internal import ClusterModel
-internal import OCI
 internal import Interfaces
+internal import OCI
 internal import Solver
 internal import Synchronization
 

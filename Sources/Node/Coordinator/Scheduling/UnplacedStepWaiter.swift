@@ -1,6 +1,6 @@
-internal import Interfaces
 internal import ClusterModel
 internal import Gossip
+internal import Interfaces
 internal import LLB
 internal import OCI
 internal import Scheduler

@@ -17,7 +17,8 @@ package struct ContentDigests: Sendable {
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
         if tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
             // After a corrupt manifest was quarantined, another holder is asked.
-            do { return try await integrity.checking { try digest(tree.chain, selections) } } catch is CorruptDataError {}
+            do { return try await integrity.checking { try digest(tree.chain, selections) } } catch is CorruptDataError
+            {}
         }
         var last: any Error = LayersUnavailable(layer: tree.chain.id, holdersTried: 0)
         for holder in tree.holders where dialer.isLive(holder) && holder != dialer.selfID {

@@ -1,4 +1,3 @@
-internal import ClusterCache
 internal import CacheMap
 internal import CacheMiss
 internal import ClusterCache
@@ -58,7 +57,9 @@ struct InputRecording: Sendable {
             }
             let operation = CacheKeyDerivation.definitionKey(of: vertex, inputs: []).digest
             var step = StepRecord(vertex, operation: operation, inputs: taken) { text in
-                secrets.reduce(masks.redactingCredentials(text)) { $0.replacingOccurrences(of: $1, with: RecordedInputs.mask) }
+                secrets.reduce(masks.redactingCredentials(text)) {
+                    $0.replacingOccurrences(of: $1, with: RecordedInputs.mask)
+                }
             }
             step.key = outcomes[vertex.digest]?.key.map { StepRecord.fingerprint($0.digest) } ?? ""
             (step.outcome, step.node) = progress.outcome(of: vertex.digest)
@@ -110,7 +111,8 @@ struct InputRecording: Sendable {
             if let position = indexes[part] { return position }
             // Leaves a quarter of the budget for later steps.
             guard let tree = try? snapshots.tree(of: chain),
-                let listing = ContentListing(of: tree, selections.map(ContentSelector.init), bytesMax: remainingBytes / 4 * 3)
+                let listing = ContentListing(
+                    of: tree, selections.map(ContentSelector.init), bytesMax: remainingBytes / 4 * 3)
             else { return nil }
             remainingBytes -= listing.bytes.count
             indexes[part] = listings.count

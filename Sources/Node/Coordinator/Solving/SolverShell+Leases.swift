@@ -1,5 +1,3 @@
-internal import Execution
-internal import ClusterCache
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel

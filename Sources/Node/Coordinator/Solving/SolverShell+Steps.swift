@@ -24,7 +24,9 @@ extension SolverShell {
         build.priority = sharers.map(\.identity.priority).max() ?? .normal
         let widest = sharers.max { $0.limits.stepsMax ?? .max < $1.limits.stepsMax ?? .max } ?? client
         var work = Dispatcher.Work(
-            assignment: assignment, vertex: pinned, build: build, parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id), broadcaster: broadcaster(of: id),
+            assignment: assignment, vertex: pinned, build: build,
+            parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id),
+            broadcaster: broadcaster(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
         work.buildLabels = sharers.map(\.limits.labels)
@@ -38,7 +40,9 @@ extension SolverShell {
         work.timed = { await self.handle(.timed(id, seconds: $0)) }
         work.alternatives = offers[id]?.candidates ?? []
         work.isDebuggable = owners(of: id).contains { $0.1.debugSnapshots.isOpen }
-        if case .exec(let exec) = vertex.operation.op { work.antiAffinity = client.antiAffinity.nodes(of: exec.meta.args) }
+        if case .exec(let exec) = vertex.operation.op {
+            work.antiAffinity = client.antiAffinity.nodes(of: exec.meta.args)
+        }
         let refreshes = vertex.metadata.ignoreCache
         let known = records.invalidations.table[assignment.key]
         // Only a revocation can be newer than the build and still apply to its own results.

@@ -121,7 +121,8 @@ package actor SolverShell {
             waiting[build, default: [:]][edge, default: []].append(continuation)
             apply(
                 solver.handle(
-                    .requested(build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge])))
+                    .requested(build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge])
+                ))
             handle(.expected(build: build, seconds))
             guard !unknown.isEmpty else { return }
             jobs.start { [dispatcher] in
@@ -251,7 +252,6 @@ package actor SolverShell {
 
     static func name(of id: VertexID) -> String { "\(id.digest)/\(id.salt)" }
 
-
     private func start(_ id: VertexID, _ work: @escaping @Sendable (isolated SolverShell) async -> Void) {
         jobs.start(Self.name(of: id), for: owners(of: id).first?.1.scope) { await work(self) }
     }
@@ -283,7 +283,9 @@ package actor SolverShell {
     // MARK: Prefetching
 
     func secondaryReads(of rest: ArraySlice<VertexID>) -> [SnapshotSelection] {
-        rest.flatMap { solver.secondaryReads(of: $0) }.map { SnapshotSelection(tree: $0.input, selections: $0.selections) }
+        rest.flatMap { solver.secondaryReads(of: $0) }.map {
+            SnapshotSelection(tree: $0.input, selections: $0.selections)
+        }
     }
 
     /// Asks the nodes that will read a new result to prefetch it.

@@ -11,7 +11,6 @@ internal import Solver
 /// Vertices and cache records are shared between builds. Each build therefore proves its own access to a source before
 /// it shares anything.
 extension SourceIdentification {
-
     /// Resolves all images and git refs of a graph with the build's own credentials, except those that its session has
     /// resolved already.
     ///
@@ -49,7 +48,6 @@ extension SourceIdentification {
         }
     }
 
-
     /// Pins the vertex to the digest that its tag had when it got `key`, because the tag may have moved since.
     func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex {
         if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
@@ -71,7 +69,6 @@ extension SourceIdentification {
 /// The coordinator resolves the commit, which keys the snapshot in the whole cluster, and fetches it unless another
 /// node has it.
 extension SourceIdentification {
-
     static func repository(of vertex: Vertex) -> Pb_SourceOp? { vertex.source.flatMap { $0.isGit ? $0 : nil } }
 
     /// Resolves the ref with the client's credentials, after fetching the bundle if the source names one.

@@ -92,7 +92,8 @@ extension SourceMetadata {
             guard chain.root == resolved.digest else {
                 throw BuildError(
                     "attestation chain root digest \(chain.root) does not match image digest "
-                        + "\(resolved.digest?.description ?? "none"): \(name) has changed in the meantime; rerun the build")
+                        + "\(resolved.digest?.description ?? "none"): \(name) has changed in the meantime; rerun the build"
+                )
             }
             resolved.attestations = chain
         }
@@ -107,5 +108,4 @@ extension SourceMetadata {
             resolved.hash = try await downloads.hash(of: file, as: request)
         }
     }
-
 }

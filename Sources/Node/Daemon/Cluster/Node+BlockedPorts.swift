@@ -1,7 +1,7 @@
+internal import Cluster
 internal import ClusterModel
 internal import Gossip
 internal import Logging
-internal import Cluster
 internal import Synchronization
 internal import Wire
 internal import Worker

@@ -29,7 +29,9 @@ extension Node {
     /// Returns the selected members, each with a unique display name.
     ///
     /// It excludes members that have left, and dead members whose name a live one has taken over.
-    static func selectedMembers(_ names: [String], of members: [Member]) throws(NodeError) -> [(name: String, member: Member)] {
+    static func selectedMembers(
+        _ names: [String], of members: [Member]
+    ) throws(NodeError) -> [(name: String, member: Member)] {
         let up = members.filter(\.isUp)
         let dead = members.filter { member in
             member.state == .dead && !up.contains { $0.name == member.name }

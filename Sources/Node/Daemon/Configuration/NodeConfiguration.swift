@@ -1,6 +1,6 @@
-internal import ClusterKeys
-internal import ClusterCache
 internal import Cluster
+internal import ClusterCache
+internal import ClusterKeys
 package import ClusterModel
 package import Execution
 package import GarbageCollection
@@ -213,7 +213,8 @@ package struct NodeConfiguration: Sendable {
             Setting(
                 \.cluster.mapBudget, .size(min: 1_000, max: 4_000_000), .variable("PEERBUILD_MAP_BUDGET"),
                 key: "cluster.map-budget",
-                help: "Maximum size of the Bloom filter that advertises the node's cache keys; if it is full, only the most "
+                help:
+                    "Maximum size of the Bloom filter that advertises the node's cache keys; if it is full, only the most "
                     + "valuable keys are advertised"),
             // At least one frame of a peer link per second.
             Setting(
@@ -283,9 +284,10 @@ package struct NodeConfiguration: Sendable {
                 help: "Deny steps all network access; PeerBuild does not have buildkitd's recording proxy"),
             Setting(
                 \.mounts.local,
-                .list(.string("id", "a cache mount ID, with * only at its end") {
-                    !$0.isEmpty && !$0.dropLast().contains("*")
-                }), .flag("local-cache-mount"), key: "cluster.local-cache-mounts",
+                .list(
+                    .string("id", "a cache mount ID, with * only at its end") {
+                        !$0.isEmpty && !$0.dropLast().contains("*")
+                    }), .flag("local-cache-mount"), key: "cluster.local-cache-mounts",
                 help: "Do not share this cache mount with other nodes; a trailing * is a wildcard"),
         ]
     }
@@ -329,7 +331,12 @@ package struct NodeConfiguration: Sendable {
             \.disk.copiesMin, .integer(1...8), .flag("min-copies"), key: "cluster.min-copies",
             help: "Number of nodes that store the result of each expensive step"),
         Setting(
-            \.disk.replicatedCostMin, SettingType.duration(max: day).map { $0 / .seconds(1) } back: { .seconds($0) },
+            \.disk.replicatedCostMin,
+            SettingType.duration(max: day).map {
+                $0 / .seconds(1)
+            } back: {
+                .seconds($0)
+            },
             .flag("min-copies-cost"), key: "cluster.min-copies-cost",
             help: "Run time from which a step counts as expensive for --min-copies"),
     ]
@@ -433,7 +440,11 @@ package struct NodeConfiguration: Sendable {
             help: "Evict only records that match one of these filters, such as type==source.local"),
         Setting(
             \.keepDuration,
-            SettingType.duration().map { Int64(clamping: $0.attoseconds / 1_000_000_000) } back: { .nanoseconds($0) },
+            SettingType.duration().map {
+                Int64(clamping: $0.attoseconds / 1_000_000_000)
+            } back: {
+                .nanoseconds($0)
+            },
             .file, key: "keepDuration", help: "Keep records that were used within this time"),
         Setting(
             \.reserved, .optional(.diskSpace), .file, key: "reservedSpace", aliases: ["keepBytes"],

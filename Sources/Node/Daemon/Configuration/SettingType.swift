@@ -32,7 +32,11 @@ extension SettingType {
 
     /// A value that is nil unless it is set.
     static func optional<Wrapped>(_ type: SettingType<Wrapped>) -> Self where Value == Wrapped? {
-        type.map { $0 } back: { $0 }
+        type.map {
+            $0
+        } back: {
+            $0
+        }
     }
 
     static func list<Element>(_ type: SettingType<Element>) -> Self where Value == [Element] {
@@ -45,7 +49,9 @@ extension SettingType {
     }
 
     static func set<Element>(_ type: SettingType<Element>) -> Self where Value == Set<Element> {
-        SettingType<[Element]>.list(type).map { Set($0) } back: { elements in
+        SettingType<[Element]>.list(type).map {
+            Set($0)
+        } back: { elements in
             elements.sorted { type.format($0).lexicographicallyPrecedes(type.format($1)) }
         }
     }
@@ -71,7 +77,8 @@ extension SettingType<Bool> {
 extension SettingType<String> {
     static func string(_ name: String = "string") -> Self { .scalar(name, "a string") { $0 } }
 
-    static func string(_ name: String, _ expected: String, where isValid: @escaping @Sendable (String) -> Bool) -> Self {
+    static func string(_ name: String, _ expected: String, where isValid: @escaping @Sendable (String) -> Bool) -> Self
+    {
         .scalar(name, expected) { isValid($0) ? $0 : nil }
     }
 
@@ -229,7 +236,11 @@ extension SettingType<UInt32?> {
     /// A user or group ID. A negative one leaves the owner unchanged, as in chown(2).
     static var ownerID: Self {
         SettingType<Int32>.scalar("id", "a numeric ID", kind: .integer) { Int32($0) }
-            .map { UInt32(exactly: $0) } back: { $0.map { Int32(clamping: $0) } }
+            .map {
+                UInt32(exactly: $0)
+            } back: {
+                $0.map { Int32(clamping: $0) }
+            }
     }
 }
 

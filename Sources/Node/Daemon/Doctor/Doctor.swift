@@ -127,7 +127,8 @@ final class Doctor: Sendable {
 
     // MARK: The peer service
 
-    func call(_ member: Member, _ request: Request, within timeout: Duration = requestTimeout) async throws -> Response {
+    func call(_ member: Member, _ request: Request, within timeout: Duration = requestTimeout) async throws -> Response
+    {
         try await peers.cluster.withStream(.doctor, to: member.id, timeout: timeout) { stream in
             try await stream.send(Array(try JSONEncoder().encode(request)))
             return try JSONDecoder().decode(Response.self, from: Data(try await stream.receive() ?? []))

@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import Foundation
-package import Logging
 package import Interfaces
+package import Logging
 internal import Wire
 
 /// `peerbuild doctor` without a running node.
@@ -27,7 +27,8 @@ package enum MachineDiagnosis {
             let node = try await Node(probe, logger: logger)
             let findings = await node.server.doctor.diagnoseNode()
             await node.stop(leaving: false)
-            return findings + (probe.cluster.bind.port == 0 ? [] : [Finding(.ok, .ports, "\(probe.cluster.bind) is free")])
+            return findings
+                + (probe.cluster.bind.port == 0 ? [] : [Finding(.ok, .ports, "\(probe.cluster.bind) is free")])
         } catch {
             let text = "\(error)".replacing(probe.root, with: root)
             switch error {

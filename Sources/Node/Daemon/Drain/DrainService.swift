@@ -1,6 +1,6 @@
+internal import Cluster
 internal import ClusterModel
 internal import Gossip
-internal import Cluster
 internal import Interfaces
 internal import SwiftProtobuf
 internal import Tasks

@@ -37,8 +37,10 @@ final class NodeDrain: Sendable {
     /// The last progress message, for the dashboard.
     var lastProgress: String? { lastMessage.withLock(\.self) }
 
-    init(_ settings: NodeConfiguration, stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, builds: BuildController)
-    {
+    init(
+        _ settings: NodeConfiguration, stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts,
+        builds: BuildController
+    ) {
         (name, timeout) = (settings.name, settings.cluster.drainTimeout)
         self.stores = stores
         self.peers = peers
@@ -74,7 +76,9 @@ final class NodeDrain: Sendable {
         lastMessage.withLock { $0 = nil }
         let mounts = MountReplicator(executing.mounts)
         let (status, timedOut) = try await drive(timeout, replicator, mounts, onProgress)
-        try await onProgress(remembering(await DrainFormatter(node: name, status, replicator, mounts).last(after: timedOut ? timeout : nil)))
+        try await onProgress(
+            remembering(
+                await DrainFormatter(node: name, status, replicator, mounts).last(after: timedOut ? timeout : nil)))
     }
 
     private func remembering(_ progress: DrainProgress) -> DrainProgress {
@@ -114,7 +118,8 @@ final class NodeDrain: Sendable {
                 }
                 if .now - reportedAt >= Self.progressInterval {
                     reportedAt = .now
-                    try await onProgress(remembering(await DrainFormatter(node: name, status, replicator, mounts).underWay))
+                    try await onProgress(
+                        remembering(await DrainFormatter(node: name, status, replicator, mounts).underWay))
                 }
                 if wakeup == .poll {
                     group.addTask {
@@ -188,7 +193,8 @@ struct DrainFormatter {
     private static func count(_ count: Int, _ noun: String) -> String { "\(count) \(noun)\(count == 1 ? "" : "s")" }
 
     var underWay: DrainProgress {
-        let state = remaining.isEmpty ? "is looking for results to replicate" : "has " + remaining.joined(separator: ", ")
+        let state =
+            remaining.isEmpty ? "is looking for results to replicate" : "has " + remaining.joined(separator: ", ")
         return DrainProgress(.underWay, "node \(node) is draining: it \(state)")
     }
 
@@ -199,10 +205,12 @@ struct DrainFormatter {
         guard timeout != nil || !remaining.isEmpty else {
             let moved = status.bytes < 10_000_000 ? "\(status.bytes / 1_000) kB" : "\(status.bytes / 1_000_000) MB"
             let results = "other nodes have its \(Self.count(status.complete, "result")) (\(moved) transferred)"
-            return DrainProgress(.complete, "node \(node) is drained: \(status.complete == 0 ? "it has no results" : results)")
+            return DrainProgress(
+                .complete, "node \(node) is drained: \(status.complete == 0 ? "it has no results" : results)")
         }
         var text = "node \(node) is not drained" + (timeout.map { " after \($0.components.seconds) s" } ?? "")
-        text += remaining.isEmpty ? ": some results may not be replicated" : ": it has " + remaining.joined(separator: ", ")
+        text +=
+            remaining.isEmpty ? ": some results may not be replicated" : ": it has " + remaining.joined(separator: ", ")
         if let lastError { text += " (\(lastError))" }
         return DrainProgress(.incomplete, text)
     }
@@ -218,7 +226,8 @@ extension Node {
     }
 
     package func drain(
-        node name: String?, within timeout: Duration?, onProgress: @escaping @Sendable (DrainProgress) async throws -> Void
+        node name: String?, within timeout: Duration?,
+        onProgress: @escaping @Sendable (DrainProgress) async throws -> Void
     ) async throws {
         try await server.drains.request(name, .drain(within: timeout), onProgress: onProgress)
     }

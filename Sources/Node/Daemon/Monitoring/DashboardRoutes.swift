@@ -1,5 +1,5 @@
-internal import HTTPServing
 internal import DashboardAssets
+internal import HTTPServing
 internal import Interfaces
 
 /// Serves the dashboard's files, its event stream and builds from the history.

@@ -31,7 +31,8 @@ struct NodeMetrics: Sendable {
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
         text.add(
-            "peerbuild_trace_dropped_bytes_total", "Bytes of spans that were dropped before they reached the collector.",
+            "peerbuild_trace_dropped_bytes_total",
+            "Bytes of spans that were dropped before they reached the collector.",
             node.spans?.droppedBytes ?? 0)
         return HTTPServerResponse(type: MetricsText.contentType, body: .bytes(Array(text.text.utf8)))
     }
@@ -50,7 +51,9 @@ struct NodeMetrics: Sendable {
             [(["status": "failure"], meters.failed), (["status": "success"], meters.succeeded)])
     }
 
-    private func addLoad(_ members: [MemberView], builds: Int, _ meters: MetricCounters.Readings, to text: inout MetricsText) {
+    private func addLoad(
+        _ members: [MemberView], builds: Int, _ meters: MetricCounters.Readings, to text: inout MetricsText
+    ) {
         var states: [String: UInt64] = ["alive": 0, "suspect": 0, "dead": 0, "left": 0]
         for member in members { states[member.state, default: 0] += 1 }
         text.add(
@@ -83,10 +86,13 @@ struct NodeMetrics: Sendable {
             load.platforms.mapValues { UInt64($0.slots) })
     }
 
-    private static func addSavings(_ meters: MetricCounters.Readings, _ counters: NodeCounters, to text: inout MetricsText) {
+    private static func addSavings(
+        _ meters: MetricCounters.Readings, _ counters: NodeCounters, to text: inout MetricsText
+    ) {
         text.add("peerbuild_executions_total", "Steps that this node executed successfully.", counters.verticesExecuted)
         text.add(
-            "peerbuild_executions_saved_total", "Steps of this node's builds that were cache hits or shared with another build.",
+            "peerbuild_executions_saved_total",
+            "Steps of this node's builds that were cache hits or shared with another build.",
             by: "reason", ["cached": meters.stepsSavedByCache, "shared": meters.stepsSavedByDeduplication])
         text.add(
             "peerbuild_cache_answers_total", "Cache lookups by result: local hit, peer hit or miss.", by: "answer",
@@ -98,7 +104,8 @@ struct NodeMetrics: Sendable {
                 "from_registries": counters.registryBytesPulled,
             ])
         text.add(
-            "peerbuild_transfer_saved_bytes_total", "Bytes of pulled layers that did not have to be transferred.", by: "reason",
+            "peerbuild_transfer_saved_bytes_total", "Bytes of pulled layers that did not have to be transferred.",
+            by: "reason",
             [
                 "deduplicated": counters.layerBytesDeduplicated, "resumed": counters.layerBytesResumed,
                 "not_read": counters.layerBytesLeftOut,
@@ -108,7 +115,8 @@ struct NodeMetrics: Sendable {
     private func addDisk(_ sizes: [String: UInt64], _ meters: MetricCounters.Readings, to text: inout MetricsText) {
         text.add("peerbuild_store_bytes", "Bytes that this node keeps between builds.", by: "kind", sizes)
         if let disk = node.diskSizes {
-            text.add("peerbuild_store_limit_bytes", "Size of the store above which garbage collection evicts.", disk.limit)
+            text.add(
+                "peerbuild_store_limit_bytes", "Size of the store above which garbage collection evicts.", disk.limit)
             text.add("peerbuild_disk_free_bytes", "Free bytes of the file system of the root directory.", disk.free)
             text.add("peerbuild_disk_size_bytes", "Size of the file system of the root directory.", disk.total)
         }

@@ -1,5 +1,5 @@
-package import HTTPServing
 internal import Dashboard
+package import HTTPServing
 package import Interfaces
 
 /// Routes the requests on a node's HTTP port.

@@ -50,7 +50,8 @@ struct NodeRoot: Sendable {
             throw NodeError.publicBind(settings.cluster.bind)
         }
         ring = try ClusterKeyRing.atStart(
-            keyFile: settings.process.keys ?? .withoutKey(), kept: root + "/keyring", now: UInt64(settings.process.startSeconds))
+            keyFile: settings.process.keys ?? .withoutKey(), kept: root + "/keyring",
+            now: UInt64(settings.process.startSeconds))
         try ring.keep(at: root + "/keyring")
         RootMetadata(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
     }

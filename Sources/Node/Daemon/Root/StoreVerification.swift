@@ -1,7 +1,7 @@
+internal import CacheRecords
 internal import ContentStore
 internal import Foundation
 package import OCI
-internal import CacheRecords
 internal import Snapshots
 
 /// Verifies the layers and blobs of a node, even while it is running.

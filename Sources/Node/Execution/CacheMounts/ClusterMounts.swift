@@ -176,7 +176,8 @@ package final class ClusterMounts: CacheMountSynchronizer {
         }
         try Task.checkCancellation()
         return CacheMountPlan(reset: pendingReset(of: use.key)) { [self] directory, create in
-            let entry = MountPreparation(mounts: self, mount: mount(of: directory, id: use.id), use: use, context: context)
+            let entry = MountPreparation(
+                mounts: self, mount: mount(of: directory, id: use.id), use: use, context: context)
             try await entry.run(statuses, create)
         }
     }
@@ -312,7 +313,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
             } else if !isUrgent {
                 warmReplicas.accept(offer, into: self)
             } else if !isDraining() {
-                do { try await runWithKeepalive(on: stream, about: key) { try await self.warmReplicas.keep(offer, self) } } catch {
+                do {
+                    try await runWithKeepalive(on: stream, about: key) { try await self.warmReplicas.keep(offer, self) }
+                } catch {
                     refusal = "\(error)"
                 }
             }

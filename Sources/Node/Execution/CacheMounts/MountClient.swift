@@ -207,7 +207,9 @@ enum MountMessage: Hashable, Sendable {
         }
     }
 
-    private static func cut(_ text: String) -> String { String(decoding: text.utf8.prefix(textBytesMax), as: UTF8.self) }
+    private static func cut(_ text: String) -> String {
+        String(decoding: text.utf8.prefix(textBytesMax), as: UTF8.self)
+    }
 
     private static func data(_ encode: (inout ByteWriter) -> Void) -> Data {
         var writer = ByteWriter()

@@ -72,7 +72,9 @@ struct MountPreparation {
         for (node, status) in [(node: mounts.dialer.selfID, status: own)] + holders {
             do { try await update.pull(status.vector, from: node) } catch {
                 try Task.checkCancellation()
-                if error is MountSnapshotter.NoSpace, status.vector.covers(own.vector) { try refuse(for: node, "\(error)") }
+                if error is MountSnapshotter.NoSpace, status.vector.covers(own.vector) {
+                    try refuse(for: node, "\(error)")
+                }
                 warn(missing: node, error is LayersUnavailable ? "the transfer failed" : "\(error)")
             }
         }

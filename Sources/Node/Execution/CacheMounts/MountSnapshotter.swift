@@ -127,7 +127,9 @@ struct MountSnapshotter: Sendable {
             let part = try PartialLayer(of: whole, files: isSelected)
             temporary.append(part.manifest.id)
             try await fetcher.pull(part, from: holders)
-            guard held.hold([part.manifest.id]) else { throw LayersUnavailable(layer: other.id, holdersTried: holders.count) }
+            guard held.hold([part.manifest.id]) else {
+                throw LayersUnavailable(layer: other.id, holdersTried: holders.count)
+            }
             return part.manifest.id
         }
         let index = try await fetch { path, _ in path == MountReplica.indexName }

@@ -53,7 +53,8 @@ final class WarmReplicas: Sendable {
         let (job, key) = ("warm replica of \(mount.directory.name)", mount.directory.key)
         mounts.jobs.cancel(job)
         mounts.jobs.start(job) {
-            guard (try? await Task.sleep(for: mounts.settings.warmReplicaDelay)) != nil, let snapshot = mount.state.snapshot
+            guard (try? await Task.sleep(for: mounts.settings.warmReplicaDelay)) != nil,
+                let snapshot = mount.state.snapshot
             else { return }
             let (own, members) = (mounts.dialer.selfID, mounts.dialer.livePeers.map(\.id))
             let ranked = RendezvousHash.ranked(members + [own], for: ClusterMounts.name(of: key))
@@ -93,10 +94,13 @@ final class WarmReplicas: Sendable {
             let (free, bytes) = (
                 FileSystem.space(at: mounts.layers.snapshots.root)?.free ?? 0, expectedGrowth(for: offer, mounts)
             )
-            guard bytes <= free / Self.freeSpaceDivisor, await !mounts.snapshotter.disk.needsSpace(for: bytes) else { continue }
+            guard bytes <= free / Self.freeSpaceDivisor, await !mounts.snapshotter.disk.needsSpace(for: bytes) else {
+                continue
+            }
             do { try await replicate(offer, mounts) } catch {
                 mounts.logger.debug(
-                    "cannot fetch a warm replica of a cache mount", metadata: ["id": "\(offer.id)", "error": "\(error)"])
+                    "cannot fetch a warm replica of a cache mount",
+                    metadata: ["id": "\(offer.id)", "error": "\(error)"])
             }
         }
     }

@@ -54,7 +54,8 @@ struct ClaimRenewal: Sendable {
                 case .claims(let claims, let record):
                     held = claims
                     if let record {
-                        result = result ?? .success(.finished(record, merged: true, moved: TransferredBytes(), seconds: 0))
+                        result =
+                            result ?? .success(.finished(record, merged: true, moved: TransferredBytes(), seconds: 0))
                     }
                 }
                 guard let result else { continue }
@@ -98,7 +99,8 @@ struct ClaimRenewal: Sendable {
         var effect = search.handle(.started(members: dialer.livePeers.map(\.id)))
         var (rejected, rejections): (PeerID?, Int) = (nil, 0)
         while case .ask(let arbiter) = effect, !known.contains(arbiter), !Task.isCancelled {
-            let response = try? await claims.acquire(key, rejected, from: arbiter) { [run, own = dialer.selfID] holder in
+            let response = try? await claims.acquire(key, rejected, from: arbiter) {
+                [run, own = dialer.selfID] holder in
                 // The arbiter may notice the end of this node's old claim slightly later.
                 if holder != own { run.superseded() }
             }

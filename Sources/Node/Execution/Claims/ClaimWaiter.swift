@@ -69,7 +69,9 @@ struct ClaimWaiter: Sendable {
     ) async {
         let reason = "\(StepActivity.followingWait), which runs this step on \(dialer.name(of: holder))"
         try? await WaitNotice.during(reason, observer.progress, clock: dialer.clock) { _ in
-            while following.holder.withLock(\.self) == holder, try await !join(execution, at: holder, observer, following) {
+            while following.holder.withLock(\.self) == holder,
+                try await !join(execution, at: holder, observer, following)
+            {
                 try await dialer.clock.sleep(for: Self.retryDelay)
             }
         }

@@ -64,7 +64,9 @@ package final class SharedSession: StepSession {
             }
         }
         if let failure { throw failure }
-        guard !tried.isEmpty else { throw VertexFailure("all clients that were waiting for this step have disconnected") }
+        guard !tried.isEmpty else {
+            throw VertexFailure("all clients that were waiting for this step have disconnected")
+        }
         return nil
     }
 }

@@ -23,7 +23,8 @@ extension Executor {
         if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
             lineage[key] = run
         }
-        let result = VertexResult(outputs: Self.settingCreationTime(outputs, at: now), holders: [dialer.selfID], lineage: lineage)
+        let result = VertexResult(
+            outputs: Self.settingCreationTime(outputs, at: now), holders: [dialer.selfID], lineage: lineage)
         let record = FoundRecord(canonicalKey: key, result: result, reads: execution.reads)
         try await records.add(record, key: key, aliases: execution.aliases, cost: seconds, name: execution.name)
         if key != execution.key {

@@ -21,7 +21,8 @@ extension Executor {
     /// Exec steps and file operations have separate slots. Image pulls need none, because the network bounds them. An
     /// OOM-killed step is retried once on an otherwise empty node, unless it already had most of the memory.
     func inSlot<T: Sendable>(
-        _ execution: StepRequest, _ observer: StepRequest.Observer, _ body: @Sendable (StepResourceOptions) async throws -> T
+        _ execution: StepRequest, _ observer: StepRequest.Observer,
+        _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T {
         var request = SlotRequest(
             build: execution.build.id, isFromPeer: execution.priority == .peer, priority: execution.build.priority)
@@ -83,8 +84,9 @@ extension Executor {
         let use = Mutex<MemoryUsage?>(nil)
     }
 
-    private func oomMessage(_ kill: MemoryUsage.OOMKill, _ use: MemoryUsage, _ request: SlotRequest, runsAgain: Bool) -> String
-    {
+    private func oomMessage(
+        _ kill: MemoryUsage.OOMKill, _ use: MemoryUsage, _ request: SlotRequest, runsAgain: Bool
+    ) -> String {
         let start = "a process of this step was OOM-killed"
         guard kill == .nodeOutOfMemory else {
             let limit = request.memoryBytesMax.map { " of " + Self.size($0) } ?? ""

@@ -68,10 +68,13 @@ package struct Executor: Sendable {
     }
 
     /// Runs vertices on other nodes.
-    package var remote: RemoteExecution { RemoteExecution(dialer: dialer, detachableStreams: detachableStreams, jobs: jobs) }
+    package var remote: RemoteExecution {
+        RemoteExecution(dialer: dialer, detachableStreams: detachableStreams, jobs: jobs)
+    }
 
     /// Runs the vertex unless a record of its key is found; waits while another node runs it.
-    package func execute(_ execution: StepRequest, _ observer: StepRequest.Observer) async throws -> StepRequest.Outcome {
+    package func execute(_ execution: StepRequest, _ observer: StepRequest.Observer) async throws -> StepRequest.Outcome
+    {
         var execution = execution
         if execution.ignoresCache {
             guard let key = execution.keyInBuild else { return try await run(execution, observer) }
@@ -117,7 +120,8 @@ package struct Executor: Sendable {
         let orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock, list: orphans)
         let run = SharedRun(
             abandon: { [jobs] in jobs.cancel(name) },
-            orphaned: { [step = execution.name, build = execution.build.id, scope = BuildScope.current] run, gracePeriod in
+            orphaned: {
+                [step = execution.name, build = execution.build.id, scope = BuildScope.current] run, gracePeriod in
                 BuildScope.$current.withValue(scope) { orphans.keep(run, gracePeriod, step: step, of: build.rawValue) }
             })
         runs.add(run, for: execution.key)

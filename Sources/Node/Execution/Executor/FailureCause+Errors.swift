@@ -1,8 +1,8 @@
 package import ClusterModel
 internal import ContentStore
+internal import Exporters
 internal import Files
 internal import Glibc
-internal import Exporters
 internal import ImageSource
 internal import Interfaces
 internal import Registry

@@ -54,7 +54,8 @@ package struct StepRequest: Sendable {
     package var constraints = PlacementConstraints()
 
     package init(
-        requester: Requester, build: BuildIdentity, coordinator: PeerID, operation: Pb_Op, resources: Pb_LinuxResources?, name: String,
+        requester: Requester, build: BuildIdentity, coordinator: PeerID, operation: Pb_Op,
+        resources: Pb_LinuxResources?, name: String,
         key: CacheKey, aliases: [CacheKey], inputs: [Assignment.Input],
         session: (any StepSession)?, ignoresCache: Bool, priority: Slots.Priority, prefetch: [SnapshotSelection] = [],
         isDebuggable: Bool = false

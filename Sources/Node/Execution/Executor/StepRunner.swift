@@ -37,5 +37,7 @@ package protocol StepRunner: Sendable {
     /// Waits until GC has freed enough disk space for a step.
     func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws
     /// Runs the operation on inputs that are on this node, and returns its outputs.
-    func run(_ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions) async throws -> [LayerChain?]
+    func run(
+        _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
+    ) async throws -> [LayerChain?]
 }

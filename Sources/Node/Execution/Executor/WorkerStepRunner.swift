@@ -59,7 +59,9 @@ package struct WorkerStepRunner: StepRunner {
                 try steps.checkDevices(
                     of: step, entitlements: execution.build.entitlements, required: execution.constraints.devices)
             }
-            return try await CorruptDataError.retrying { _ in try await disk.retryingOnDiskFull(observer.progress, for: attempt) }
+            return try await CorruptDataError.retrying { _ in
+                try await disk.retryingOnDiskFull(observer.progress, for: attempt)
+            }
         } catch let error as CancellationError {
             throw error
         } catch {
@@ -73,7 +75,8 @@ package struct WorkerStepRunner: StepRunner {
 
     /// Builds a failure with its cause, and probes the runtime if the error leaves the cause open.
     private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
-        var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, cause: FailureCause(of: error))
+        var failure = VertexFailure(
+            "\(error)", exitCode: (error as? OperationError)?.exitCode, cause: FailureCause(of: error))
         execution.failedMounts?.add(to: &failure, holder: dialer.selfID)
         if await disk.isOutOfSpace(error) {
             failure.message += "; after removing its output, \(await disk.diskUsageSummary)"
@@ -107,7 +110,8 @@ package struct WorkerStepRunner: StepRunner {
                     "fetching the step's inputs from other nodes", observer.progress
                 ) { _ in try await fetcher.hold(reading, in: held) }
             } catch let error as LayersUnavailable {
-                logger.warning("an input of a step is unavailable", metadata: ["step": "\(execution.name)", "error": "\(error)"])
+                logger.warning(
+                    "an input of a step is unavailable", metadata: ["step": "\(execution.name)", "error": "\(error)"])
                 prefetcher.add(preempted)
                 return index
             }

@@ -57,7 +57,9 @@ package struct CachePush: Sendable {
         return try await withThrowingTaskGroup(of: (Digest, Descriptor)?.self) { group in
             var blobs: [Digest: Descriptor] = [:]
             for (index, layer) in request.layers.enumerated() {
-                if index >= Self.concurrentLayersMax, let (id, blob) = try await group.next() ?? nil { blobs[id] = blob }
+                if index >= Self.concurrentLayersMax, let (id, blob) = try await group.next() ?? nil {
+                    blobs[id] = blob
+                }
                 group.addTask {
                     let tree = Assignment.Input(chain: LayerChain([layer]), holders: request.holders)
                     do {
@@ -99,7 +101,9 @@ package struct CachePush: Sendable {
         return try await withThrowingTaskGroup(of: Digest?.self) { group in
             var present: Set<Digest> = []
             for (index, blob) in blobs.enumerated() {
-                if index >= Self.concurrentChecksMax, let digest = try await group.next() ?? nil { present.insert(digest) }
+                if index >= Self.concurrentChecksMax, let digest = try await group.next() ?? nil {
+                    present.insert(digest)
+                }
                 group.addTask { try await writer.has(blob) ? blob.digest : nil }
             }
             for try await case let digest? in group { present.insert(digest) }
@@ -135,7 +139,9 @@ package struct CachePushService: Sendable {
         let message = try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self)
         let request = try request(message)
         try await BuildScope.joining(message.build.id) {
-            try await stream.respond { await outcome(of: request, progress: $0) } progress: { status in
+            try await stream.respond {
+                await outcome(of: request, progress: $0)
+            } progress: { status in
                 .with { $0.progress = status }
             }
         }
@@ -170,9 +176,12 @@ package struct CachePushService: Sendable {
         }
         let coordinator = PeerID(rawValue: message.coordinator)
         return CachePush.Request(
-            build: PeerMessage.identity(message.build), cache: CacheOption(type: message.type, attributes: message.attributes),
+            build: PeerMessage.identity(message.build),
+            cache: CacheOption(type: message.type, attributes: message.attributes),
             layers: try message.layers.map(PeerMessage.layer), holders: [coordinator],
-            session: message.hasSession_p ? RemoteSession(requester: .build(BuildID(message.build.id)), coordinator: coordinator, dialer: dialer) : nil)
+            session: message.hasSession_p
+                ? RemoteSession(requester: .build(BuildID(message.build.id)), coordinator: coordinator, dialer: dialer)
+                : nil)
     }
 
     /// Asks a peer to write layers that it holds.

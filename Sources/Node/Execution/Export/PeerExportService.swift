@@ -23,7 +23,9 @@ package struct PeerExportService: Sendable {
         let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
         let request = try Self.request(message, dialer)
         try await BuildScope.joining(message.build.id) {
-            try await stream.respond { await result(of: request, progress: $0) } progress: { status in
+            try await stream.respond {
+                await result(of: request, progress: $0)
+            } progress: { status in
                 .with { $0.progress = status }
             }
         }
@@ -56,7 +58,8 @@ package struct PeerExportService: Sendable {
             guard let trees, let coordinator = request.coordinator else {
                 throw PeerCallError.malformed("an export of type \(request.exporter.type), which this node cannot send")
             }
-            request.session = RemoteClient(build: request.build.id, coordinator: coordinator, dialer: dialer, trees: trees)
+            request.session = RemoteClient(
+                build: request.build.id, coordinator: coordinator, dialer: dialer, trees: trees)
         }
         return try await TransferStats.counting { try await runner.run(request, progress: progress) }
     }
@@ -81,7 +84,9 @@ package struct PeerExportService: Sendable {
         }
         let session =
             message.hasSession_p
-            ? RemoteSession(requester: .build(BuildID(message.build.id)), coordinator: PeerID(rawValue: message.coordinator), dialer: dialer) : nil
+            ? RemoteSession(
+                requester: .build(BuildID(message.build.id)), coordinator: PeerID(rawValue: message.coordinator),
+                dialer: dialer) : nil
         var request = ExportRunner.Request(
             build: PeerMessage.identity(message.build), exporter: exporter, index: Int(message.index), items: items,
             attributes: message.attributes, metadata: metadata, isMultiPlatform: message.platforms, session: session)
@@ -101,7 +106,8 @@ package struct PeerExportService: Sendable {
                 switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
                 case .progress(let status): progress(PeerMessage.progress(status))
                 case .done(let done): return (done.response, PeerMessage.moved(done))
-                case .failed(let failure) where failure.cause == FailureCause.work.code: throw BuildError(failure.message)
+                case .failed(let failure) where failure.cause == FailureCause.work.code:
+                    throw BuildError(failure.message)
                 case .failed(let failure): throw PeerMessage.failure(failure)
                 case nil: throw PeerCallError.malformed("a response of an unknown type")
                 }

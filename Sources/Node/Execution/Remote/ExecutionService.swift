@@ -67,8 +67,12 @@ package struct ExecutionService: Sendable {
 
     private func session(for request: Peerbuild_Peer_V1_ExecuteRequest) async throws -> (any StepSession)? {
         guard request.hasSession_p else { return nil }
-        let (requester, coordinator) = (try PeerMessage.requester(request.requester), PeerID(rawValue: request.coordinator))
-        guard coordinator == dialer.selfID else { return RemoteSession(requester: requester, coordinator: coordinator, dialer: dialer) }
+        let (requester, coordinator) = (
+            try PeerMessage.requester(request.requester), PeerID(rawValue: request.coordinator)
+        )
+        guard coordinator == dialer.selfID else {
+            return RemoteSession(requester: requester, coordinator: coordinator, dialer: dialer)
+        }
         // A peer that waits for a run on this node may do so for one of this node's own builds.
         return await clients(requester)
     }

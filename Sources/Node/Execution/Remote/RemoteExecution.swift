@@ -33,7 +33,8 @@ package struct RemoteExecution: Sendable {
     ///
     /// Returns false if the peer is not running the key. `joined` is called for each event of the run.
     func join(
-        _ execution: StepRequest, at peer: PeerID, _ observer: StepRequest.Observer, joined: @escaping @Sendable () -> Void
+        _ execution: StepRequest, at peer: PeerID, _ observer: StepRequest.Observer,
+        joined: @escaping @Sendable () -> Void
     ) async throws -> Bool {
         let request = Peerbuild_Peer_V1_ExecuteRequest.with {
             $0.requester = PeerMessage.requester(execution.requester)

@@ -74,7 +74,9 @@ package actor Slots {
     }
 
     /// Whether a step that arrived now would start at once in a spare slot.
-    package func wouldGrantSpareSlot(to request: SlotRequest) -> Bool { queue.wouldGrantSpareSlot(to: request, at: now) }
+    package func wouldGrantSpareSlot(to request: SlotRequest) -> Bool {
+        queue.wouldGrantSpareSlot(to: request, at: now)
+    }
 
     /// Returns the wait that `SlotQueue` expects, in seconds.
     func expectedWait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool) -> Double {
@@ -101,7 +103,8 @@ package actor Slots {
             readMemory()
             if let wakeAt = queue.wakeAt, wakeAt <= now { handle(.woke) }
             guard let wait = queue.wait(of: ticket) else { continue }
-            if let shown, shown.wait == wait, now - shown.since < Self.holdersUpdateInterval || shown.holders == holders {
+            if let shown, shown.wait == wait, now - shown.since < Self.holdersUpdateInterval || shown.holders == holders
+            {
                 continue
             }
             if let shown { notice(shown.wait, shown.holders, true) }

@@ -1,7 +1,7 @@
 package import ClusterModel
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
 package import Scheduler
 package import Solver
 internal import Synchronization
@@ -50,7 +50,9 @@ package final class WaitingSteps: Sendable {
     package var hasMovable: Bool { state.withLock { !$0.movable.isEmpty } }
 
     /// Whether a movable step would accept any free slot.
-    package var isRebalancing: Bool { state.withLock { [now] in $0.movable.contains { $0.step.canMoveAnywhere(at: now) } } }
+    package var isRebalancing: Bool {
+        state.withLock { [now] in $0.movable.contains { $0.step.canMoveAnywhere(at: now) } }
+    }
 
     /// Returns the load for an offer.
     ///
@@ -77,7 +79,8 @@ package final class WaitingSteps: Sendable {
         let estimate = execution.estimate
         state.withLock { $0.arriving.append(estimate) }
         defer {
-            state.withLock { state in _ = state.arriving.firstIndex(of: estimate).map { state.arriving.remove(at: $0) } }
+            state.withLock { state in _ = state.arriving.firstIndex(of: estimate).map { state.arriving.remove(at: $0) }
+            }
         }
         return try await body()
     }
@@ -86,9 +89,12 @@ package final class WaitingSteps: Sendable {
     ///
     /// - Throws: `Requeued` if the step was requeued before that call.
     func queueing<Value: Sendable>(
-        _ execution: StepRequest, _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
+        _ execution: StepRequest,
+        _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
     ) async throws -> Value {
-        guard let excludedNodes = execution.excludedNodes, case .exec = execution.operation.op else { return try await body {} }
+        guard let excludedNodes = execution.excludedNodes, case .exec = execution.operation.op else {
+            return try await body {}
+        }
         let target = Promise<PeerID>()
         let number = add(execution, excludedNodes, target)
         defer { remove(number) }

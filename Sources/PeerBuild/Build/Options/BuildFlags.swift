@@ -1,6 +1,6 @@
-internal import GoFormats
 internal import ArgumentParser
 internal import Client
+internal import GoFormats
 
 extension ProgressMode: ExpressibleByArgument {}
 
@@ -16,14 +16,19 @@ extension ProgressMode {
 
 /// Flags of `docker buildx build`.
 struct BuildFlags: ParsableArguments {
-    @Argument(help: "Build context: a directory, the URL of a Git repository or archive, or - for standard input") var context: String
+    @Argument(help: "Build context: a directory, the URL of a Git repository or archive, or - for standard input")
+    var context: String
 
-    @Option(name: [.customShort("f"), .customLong("file")], help: "Path or URL of the Dockerfile (default: CONTEXT/Dockerfile)")
+    @Option(
+        name: [.customShort("f"), .customLong("file")],
+        help: "Path or URL of the Dockerfile (default: CONTEXT/Dockerfile)")
     var file: String?
     @Option(name: [.customShort("t"), .customLong("tag")], help: "Name and optionally tag the image (repeatable)")
     var tags: [String] = []
     @Option(help: "Set the target build stage") var target: String?
-    @Option(name: .customLong("build-arg"), help: "Set a build-time variable: NAME=VALUE, or NAME to read it from the environment")
+    @Option(
+        name: .customLong("build-arg"),
+        help: "Set a build-time variable: NAME=VALUE, or NAME to read it from the environment")
     var buildArguments: [String] = []
     @Option(
         name: .customLong("build-context"),
@@ -35,12 +40,18 @@ struct BuildFlags: ParsableArguments {
     @Option(name: .customLong("platform"), help: "Set the target platforms, such as linux/amd64,linux/arm64")
     var platforms: [String] = []
     @Flag(name: .customLong("no-cache"), help: "Do not use the cache") var noCache = false
-    @Option(name: .customLong("no-cache-filter"), help: "Do not use the cache for these stages") var noCacheFilter: [String] = []
+    @Option(name: .customLong("no-cache-filter"), help: "Do not use the cache for these stages") var noCacheFilter:
+        [String] = []
     @Flag(help: "Always attempt to pull newer base images") var pull = false
-    @Option(name: .customLong("secret"), help: "Secret to expose to the build (format: id=ID[,src=FILE|,env=NAME])") var secrets: [String] = []
-    @Option(name: .customLong("ssh"), help: "SSH agent or keys to expose to the build (format: default|ID[=SOCKET|=KEY[,KEY]])") var ssh: [String] = []
+    @Option(name: .customLong("secret"), help: "Secret to expose to the build (format: id=ID[,src=FILE|,env=NAME])")
+    var secrets: [String] = []
+    @Option(
+        name: .customLong("ssh"),
+        help: "SSH agent or keys to expose to the build (format: default|ID[=SOCKET|=KEY[,KEY]])") var ssh: [String] =
+            []
     @Option(help: "Set the network mode of RUN steps: default, none or host") var network: String?
-    @Option(name: .customLong("add-host"), help: "Add a host-to-IP mapping to RUN steps (format: HOST:IP)") var addedHosts: [String] = []
+    @Option(name: .customLong("add-host"), help: "Add a host-to-IP mapping to RUN steps (format: HOST:IP)")
+    var addedHosts: [String] = []
     @Option(
         name: .customLong("shm-size"), help: "Set the size of /dev/shm in RUN steps",
         transform: { text in
@@ -48,41 +59,55 @@ struct BuildFlags: ParsableArguments {
             return bytes
         })
     var sharedMemory: Int64?
-    @Option(name: .customLong("ulimit"), help: "Set a ulimit of RUN steps (format: NAME=SOFT[:HARD])") var limits: [String] = []
+    @Option(name: .customLong("ulimit"), help: "Set a ulimit of RUN steps (format: NAME=SOFT[:HARD])") var limits:
+        [String] = []
     @OptionGroup var resources: ResourceFlags
     @Option(help: "Set the parent cgroup of RUN steps") var cgroupParent: String?
     @Option(help: "Set the scheduling priority: low, normal or high (default: normal)") var priority: String?
     @Option(help: "Limit the concurrent RUN steps of this build in the whole cluster") var maxParallelism: String?
-    @Option(name: .customLong("constraint"), help: "Run steps only on nodes whose labels match (format: KEY=VALUE or KEY!=VALUE)")
+    @Option(
+        name: .customLong("constraint"),
+        help: "Run steps only on nodes whose labels match (format: KEY=VALUE or KEY!=VALUE)")
     var constraints: [String] = []
     @Option(help: "Fail the build after this time, such as 30m (default: no timeout)") var timeout: String?
     @Option(
-        name: [.customShort("o"), .customLong("output")], help: "Set the output destination (format: type=local|tar|oci|docker|image|registry|cacheonly,...)")
+        name: [.customShort("o"), .customLong("output")],
+        help: "Set the output destination (format: type=local|tar|oci|docker|image|registry|cacheonly,...)")
     var outputs: [String] = []
     @Flag(help: "Shorthand for --output type=registry") var push = false
     @Flag(help: "Shorthand for --output type=docker") var load = false
-    @Option(name: .customLong("attest"), help: "Add an attestation (format: type=provenance[,mode=min|max] or type=sbom[,generator=IMAGE])")
+    @Option(
+        name: .customLong("attest"),
+        help: "Add an attestation (format: type=provenance[,mode=min|max] or type=sbom[,generator=IMAGE])")
     var attests: [String] = []
     @Option(help: "Shorthand for --attest type=provenance: true, false or mode=min|max") var provenance: String?
     @Option(help: "Shorthand for --attest type=sbom: true, false or generator=IMAGE") var sbom: String?
     @Option(name: .customLong("iidfile"), help: "Write the image ID to this file") var imageIDFile: String?
     @Option(name: .customLong("metadata-file"), help: "Write the result's metadata to this file as JSON")
     var metadataFile: String?
-    @Option(help: "Set the type of progress output: auto, tty, plain, quiet, none or rawjson (default: auto)", transform: { try ProgressMode.parse($0) })
+    @Option(
+        help: "Set the type of progress output: auto, tty, plain, quiet, none or rawjson (default: auto)",
+        transform: { try ProgressMode.parse($0) })
     var progress: ProgressMode?
     @Option(
-        name: .customLong("cache-from"), help: "Import a remote cache: an image name, or type=registry|local|gha|s3,...")
+        name: .customLong("cache-from"), help: "Import a remote cache: an image name, or type=registry|local|gha|s3,..."
+    )
     var cacheFrom: [String] = []
     @Option(name: .customLong("cache-to"), help: "Export the build cache: type=registry|local|inline|gha|s3,...")
     var cacheTo: [String] = []
-    @Option(name: .customLong("allow"), help: "Allow an extra privileged entitlement: network.host, security.insecure or device") var allowed: [String] = []
-    @Flag(name: [.customShort("q"), .customLong("quiet")], help: "Suppress the progress output and print the image ID") var quiet = false
+    @Option(
+        name: .customLong("allow"),
+        help: "Allow an extra privileged entitlement: network.host, security.insecure or device") var allowed:
+        [String] = []
+    @Flag(name: [.customShort("q"), .customLong("quiet")], help: "Suppress the progress output and print the image ID")
+    var quiet = false
     @Flag(help: "Shorthand for --call check") var check = false
     @Option(
         name: [.long, .customLong("print")],
         help: "Call the frontend instead of building (format: check|outline|targets[,format=json][,ignorestatus=true])")
     var call: String?
-    @Option(name: .customLong("policy"), help: "Skip Dockerfile.rego with disabled=true; only buildx evaluates policies")
+    @Option(
+        name: .customLong("policy"), help: "Skip Dockerfile.rego with disabled=true; only buildx evaluates policies")
     var policies: [String] = []
     @OptionGroup var ignored: IgnoredFlags
 

@@ -1,5 +1,5 @@
-internal import ClusterModel
 internal import Client
+internal import ClusterModel
 internal import DockerfileFrontend
 internal import Foundation
 internal import GoFormats

@@ -76,7 +76,9 @@ struct BuildPlan {
     private mutating func addContext(_ options: BuildFlags, _ system: ClientSystem) throws {
         let isRemote = Self.isURL(options.context)
         if options.context == "-" {
-            guard options.file != "-" else { throw BuildPlanError(usage: "the context and the Dockerfile cannot both be read from standard input") }
+            guard options.file != "-" else {
+                throw BuildPlanError(usage: "the context and the Dockerfile cannot both be read from standard input")
+            }
             try addStandardInput(try system.standardInput(), options, system)
             return
         }
@@ -318,7 +320,9 @@ struct BuildPlan {
         }
     }
 
-    private static func cacheOption(_ text: String, flag: String, _ system: ClientSystem) throws -> SolveOptions.CacheOption {
+    private static func cacheOption(
+        _ text: String, flag: String, _ system: ClientSystem
+    ) throws -> SolveOptions.CacheOption {
         guard text.contains("=") else { return .init(type: "registry", attributes: ["ref": text]) }
         let fields = try CSVFields(text, flag: flag)
         guard let type = fields["type"] else { throw BuildPlanError(usage: "\(flag) \(text): type is missing") }

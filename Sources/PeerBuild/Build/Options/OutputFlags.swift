@@ -17,10 +17,8 @@ struct OutputFlags {
         if options.load, !exporters.contains(where: { $0.target == .dockerEngine }) {
             exporters.append(.init(type: "docker", target: .dockerEngine))
         }
-        for index in exporters.indices {
-            guard ExporterRegistry.exporter(for: ExporterType(exporters[index].type))?.makesImage == true else {
-                continue
-            }
+        for index in exporters.indices
+        where ExporterRegistry.exporter(for: ExporterType(exporters[index].type))?.makesImage == true {
             if options.push, exporters[index].type == "image" { exporters[index].attributes["push"] = "true" }
             if !tags.isEmpty { exporters[index].attributes["name"] = tags.joined(separator: ",") }
             let attributes = exporters[index].attributes
@@ -89,7 +87,8 @@ struct OutputFlags {
         let key = name[name.index(after: colon)...]
         for type in name[..<colon].split(separator: ",") {
             guard types.contains(where: { type == $0 || type.hasPrefix($0 + "[") }) else {
-                throw BuildPlanError(usage: "--annotation \(text): \(type) is not one of \(types.joined(separator: ", "))")
+                throw BuildPlanError(
+                    usage: "--annotation \(text): \(type) is not one of \(types.joined(separator: ", "))")
             }
             exporter.attributes["annotation-\(type).\(key)"] = value
         }

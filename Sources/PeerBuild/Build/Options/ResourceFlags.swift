@@ -1,5 +1,5 @@
-internal import GoFormats
 internal import ArgumentParser
+internal import GoFormats
 
 /// `--resource`, and the legacy flags for single resources.
 struct ResourceFlags: ParsableArguments {
@@ -7,9 +7,10 @@ struct ResourceFlags: ParsableArguments {
         name: .customLong("resource"),
         help: ArgumentHelp(
             "Limit each RUN step (format: NAME=VALUE): memory, memory-swap, cpu-shares, cpu-period, cpu-quota, "
-            + "cpuset-cpus or cpuset-mems"))
+                + "cpuset-cpus or cpuset-mems"))
     var resources: [String] = []
-    @Option(name: [.customShort("m"), .long], help: "Shorthand for --resource memory=SIZE, such as 2g") var memory: String?
+    @Option(name: [.customShort("m"), .long], help: "Shorthand for --resource memory=SIZE, such as 2g") var memory:
+        String?
     @Option(help: .hidden) var memorySwap: String?
     @Option(name: [.customShort("c"), .long], help: .hidden) var cpuShares: String?
     @Option(help: .hidden) var cpuPeriod: String?

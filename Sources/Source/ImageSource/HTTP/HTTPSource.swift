@@ -2,8 +2,8 @@ package import ClusterModel
 package import ContentStore
 internal import Foundation
 package import HTTP
-package import OCI
 package import Interfaces
+package import OCI
 package import Snapshots
 internal import Synchronization
 internal import Tasks
@@ -65,7 +65,9 @@ package final class HTTPSource: Sendable {
         }
         // An authenticated download is only for its own client; other clients must query the server themselves.
         if entry.isPublic == true || sessions.count == 1 {
-            sessionCache.withLock { sessionCache in for session in sessions { sessionCache[session, requestKey] = entry } }
+            sessionCache.withLock { sessionCache in
+                for session in sessions { sessionCache[session, requestKey] = entry }
+            }
         }
         if let checksum = attributes.checksum, checksum != entry.digest {
             throw HTTPSourceError.checksum(url, wanted: checksum, actual: entry.digest)

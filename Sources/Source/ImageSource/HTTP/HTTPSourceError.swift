@@ -19,7 +19,8 @@ package enum HTTPSourceError: Error, Sendable, CustomStringConvertible {
         case .status(let url, let code, let phrase):
             // Clients match the start of the message.
             "invalid response status \(code)\(phrase.isEmpty ? "" : " (" + phrase + ")") for \(url)"
-                + (code == 401 || code == 403 ? "; pass credentials for this host in the secret HTTP_AUTH_HEADER_HOST" : "")
+                + (code == 401 || code == 403
+                    ? "; pass credentials for this host in the secret HTTP_AUTH_HEADER_HOST" : "")
         case .unreachable(let url, let why):
             "failed to load \(url): \(why); check the address and the network of the node"
         case .checksum(let url, let wanted, let actual):

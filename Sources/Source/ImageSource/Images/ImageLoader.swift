@@ -1,8 +1,8 @@
 package import ClusterModel
 package import ContentStore
 internal import Foundation
-package import OCI
 package import Interfaces
+package import OCI
 internal import Registry
 package import Snapshots
 internal import Tasks

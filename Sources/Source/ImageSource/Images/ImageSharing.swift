@@ -1,6 +1,6 @@
 internal import ContentStore
-package import OCI
 package import Interfaces
+package import OCI
 package import Registry
 
 /// Fetches registry blobs through the cluster, so that each blob is pulled from the registry only once.
@@ -12,7 +12,9 @@ package protocol ImageSharing: Sendable {
     /// Returns a peer's recent resolution of the reference, for use while the registry is unavailable.
     ///
     /// Only resolutions that were anonymous or used the same credentials qualify.
-    func resolutionFromPeers(of reference: Reference, to credentialHashes: Set<CredentialsHash>) async -> CachedResolution?
+    func resolutionFromPeers(
+        of reference: Reference, to credentialHashes: Set<CredentialsHash>
+    ) async -> CachedResolution?
 }
 
 /// The registry and credentials from which a blob is pulled if no peer has it.

@@ -26,7 +26,9 @@ package final class OCILayoutSource: Sendable {
     package func resolve(
         _ digest: Digest, platform: Platform, in provider: any BlobProvider
     ) async throws -> ResolvedImage {
-        ResolvedImage(digest: digest, config: try await loader.load(ImageLoader.root(digest), for: platform, from: provider).config)
+        ResolvedImage(
+            digest: digest,
+            config: try await loader.load(ImageLoader.root(digest), for: platform, from: provider).config)
     }
 
     /// Unpacks the image with this digest and returns its layers.
@@ -76,7 +78,8 @@ package struct SessionBlobs: BlobProvider {
             try await store.read(descriptor.digest, from: 0) { piece in
                 try collected.withLock { bytes in
                     guard bytes.count + piece.count <= bytesMax else {
-                        throw ImageError.malformed(name, descriptor.digest, "the client sent more bytes than it announced")
+                        throw ImageError.malformed(
+                            name, descriptor.digest, "the client sent more bytes than it announced")
                     }
                     bytes += piece
                 }

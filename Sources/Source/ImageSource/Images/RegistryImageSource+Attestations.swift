@@ -1,6 +1,6 @@
 internal import Foundation
-package import OCI
 package import Interfaces
+package import OCI
 package import Registry
 
 extension RegistryImageSource {

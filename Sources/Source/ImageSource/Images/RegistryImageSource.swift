@@ -167,7 +167,8 @@ package final class RegistryImageSource: Sendable {
         do {
             let root = try await access.repository.resolve()
             try await receive(root.digest, access)
-            await resolutions.set(reference, root, session: session, credentialHashes: access.credentials.credentialHashes)
+            await resolutions.set(
+                reference, root, session: session, credentialHashes: access.credentials.credentialHashes)
             return (root, nil)
         } catch let error as RegistryError where error.isTransient && mode != .pull {
             return try await recent(access, instead: error)

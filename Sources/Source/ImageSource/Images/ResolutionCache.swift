@@ -1,5 +1,5 @@
-package import OCI
 internal import Interfaces
+package import OCI
 package import Registry
 
 /// Caches resolved references for the rest of a session, and as a fallback while a registry is down.
@@ -61,7 +61,8 @@ package actor ResolutionCache {
 
     /// Records a resolution under both its tag and its digest.
     func set(
-        _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, credentialHashes: Set<CredentialsHash>
+        _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?,
+        credentialHashes: Set<CredentialsHash>
     ) {
         var pinned = reference
         pinned.digest = descriptor.digest
@@ -87,7 +88,9 @@ package actor ResolutionCache {
     /// Whether the host itself has served the content to this node.
     ///
     /// A host that only reports a digest may never have had the content.
-    func hasServed(_ host: String, _ manifest: Digest) -> Bool { served.contains(ServedManifest(host: host, manifest: manifest)) }
+    func hasServed(_ host: String, _ manifest: Digest) -> Bool {
+        served.contains(ServedManifest(host: host, manifest: manifest))
+    }
 
     func markServed(_ host: String, _ manifest: Digest) {
         if served.count >= Self.countMax { served = [] }

@@ -29,7 +29,8 @@ enum LayerAttributes {
         _ attribute: ExtendedAttribute, at path: [UInt8], _ shown: @autoclosure () -> String
     ) throws(SnapshotError) {
         let name = try stored(attribute.name, shown()).cString
-        try SnapshotError.converting(ExtendedAttributes.set(name, to: attribute.value, at: path.cString, shown: shown()))
+        try SnapshotError.converting(
+            ExtendedAttributes.set(name, to: attribute.value, at: path.cString, shown: shown()))
     }
 
     /// Sets an attribute of an open file.

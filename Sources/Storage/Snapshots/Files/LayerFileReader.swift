@@ -95,7 +95,9 @@ final class LayerFileReader {
     ) throws(SnapshotError) -> UnsafeRawBufferPointer {
         let bytes = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: length)
         let isFilled: Bool
-        do { isFilled = try file.fill(bytes, at: offset, display(path)) } catch { throw Self.asDamage(error, of: layer) }
+        do { isFilled = try file.fill(bytes, at: offset, display(path)) } catch {
+            throw Self.asDamage(error, of: layer)
+        }
         guard isFilled else { throw .corruptLayer(layer, "\(display(path)) is too short") }
         return UnsafeRawBufferPointer(bytes)
     }

@@ -88,7 +88,8 @@ protocol ChangePull: Sendable {
     ///
     /// The exchange may end early, for example if the holder is busy and `waitsIfBusy` is false.
     func run(
-        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore, _ limits: TransferLimits,
+        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore,
+        _ limits: TransferLimits,
         _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void
     ) async throws
 }

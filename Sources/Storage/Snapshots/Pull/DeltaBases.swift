@@ -48,7 +48,8 @@ struct DeltaBases: Sendable {
             var changed: [PatchBase.Extent] = []
             content.forEachChunk(size: size) { _, offset, length, digest in
                 guard !unchanged.contains(digest) else { return }
-                changed.append(PatchBase.Extent(location: ChunkTable.Location(entry: entry, offset: offset), length: length))
+                changed.append(
+                    PatchBase.Extent(location: ChunkTable.Location(entry: entry, offset: offset), length: length))
             }
             // Offsets shift proportionally in a recompiled binary, but stay in place in an edited file.
             let isRebuilt = changed.reduce(0) { $0 + Int64($1.length) } > size / 2
@@ -56,7 +57,8 @@ struct DeltaBases: Sendable {
             let low = Int64(Double(first.location.offset) * scale) - Self.shiftMax
             let high = Int64(Double(last.location.offset + Int64(last.length)) * scale) + Self.shiftMax
             var base = PatchBase(layer: layer)
-            for chunk in changed where chunk.location.offset < high && chunk.location.offset + Int64(chunk.length) > low {
+            for chunk in changed where chunk.location.offset < high && chunk.location.offset + Int64(chunk.length) > low
+            {
                 base.append(chunk)
             }
             if base.bytes > 0 { return base }

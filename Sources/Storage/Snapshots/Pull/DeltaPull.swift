@@ -27,7 +27,8 @@ struct DeltaPull: ChangePull {
     }
 
     func run(
-        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore, _ limits: TransferLimits,
+        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore,
+        _ limits: TransferLimits,
         _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void
     ) async throws {
         try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress in
@@ -71,7 +72,9 @@ struct DeltaPull: ChangePull {
     private func outline(
         _ number: Int, _ messages: inout HolderMessageReader, _ reportProgress: ProgressReport
     ) async throws -> [ChunkOutline.Piece] {
-        guard let (message, _) = try await messages.next({ reportProgress(.waiting) }) else { throw TransferError.endedEarly }
+        guard let (message, _) = try await messages.next({ reportProgress(.waiting) }) else {
+            throw TransferError.endedEarly
+        }
         switch message {
         case .outline(number, let pieces):
             reportProgress(.answer)

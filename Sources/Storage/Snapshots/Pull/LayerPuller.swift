@@ -242,7 +242,9 @@ package final class LayerPuller: Sendable {
                 candidates.insert(holder, at: place)
             } catch {
                 try Task.checkCancellation()
-                if let error = error as? TransferError, error.isProtocolViolation { observer.sentCorruptData(holder.id) }
+                if let error = error as? TransferError, error.isProtocolViolation {
+                    observer.sentCorruptData(holder.id)
+                }
                 reason = "\(error)"
                 observer.failed(holder.id, reason)
             }

@@ -24,7 +24,8 @@ struct PatchPull: ChangePull {
     }
 
     func run(
-        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore, _ limits: TransferLimits,
+        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore,
+        _ limits: TransferLimits,
         _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void
     ) async throws {
         try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress in
@@ -55,8 +56,9 @@ struct PatchPull: ChangePull {
     }
 
     /// Receives a patch; returns nil if the holder cannot read the base.
-    private func pack(_ number: Int, _ messages: inout HolderMessageReader, _ reportProgress: ProgressReport) async throws -> ReceivedPack?
-    {
+    private func pack(
+        _ number: Int, _ messages: inout HolderMessageReader, _ reportProgress: ProgressReport
+    ) async throws -> ReceivedPack? {
         var assembler = PackAssembler()
         while let (message, bytes) = try await messages.next({ reportProgress(.waiting) }) {
             if message == .noBase(request: number) {

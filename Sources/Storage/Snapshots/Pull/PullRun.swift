@@ -169,7 +169,9 @@ final class PullRun: Sendable {
             }
             if !isOver {
                 // Ignore messages from a dropped holder; any corruption has already been reported.
-                if works, let error = error as? TransferError, error.isProtocolViolation { observer.sentCorruptData(holder.id) }
+                if works, let error = error as? TransferError, error.isProtocolViolation {
+                    observer.sentCorruptData(holder.id)
+                }
                 observer.failed(holder.id, why)
             }
         }

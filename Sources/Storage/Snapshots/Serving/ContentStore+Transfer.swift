@@ -17,7 +17,8 @@ extension ContentStore {
             await stream.finish()
             throw error
         }
-        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servingIdleTimeout)) { reportProgress in
+        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servingIdleTimeout)) {
+            reportProgress in
             var position: Int64 = 0
             repeat {
                 let bytes = try reader.bytes(at: position, count: TransferMessage.payloadBytesMax)
@@ -36,7 +37,8 @@ extension ContentStore {
     ///
     /// - Throws: `TransferError`, with `.busy` instead of waiting; the stream's errors; `ContentStoreError`.
     package func pullBlob(
-        _ digest: Digest, from stream: any PeerStream, waitsIfBusy: Bool = true, limits: TransferLimits = TransferLimits(),
+        _ digest: Digest, from stream: any PeerStream, waitsIfBusy: Bool = true,
+        limits: TransferLimits = TransferLimits(),
         counting: @escaping @Sendable (Int64) -> Void = { _ in }
     ) async throws {
         guard !contains(digest) else {

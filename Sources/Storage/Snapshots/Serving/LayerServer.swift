@@ -42,7 +42,8 @@ package struct LayerServer: Sendable {
     private func serve(
         _ id: Digest, on stream: any PeerStream, _ counting: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servingIdleTimeout)) { reportProgress in
+        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servingIdleTimeout)) {
+            reportProgress in
             try await answer(id, on: stream, reportProgress, counting)
         }
         await stream.finish()

@@ -102,7 +102,8 @@ final class OutgoingPacker: Sendable {
                     request, frame == nil ? .plain : .zstd, encoded, of: plain.count, content: encoded.count)
             }
         } catch is MissingBase {
-            return OutgoingPack(messages: [TransferMessage.noBase(request: request).encoded()], bytes: 0, contentBytes: 0)
+            return OutgoingPack(
+                messages: [TransferMessage.noBase(request: request).encoded()], bytes: 0, contentBytes: 0)
         }
     }
 

@@ -84,14 +84,16 @@ package final class ZstdCoder: @unchecked Sendable {
     static func decompress(_ encoded: ArraySlice<UInt8>, count: Int) -> [UInt8]? {
         let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
             let destination = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count)
-            filled = decompress(encoded, into: destination, after: UnsafeRawBufferPointer(start: nil, count: 0)) ? count : 0
+            filled =
+                decompress(encoded, into: destination, after: UnsafeRawBufferPointer(start: nil, count: 0)) ? count : 0
         }
         return bytes.count == count ? bytes : nil
     }
 
     /// Returns whether the frame filled `room` exactly.
     private static func decompress(
-        _ frame: ArraySlice<UInt8>, into destination: UnsafeMutableRawBufferPointer, after prefix: UnsafeRawBufferPointer
+        _ frame: ArraySlice<UInt8>, into destination: UnsafeMutableRawBufferPointer,
+        after prefix: UnsafeRawBufferPointer
     ) -> Bool {
         guard let context = ZSTD_createDCtx() else { return false }
         defer { ZSTD_freeDCtx(context) }

@@ -57,7 +57,10 @@ extension SnapshotStore {
         guard case .file(let size, let content) = whole.entry(at: MountReplica.indexName)?.kind,
             size <= LayerManifest.encodedBytesMax, let index = try readFile(path), index.count == size,
             try FileContent.chunked(.file(path, O_RDONLY), size: size, MountReplica.indexName) == content
-        else { throw SnapshotError.corruptLayer(holder, "the index of a cache mount is missing or does not match its digest") }
+        else {
+            throw SnapshotError.corruptLayer(
+                holder, "the index of a cache mount is missing or does not match its digest")
+        }
         do { return try MountReplica(whole, index: index) } catch {
             throw SnapshotError.corruptLayer(holder, "the index of a cache mount is malformed: \(error)")
         }

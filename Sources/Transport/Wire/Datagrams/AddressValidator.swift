@@ -61,7 +61,8 @@ package struct AddressValidator: Sendable {
     }
 
     /// Records the node that the member table has at `address`.
-    package mutating func know(_ member: DatagramCipher.Receiver, at address: PeerAddress, now: ContinuousClock.Instant) {
+    package mutating func know(_ member: DatagramCipher.Receiver, at address: PeerAddress, now: ContinuousClock.Instant)
+    {
         if let entry = entries[address], entry.receiver.node == member.node, entry.receiver.bootID >= member.bootID {
             return
         }

@@ -149,7 +149,9 @@ package struct Handshake {
         algorithm = best
         peerVersions = ProtocolVersions(oldest: body[Self.magic.count + 2], newest: body[Self.magic.count + 3])
         transcript += message
-        guard let secret = try ephemeral.exchange(with: Array(body.suffix(Self.keyBytes))) else { throw Failure.wrongKey }
+        guard let secret = try ephemeral.exchange(with: Array(body.suffix(Self.keyBytes))) else {
+            throw Failure.wrongKey
+        }
         shared = secret
         let opening = [best.rawValue, versions.oldest, versions.newest] + ephemeral.publicKey
         transcript += opening
@@ -159,7 +161,8 @@ package struct Handshake {
 
     private mutating func prove(after message: [UInt8]) throws -> (answer: [UInt8], result: Result?) {
         let opening = message.prefix(3 + Self.keyBytes)
-        guard message.count == bytesWanted, let secret = try ephemeral.exchange(with: Array(opening.dropFirst(3))) else {
+        guard message.count == bytesWanted, let secret = try ephemeral.exchange(with: Array(opening.dropFirst(3)))
+        else {
             throw Failure.wrongKey
         }
         shared = secret

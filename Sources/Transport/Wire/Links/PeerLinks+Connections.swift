@@ -109,7 +109,8 @@ extension PeerLinks {
                 }
             } else if failure == .otherVersion {
                 telemetry.warn(
-                    .incompatibleVersion, "\(link.address.host) is refused: \(failure); run the same release on both nodes",
+                    .incompatibleVersion,
+                    "\(link.address.host) is refused: \(failure); run the same release on both nodes",
                     link.address.host)
             }
             fail(link, .handshakeFailed(address: link.address, reason: failure.description))
@@ -223,7 +224,9 @@ extension PeerLinks {
 /// The buffers and the rate limit that all links share.
 extension PeerLinks {
     /// Returns the buffer for a link's next read.
-    func readBuffer(of number: UInt64) -> ReadBuffer { table[number]?.machine.readBuffer() ?? ReadBuffer(pool.take(), from: 0) }
+    func readBuffer(of number: UInt64) -> ReadBuffer {
+        table[number]?.machine.readBuffer() ?? ReadBuffer(pool.take(), from: 0)
+    }
 
     /// Returns the link's next records, unless the socket's send queue is full or a batch is outstanding.
     func fill(_ link: Link) -> RecordBatch? {

@@ -60,7 +60,8 @@ package struct FrameWriter {
     }
 
     private mutating func header(_ type: FrameType, _ stream: UInt32, _ bytes: Int) {
-        precondition(Self.headerBytes + bytes <= remainingBytes, "a frame of \(bytes) bytes with room for \(remainingBytes)")
+        precondition(
+            Self.headerBytes + bytes <= remainingBytes, "a frame of \(bytes) bytes with room for \(remainingBytes)")
         number(UInt32(type.rawValue), bytes: 1)
         number(stream, bytes: 4)
         number(UInt32(bytes), bytes: 3)

@@ -39,7 +39,8 @@ extension StreamMultiplexer {
         }
     }
 
-    private mutating func peerOpened(_ id: UInt32, _ data: UnsafeRawBufferPointer) throws(LinkProtocolError) -> [Event] {
+    private mutating func peerOpened(_ id: UInt32, _ data: UnsafeRawBufferPointer) throws(LinkProtocolError) -> [Event]
+    {
         guard id % 2 != ownParity, id > lastPeer else { throw .violation("stream \(id) opened after \(lastPeer)") }
         guard let priority = data.first.flatMap(StreamPriority.init(rawValue:)) else {
             throw .violation("a stream of unknown priority")
@@ -114,7 +115,9 @@ extension StreamMultiplexer {
         return [.readable(stream: id)]
     }
 
-    private mutating func creditReceived(_ id: UInt32, _ data: UnsafeRawBufferPointer) throws(LinkProtocolError) -> [Event] {
+    private mutating func creditReceived(
+        _ id: UInt32, _ data: UnsafeRawBufferPointer
+    ) throws(LinkProtocolError) -> [Event] {
         guard data.count == 4 else { throw .violation("credit of \(data.count) bytes") }
         let credit = FrameReader.number(data, at: 0, bytes: 4)
         guard var stream = streams.removeValue(forKey: id) else {

@@ -13,7 +13,9 @@ extension StreamMultiplexer {
     package mutating func fill(_ record: inout FrameWriter, bulkAllowance: inout Int) -> [Event] {
         fillControl(&record)
         var events: [Event] = []
-        while record.remainingBytes >= Self.dataFrameSpaceMin, let (id, priority) = turns.next(allowsBulk: bulkAllowance > 0) {
+        while record.remainingBytes >= Self.dataFrameSpaceMin,
+            let (id, priority) = turns.next(allowsBulk: bulkAllowance > 0)
+        {
             guard var stream = streams.removeValue(forKey: id) else { continue }
             stream.isScheduled = false
             let queued = stream.queuedBytes

@@ -112,7 +112,9 @@ final class CacheMounts: Sendable {
         self.state = Mutex(state)
     }
 
-    func setSynchronizer(_ synchronizer: any CacheMountSynchronizer) { storedSynchronizer.withLock { $0 = synchronizer } }
+    func setSynchronizer(_ synchronizer: any CacheMountSynchronizer) {
+        storedSynchronizer.withLock { $0 = synchronizer }
+    }
 
     func directory(at path: String) -> CacheMountDirectory {
         CacheMountDirectory(root: root, name: String(path.dropFirst(root.count + 1)))

@@ -1,9 +1,9 @@
 internal import ClusterModel
 package import Files
 internal import Glibc
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
 internal import Snapshots
 internal import Tasks
 internal import Transfer
@@ -33,7 +33,8 @@ extension ContainerExecutor {
 
     package func cacheMounts() -> [CacheMount] {
         caches.existingDirectories().map {
-            CacheMount(name: $0.name, directory: PersistentDirectory(path: caches.path(of: $0.name)), isInUse: $0.isInUse)
+            CacheMount(
+                name: $0.name, directory: PersistentDirectory(path: caches.path(of: $0.name)), isInUse: $0.isInUse)
         }
     }
 
@@ -41,7 +42,9 @@ extension ContainerExecutor {
     package func removeCacheMount(_ name: String) -> Bool { caches.remove(name) }
 
     /// Installs a synchronizer that sees every use of a cache mount; must be called before the first step.
-    package func synchronizeCacheMounts<Synchronizer: CacheMountSynchronizer>(by make: (CacheMountStore) -> Synchronizer) -> Synchronizer {
+    package func synchronizeCacheMounts<Synchronizer: CacheMountSynchronizer>(
+        by make: (CacheMountStore) -> Synchronizer
+    ) -> Synchronizer {
         let directories = caches.existingDirectories().map { caches.directory(at: caches.path(of: $0.name)) }
         let store = CacheMountStore(directories: directories) { [weak caches] key, reset in
             guard let caches else { throw CancellationError() }
@@ -72,7 +75,8 @@ extension ContainerExecutor {
             for (_, (mountRequest, positions)) in wanted.sorted(by: { $0.key < $1.key }) {
                 let isReset = context.ignoresCache || context.resetMounts.contains(mountRequest.id)
                 let use = CacheMountUse(
-                    id: mountRequest.id, key: mountRequest.key, writes: positions.contains { !request.mounts[$0].readonly },
+                    id: mountRequest.id, key: mountRequest.key,
+                    writes: positions.contains { !request.mounts[$0].readonly },
                     hasInitialContent: request.mounts[positions[0]].input >= 0,
                     resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources)
                 let held = try await acquire(mountRequest, use, at: positions[0], context)
@@ -116,7 +120,9 @@ extension ContainerExecutor {
     private func acquire(
         _ mountRequest: CacheMounts.Request, _ use: CacheMountUse, at position: Int, _ context: OperationContext
     ) async throws -> HeldCache {
-        let (synchronizer, notice) = (caches.synchronizer, "waiting for the cache mount \(mountRequest.id), which another step has locked")
+        let (synchronizer, notice) = (
+            caches.synchronizer, "waiting for the cache mount \(mountRequest.id), which another step has locked"
+        )
         let unlock = try await WaitNotice.during(notice, context.progress) { _ in
             mountRequest.sharing == .locked ? try await synchronizer?.lock(use) : nil
         }
@@ -124,7 +130,8 @@ extension ContainerExecutor {
             // Prepare after locking, when the previous holder has finished writing.
             let plan = try await synchronizer?.prepare(use, context)
             let lease = try await WaitNotice.during(notice, context.progress) { _ in
-                try await caches.acquire(mountRequest.key, mountRequest.sharing, resetFor: plan == nil ? use.resetBy : plan?.reset)
+                try await caches.acquire(
+                    mountRequest.key, mountRequest.sharing, resetFor: plan == nil ? use.resetBy : plan?.reset)
             }
             return HeldCache(lease: lease, use: use, unlock: unlock, position: position, plan: plan)
         } catch {

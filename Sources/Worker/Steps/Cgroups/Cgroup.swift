@@ -142,10 +142,12 @@ struct Cgroup: Sendable {
     }
 
     /// Sets the CPU weight to `weight` times the default, or to the build's `shares` if they are not 0.
-    func setCPUWeight(_ weight: Int, shares requested: UInt64, isUnified: Bool, _ write: (_ text: String, _ file: String) -> Bool)
-    {
+    func setCPUWeight(
+        _ weight: Int, shares requested: UInt64, isUnified: Bool, _ write: (_ text: String, _ file: String) -> Bool
+    ) {
         guard weight > 1 || requested > 0 else { return }
-        let shares = min(requested > 0 ? max(2, Int(clamping: requested)) : weight * Self.shares.usual, Self.shares.most)
+        let shares = min(
+            requested > 0 ? max(2, Int(clamping: requested)) : weight * Self.shares.usual, Self.shares.most)
         guard isUnified else {
             _ = write("\(shares)", "\(Self.root)/cpu\(path)/cpu.shares")
             return

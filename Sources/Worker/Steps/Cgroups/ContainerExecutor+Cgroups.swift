@@ -1,6 +1,6 @@
 internal import Files
-internal import LLB
 internal import Interfaces
+internal import LLB
 
 /// The cgroups in which steps are measured and limited.
 extension ContainerExecutor {

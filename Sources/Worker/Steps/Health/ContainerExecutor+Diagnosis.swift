@@ -1,7 +1,7 @@
 internal import Files
 internal import Glibc
-internal import LLB
 package import Interfaces
+internal import LLB
 internal import Tasks
 
 /// The checks of `peerbuild doctor` that concern the machine on which steps run.
@@ -29,7 +29,8 @@ extension ContainerExecutor {
         }
         let message = "steps have no \(missing.joined(separator: " and no ")) limit, so a step can exhaust the machine"
         guard UserNamespace.current == nil else {
-            return Finding(.warning, .cgroups, message, remedy: "delegate a cgroup v2 to the node (docs/how-to/rootless.md)")
+            return Finding(
+                .warning, .cgroups, message, remedy: "delegate a cgroup v2 to the node (docs/how-to/rootless.md)")
         }
         guard isCreated else {
             return Finding(

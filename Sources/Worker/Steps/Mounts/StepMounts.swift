@@ -1,8 +1,8 @@
 internal import ClusterModel
 internal import Files
 internal import Glibc
-internal import LLB
 internal import Interfaces
+internal import LLB
 internal import Snapshots
 
 /// The mounts of a step: prepared before it runs, and committed or discarded afterwards.

@@ -89,7 +89,8 @@ struct ContainerRun {
         return try ChildProcess(
             [runtime.path, "--root", stateDirectory, "--log", log, "--log-format", "json"] + options + command,
             environment: Self.environment, directory: bundle, input: input, output: output, errors: errors,
-            detachedMounts: hiddenMounts, taskFiles: placement?.taskFiles, cgroup: placement?.group, executable: sealedRuntime)
+            detachedMounts: hiddenMounts, taskFiles: placement?.taskFiles, cgroup: placement?.group,
+            executable: sealedRuntime)
     }
 
     private var logPath: String { "\(bundle)/runtime.log" }

@@ -61,7 +61,8 @@ struct OCIRuntimeSpec {
             return hooks.isEmpty ? nil : JSONValue.Member(time, .array(hooks.map(Self.json)))
         }
         return JSONValue([
-            "ociVersion": "1.0.2", "process": process, "root": JSONValue(["path": rootPath, "readonly": isRootReadOnly]),
+            "ociVersion": "1.0.2", "process": process,
+            "root": JSONValue(["path": rootPath, "readonly": isRootReadOnly]),
             "hostname": hostname, "mounts": (systemMounts + mounts).map(Self.json), "linux": linux,
             "annotations": program.map { JSONValue([SeccompFilter.annotation: $0]) },
             "hooks": hooks.isEmpty ? nil : JSONValue.object(hooksByTime),
@@ -120,9 +121,11 @@ struct OCIRuntimeSpec {
         let own = Set(devices.map(\.device.path))
         let nodes = (isInsecure ? HostDevice.all().filter { !own.contains($0.path) } : []) + devices.map(\.device)
         let sandbox = JSONValue([
-            "seccomp": SeccompProfile.specification, "maskedPaths": Self.maskedPaths, "readonlyPaths": Self.readOnlyPaths,
+            "seccomp": SeccompProfile.specification, "maskedPaths": Self.maskedPaths,
+            "readonlyPaths": Self.readOnlyPaths,
         ])
-        return JSONValue(["namespaces": namespaces]) + cgroup + JSONValue(omittingEmpty: ["devices": nodes.map(Self.json)])
+        return JSONValue(["namespaces": namespaces]) + cgroup
+            + JSONValue(omittingEmpty: ["devices": nodes.map(Self.json)])
             + (isInsecure ? JSONValue([:]) : sandbox)
     }
 
@@ -145,7 +148,8 @@ struct OCIRuntimeSpec {
         [JSONValue(["allow": false, "access": "rwm"])]
         + DeviceRule.ofSteps.map { rule in
             JSONValue([
-                "allow": true, "type": rule.type.rawValue, "major": rule.major, "minor": rule.minor, "access": rule.access,
+                "allow": true, "type": rule.type.rawValue, "major": rule.major, "minor": rule.minor,
+                "access": rule.access,
             ])
         }
 
