@@ -60,12 +60,12 @@ internal import Wire
         let flag = Flag(count: Int.max)
         async let requests = Requests.run(from: near, to: far, while: flag)
         let start = ContinuousClock.now
-        let busy = processorSeconds()
+        let busy = cpuSeconds()
         for _ in 0..<mebibytes { try await stream.send(message) }
         await stream.finish()
         let answer = try await stream.receive()
         let wall = start.duration(to: .now).seconds
-        let cost = processorSeconds() - busy
+        let cost = cpuSeconds() - busy
         await flag.end()
         guard answer == Array("\(mebibytes << 20)".utf8) else { throw Lost() }
         var figures = try await requests
@@ -76,7 +76,7 @@ internal import Wire
 
     struct Lost: Error {}
 
-    static func processorSeconds() -> Double {
+    static func cpuSeconds() -> Double {
         var usage = rusage()
         getrusage(Int32(RUSAGE_SELF.rawValue), &usage)
         func seconds(_ time: timeval) -> Double { Double(time.tv_sec) + Double(time.tv_usec) / 1e6 }

@@ -105,9 +105,9 @@ extension FuzzTargets {
     /// Decompresses and unpacks layer archives; the resulting manifest must survive a round trip.
     static func archives() -> FuzzTarget {
         FuzzTarget(name: "layer archive", corpus: ArchiveSamples.all()) { bytes in
-            var mended = bytes
-            ArchiveSamples.mendChecksums(&mended)
-            guard let layer = try? SnapshotDecoding.layer(ofArchive: mended) else { return .refused }
+            var repaired = bytes
+            ArchiveSamples.repairChecksums(&repaired)
+            guard let layer = try? SnapshotDecoding.layer(ofArchive: repaired) else { return .refused }
             guard let again = try? LayerManifest(decoding: layer.encoded()) else {
                 return .failed("the layer's own encoding is refused")
             }
