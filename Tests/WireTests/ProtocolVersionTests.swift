@@ -9,7 +9,9 @@ import Testing
         ProtocolVersions(oldest: range.lowerBound, newest: range.upperBound)
     }
 
-    /// Starts two nodes. The listener answers each stream with its protocol version and the caller's traceparent.
+    /// Starts two nodes.
+    ///
+    /// The listener answers each stream with its protocol version and the caller's traceparent.
     private static func withNodes(
         dialer: ClosedRange<UInt8>, listener: ClosedRange<UInt8>, _ body: (TestNode, TestNode) async throws -> Void
     ) async throws {

@@ -1,6 +1,8 @@
 /// A range of peer protocol versions, as a node states it in the link handshake.
 package struct ProtocolVersions: Hashable, Sendable, CustomStringConvertible {
-    /// The versions of this release. Version 1 is that of release 0.1.0.
+    /// The versions of this release.
+    ///
+    /// Version 1 is that of release 0.1.0.
     ///
     /// Raise `newest` for a change that the previous release would misread. Keep the previous release's newest version
     /// in the range, so that a rolling upgrade works.

@@ -1,6 +1,8 @@
 /// Parses and formats sizes in bytes, such as `512MB` or `10GiB`.
 package enum ByteSize {
-    /// The meaning of the suffixes `kB`, `MB`, `GB`, `TB` and `PB`. `k`, `KiB` and their like are always powers of 1024.
+    /// The meaning of the suffixes `kB`, `MB`, `GB`, `TB` and `PB`.
+    ///
+    /// `k`, `KiB` and their like are always powers of 1024.
     package enum Units: Sendable {
         /// Powers of 1024, as in buildkitd.toml, Dockerfiles and Docker's flags (`units.RAMInBytes`).
         case binary
@@ -10,7 +12,9 @@ package enum ByteSize {
 
     private static let prefixes = ["k", "m", "g", "t", "p"]
 
-    /// Parses a number with an optional, case-insensitive unit. Returns nil for other text and for negative sizes.
+    /// Parses a number with an optional, case-insensitive unit.
+    ///
+    /// Returns nil for other text and for negative sizes.
     package static func parse(_ text: String, units: Units = .binary) -> Int64? {
         let suffix = String(text.reversed().prefix(while: \.isLetter).reversed())
         let unit = suffix.lowercased()

@@ -1,6 +1,8 @@
 /// Splits option values such as `type=oci,"dest=a,b.tar"`, which Docker's tools read as one CSV record.
 package enum CSVRecord {
-    /// Splits at commas outside double quotes, and removes the quotes. Returns nil if a quote is not closed.
+    /// Splits at commas outside double quotes, and removes the quotes.
+    ///
+    /// Returns nil if a quote is not closed.
     ///
     /// Inside quotes, two quotes stand for one. With `keepsInnerQuotes`, only a quote at the start of a field opens.
     package static func fields(of text: String, keepsInnerQuotes: Bool = false) -> [String]? {

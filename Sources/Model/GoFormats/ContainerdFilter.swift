@@ -8,7 +8,9 @@
 package struct ContainerdFilter: Sendable {
     package static let expressionBytesMax = 4096
 
-    /// Converts the right side of `<`, `<=`, `>` or `>=` to a number. Returns nil for a field that has no order.
+    /// Converts the right side of `<`, `<=`, `>` or `>=` to a number.
+    ///
+    /// Returns nil for a field that has no order.
     package typealias BoundParser = (_ field: String, _ text: String) throws(FilterError) -> Int64?
 
     /// One condition on one field.
@@ -43,7 +45,9 @@ package struct ContainerdFilter: Sendable {
     /// The terms of each expression.
     package var alternatives: [[Term]] = []
 
-    /// Parses the expressions. The ordering operators are invalid without `bound`.
+    /// Parses the expressions.
+    ///
+    /// The ordering operators are invalid without `bound`.
     package init(_ expressions: [String], bound: BoundParser = { _, _ in nil }) throws(FilterError) {
         for expression in expressions {
             guard expression.utf8.count <= Self.expressionBytesMax else {
@@ -62,7 +66,9 @@ package struct ContainerdFilter: Sendable {
         }
     }
 
-    /// Evaluates the filter. `value` returns a field's text: empty for a flag that is set, nil for an absent field.
+    /// Evaluates the filter.
+    ///
+    /// `value` returns a field's text: empty for a flag that is set, nil for an absent field.
     package func matches(_ value: (String) -> String?) -> Bool {
         alternatives.isEmpty || alternatives.contains { terms in terms.allSatisfy { $0.matches(value($0.field)) } }
     }
@@ -154,7 +160,9 @@ package struct ContainerdFilter: Sendable {
     }
 }
 
-/// An invalid filter. The description names the position or the field, and what is expected.
+/// An invalid filter.
+///
+/// The description names the position or the field, and what is expected.
 package struct FilterError: Error, Hashable, CustomStringConvertible {
     package let description: String
 

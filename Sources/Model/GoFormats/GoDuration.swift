@@ -16,7 +16,9 @@ package enum GoDuration {
         return .nanoseconds(nanoseconds)
     }
 
-    /// Parses exactly what `time.ParseDuration` accepts. Returns nil for other text and beyond ±292 years.
+    /// Parses exactly what `time.ParseDuration` accepts.
+    ///
+    /// Returns nil for other text and beyond ±292 years.
     package static func nanoseconds(_ text: String) -> Int64? {
         var rest = text[...]
         let isNegative = rest.first == "-"

@@ -6,7 +6,9 @@ internal import CRE2
 /// The type is `Sendable` because RE2 allows concurrent matches and nothing changes after `init`.
 package final class GoRegexp: @unchecked Sendable, Hashable {
     private static let patternBytesMax = 10_000
-    /// Limits the compiled program and its DFA cache together. `(a{1000}){1000}` is too large.
+    /// Limits the compiled program and its DFA cache together.
+    ///
+    /// `(a{1000}){1000}` is too large.
     private static let memoryBytesMax: Int64 = 512 << 10
     /// RE2 stores the offsets of all groups for every active state, outside `memoryBytesMax`.
     private static let groupsMax: Int32 = 256
@@ -98,7 +100,9 @@ package final class GoRegexp: @unchecked Sendable, Hashable {
         return nil
     }
 
-    /// Replaces every match with the template, like `ReplaceAllString`. `$1`, `${1}` and `${name}` refer to groups.
+    /// Replaces every match with the template, like `ReplaceAllString`.
+    ///
+    /// `$1`, `${1}` and `${name}` refer to groups.
     package func replacingAll(in string: String, with template: String) throws(RegexpError) -> String {
         let text = Array(string.utf8)
         var result: [UInt8] = []
@@ -113,7 +117,9 @@ package final class GoRegexp: @unchecked Sendable, Hashable {
         return String(decoding: result + text[copied...], as: UTF8.self)
     }
 
-    /// Expands the template for the first match, like `ExpandString`. Returns nil if there is no match.
+    /// Expands the template for the first match, like `ExpandString`.
+    ///
+    /// Returns nil if there is no match.
     package func expanding(_ template: String, for string: String) throws(RegexpError) -> String? {
         let text = Array(string.utf8)
         guard let match = find(in: text, from: 0, groups: cre2_group_count(compiled)) else { return nil }

@@ -10,7 +10,9 @@ package enum PercentEncoding {
         }.joined()
     }
 
-    /// Replaces all escapes. Returns the text unchanged if one of them is malformed.
+    /// Replaces all escapes.
+    ///
+    /// Returns the text unchanged if one of them is malformed.
     package static func decode(_ text: Substring) -> String {
         var bytes: [UInt8] = []
         var rest = text.utf8

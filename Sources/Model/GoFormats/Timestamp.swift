@@ -78,7 +78,9 @@ package struct Timestamp: Sendable, Hashable, Comparable {
 
     // MARK: HTTP dates
 
-    /// Parses the three forms of RFC 9110 §5.6.7. Returns nil for times before 1970.
+    /// Parses the three forms of RFC 9110 §5.6.7.
+    ///
+    /// Returns nil for times before 1970.
     ///
     /// The forms are `Sun, 06 Nov 1994 08:49:37 GMT`, `Sunday, 06-Nov-94 08:49:37 GMT` and `Sun Nov  6 08:49:37 1994`.
     package init?(httpDate text: String) {
@@ -111,7 +113,9 @@ package struct Timestamp: Sendable, Hashable, Comparable {
     private static let daysBefore1970: Int64 = 719_468
     private static let daysPerEra: Int64 = 146_097
 
-    /// Returns seconds since 1970, or nil if the date or time does not exist. A leap second is accepted.
+    /// Returns seconds since 1970, or nil if the date or time does not exist.
+    ///
+    /// A leap second is accepted.
     private static func seconds(date: CivilDate, time: (hour: Int64, minute: Int64, second: Int64)) -> Int64? {
         guard (1...31).contains(date.day), (0..<24).contains(time.hour), (0..<60).contains(time.minute),
             (0...60).contains(time.second)

@@ -45,7 +45,9 @@ enum BuildkitdKeys {
         return Dictionary(names.map { ($0.lowercased(), $0) }, uniquingKeysWith: { $1 })
     }()
 
-    /// Returns the documented spelling of a key. buildkitd ignores case.
+    /// Returns the documented spelling of a key.
+    ///
+    /// buildkitd ignores case.
     static func spelling(of key: String) -> String { spellings[key.lowercased()] ?? key }
 
     /// Translates the value of a buildkitd key to a value of the node's setting.

@@ -27,7 +27,9 @@ struct ConfigurationFile {
     private var values = SettingValues()
     private var problems: [String] = []
 
-    /// Returns the existing files that a node reads without `--config`. Later ones override earlier ones.
+    /// Returns the existing files that a node reads without `--config`.
+    ///
+    /// Later ones override earlier ones.
     static func defaultPaths(environment: [String: String], asBuildkitd: Bool) -> [String] {
         let names = ["/peerbuild/peerbuild.toml"] + (asBuildkitd ? ["/buildkit/buildkitd.toml"] : [])
         var directories = ["/etc"]
@@ -54,7 +56,9 @@ struct ConfigurationFile {
         return try parse(String(decoding: data, as: UTF8.self), path: path)
     }
 
-    /// Parses TOML text. `path` appears in messages.
+    /// Parses TOML text.
+    ///
+    /// `path` appears in messages.
     static func parse(_ text: String, path: String) throws(ConfigurationError) -> SettingValues {
         let table: TOMLTable
         do { table = try TOMLTable(string: text) } catch {

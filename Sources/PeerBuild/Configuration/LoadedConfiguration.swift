@@ -19,7 +19,9 @@ struct LoadedConfiguration {
     private(set) var values: SettingValues
     /// The configuration files that were read.
     let files: [String]
-    /// Whether a file asks for a client address without authentication. buildkitd allows that, so it is only a warning.
+    /// Whether a file asks for a client address without authentication.
+    ///
+    /// buildkitd allows that, so it is only a warning.
     private(set) var allowsExposedClients = false
     private var problems: [String] = []
 
@@ -180,7 +182,9 @@ extension NodeConfiguration.API {
 }
 
 extension RegistryHostConfiguration {
-    /// Warns about certificate files that cannot be read. Like buildkitd, a node starts without them.
+    /// Warns about certificate files that cannot be read.
+    ///
+    /// Like buildkitd, a node starts without them.
     fileprivate func diagnose(host: String) -> [Finding] {
         let paths = ca + keyPairs.flatMap { [$0.certificate, $0.key] } + tlsDirectories
         return paths.filter { !FileManager.default.isReadableFile(atPath: $0) }.map {

@@ -9,7 +9,9 @@ struct SettingValues {
 
     struct Value {
         var texts: [String]
-        /// The source for messages, such as `--slots` or `node.toml:12: cluster.slots`. Nil for a default.
+        /// The source for messages, such as `--slots` or `node.toml:12: cluster.slots`.
+        ///
+        /// Nil for a default.
         var origin: String?
         var isFromFile = false
     }
@@ -29,7 +31,9 @@ struct SettingValues {
 
     init() {}
 
-    /// Reads the settings' environment variables. Empty variables are ignored.
+    /// Reads the settings' environment variables.
+    ///
+    /// Empty variables are ignored.
     init(environment: [String: String]) {
         for setting in NodeConfiguration.settings {
             guard let variable = setting.variable, let text = environment[variable], !text.isEmpty else { continue }
@@ -48,7 +52,9 @@ struct SettingValues {
         if !texts.isEmpty { values[property] = Value(texts: texts, origin: origin, isFromFile: isFromFile) }
     }
 
-    /// Merges two sources. The values of this one take precedence.
+    /// Merges two sources.
+    ///
+    /// The values of this one take precedence.
     func overriding(_ other: SettingValues) -> SettingValues {
         var merged = other
         for table in Self.replacedTables {
@@ -89,7 +95,9 @@ struct ConfigurationError: Error, Hashable, CustomStringConvertible, UserFacing 
 }
 
 extension Setting {
-    /// Parses and stores a value. Returns an error message for each invalid text.
+    /// Parses and stores a value.
+    ///
+    /// Returns an error message for each invalid text.
     func apply(_ texts: [String], to root: inout Root, origin: String) -> [String] {
         assign(texts, &root).map { "\(origin): \"\($0)\" must be \(syntax.expected)" }
     }

@@ -27,7 +27,9 @@ struct NodeCommand: AsyncParsableCommand {
 
     func run() async throws { try await run(as: nil) }
 
-    /// Runs the node. Started as `buildkitd`, it also has that program's flags and default paths.
+    /// Runs the node.
+    ///
+    /// Started as `buildkitd`, it also has that program's flags and default paths.
     func run(as buildkitd: BuildkitdArguments?) async throws {
         let environment = ProcessInfo.processInfo.environment
         let files = ConfigurationFile.defaultPaths(environment: environment, asBuildkitd: buildkitd != nil)

@@ -1,6 +1,8 @@
 internal import CYAML
 
-/// A YAML or JSON document, parsed by libyaml. Scalars stay text, tags are ignored, and aliases are expanded.
+/// A YAML or JSON document, parsed by libyaml.
+///
+/// Scalars stay text, tags are ignored, and aliases are expanded.
 enum YAMLValue: Hashable, Sendable {
     case null
     case text(String)
@@ -39,7 +41,9 @@ struct YAMLError: Error, CustomStringConvertible {
     var description: String { "line \(line): \(reason)" }
 }
 
-/// Builds values from libyaml's events. libyaml's own document loader limits neither nesting nor aliases.
+/// Builds values from libyaml's events.
+///
+/// libyaml's own document loader limits neither nesting nor aliases.
 private struct YAMLReader {
     /// Limits recursion, also through aliases.
     private static let depthMax = 32

@@ -51,7 +51,9 @@ class SimulatedRun {
     var queuedSince: MonotonicInstant? { if case .queued(let since) = phase { since } else { nil } }
 }
 
-/// A node's CPUs, one per regular slot. Steps in spare slots add no CPU, so all steps slow down equally while they run.
+/// A node's CPUs, one per regular slot.
+///
+/// Steps in spare slots add no CPU, so all steps slow down equally while they run.
 final class SimulatedCPU {
     private unowned let node: SimulatedNode
     /// The running steps, with the work that each had left at `countedAt`.
@@ -62,7 +64,9 @@ final class SimulatedCPU {
 
     init(_ node: SimulatedNode) { self.node = node }
 
-    /// Starts a run's work. The caller must `remove` the run, also after `done`.
+    /// Starts a run's work.
+    ///
+    /// The caller must `remove` the run, also after `done`.
     func add(_ run: SimulatedRun, done: @escaping () -> Void) { change { $0.append((run, run.cost.seconds, done)) } }
 
     func remove(_ run: SimulatedRun) { change { $0.removeAll { $0.run === run } } }

@@ -64,7 +64,9 @@ final class ModelShells: NodeShells {
 
     func crash() { executor.crash() }
 
-    /// Queries nodes for offers; a draining peer makes none. `isWaiting` means that the step is in this node's queue.
+    /// Queries nodes for offers; a draining peer makes none.
+    ///
+    /// `isWaiting` means that the step is in this node's queue.
     func offers(_ query: OfferQuery, isWaiting: Bool, timeout: Duration, then: @escaping ([Candidate]) -> Void) {
         let queried = query.includesCoordinator ? [node.id] + query.peers : query.peers
         node.cluster.network.query(queried, from: node, timeout: timeout) { [node] other in

@@ -43,7 +43,9 @@ final class DeterministicExecutor {
         return body()
     }
 
-    /// Runs jobs in random order until all tasks are suspended. It must not be called from one of those jobs.
+    /// Runs jobs in random order until all tasks are suspended.
+    ///
+    /// It must not be called from one of those jobs.
     func runUntilIdle() {
         while !ready.isEmpty {
             ready.swapAt(random.below(ready.count), ready.count - 1)

@@ -52,7 +52,9 @@ final class SimulatedDialer: ClusterMembership, @unchecked Sendable {
     }
 }
 
-/// One end of a `BuildNetwork.Stream`. As on a real link, a reset discards the messages that were not read yet.
+/// One end of a `BuildNetwork.Stream`.
+///
+/// As on a real link, a reset discards the messages that were not read yet.
 private final class SimulatedStream: PeerStream, @unchecked Sendable {
     enum Failure: PeerStreamFailure {
         case reset, linkLost

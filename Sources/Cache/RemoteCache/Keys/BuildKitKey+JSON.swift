@@ -108,7 +108,9 @@ extension JSONValue {
         self.init(["User": choice])
     }
 
-    /// The platform's members of a key. `OS` and `Arch` are written even if they are empty.
+    /// The platform's members of a key.
+    ///
+    /// `OS` and `Arch` are written even if they are empty.
     init(keyOf platform: Platform) {
         self =
             JSONValue(["OS": platform.os, "Arch": platform.architecture])

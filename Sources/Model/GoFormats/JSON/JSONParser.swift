@@ -1,5 +1,7 @@
 extension JSONValue {
-    /// Parses JSON text (RFC 8259); many times faster than `JSONDecoder`. Returns nil for invalid text.
+    /// Parses JSON text (RFC 8259); many times faster than `JSONDecoder`.
+    ///
+    /// Returns nil for invalid text.
     package init?(parsing text: [UInt8]) {
         var parser = JSONParser(text)
         guard let value = parser.value(), parser.isAtEnd() else { return nil }
@@ -7,7 +9,9 @@ extension JSONValue {
     }
 }
 
-/// A recursive-descent JSON parser. Its methods return nil or false for invalid text.
+/// A recursive-descent JSON parser.
+///
+/// Its methods return nil or false for invalid text.
 struct JSONParser {
     /// Limits the recursion on untrusted input.
     private static let depthMax = 128
@@ -50,7 +54,9 @@ struct JSONParser {
         return take(close)
     }
 
-    /// Reads a value as compact text. Like Go's encoder, escapes `<`, `>` and `&`.
+    /// Reads a value as compact text.
+    ///
+    /// Like Go's encoder, escapes `<`, `>` and `&`.
     mutating func rawValue() -> [UInt8]? {
         let start = position
         guard value(discarding: true) != nil else { return nil }
@@ -66,7 +72,9 @@ struct JSONParser {
         return text
     }
 
-    /// Reads a value. With `discarding` it only validates, and the result is a placeholder.
+    /// Reads a value.
+    ///
+    /// With `discarding` it only validates, and the result is a placeholder.
     mutating func value(discarding: Bool = false) -> JSONValue? {
         skipSpace()
         switch current {

@@ -23,7 +23,9 @@ package enum JSONValue: Sendable, Hashable {
         }
     }
 
-    /// The members of an object in order. Members whose value is nil are omitted.
+    /// The members of an object in order.
+    ///
+    /// Members whose value is nil are omitted.
     package typealias Fields = KeyValuePairs<String, (any JSONConvertible)?>
 
     /// Creates an object.

@@ -3,7 +3,9 @@
 /// Use it to change a few members of a foreign document, such as an image config. The other values keep their member
 /// order and the spelling of their numbers and strings.
 package struct RawJSONObject: Sendable, JSONConvertible {
-    /// The compact text of each value. Names keep their escapes, and the last of duplicate names wins.
+    /// The compact text of each value.
+    ///
+    /// Names keep their escapes, and the last of duplicate names wins.
     package var members: [String: [UInt8]] = [:]
 
     package init() {}
@@ -21,7 +23,9 @@ package struct RawJSONObject: Sendable, JSONConvertible {
         guard isValid, parser.isAtEnd() else { return nil }
     }
 
-    /// Removes the white space from any JSON value. Returns nil if the text is not valid JSON.
+    /// Removes the white space from any JSON value.
+    ///
+    /// Returns nil if the text is not valid JSON.
     package static func compact(_ text: [UInt8]) -> [UInt8]? {
         var parser = JSONParser(text)
         let value = parser.rawValue()

@@ -2,7 +2,9 @@ package import ClusterModel
 package import SwiftProtobuf
 internal import Transfer
 
-/// Describes a service that nodes call on each other. One stream is one call.
+/// Describes a service that nodes call on each other.
+///
+/// One stream is one call.
 ///
 /// See `docs/dev/extending/peer-service.md` for how to add one.
 package struct PeerService: Hashable, Sendable {
@@ -10,7 +12,9 @@ package struct PeerService: Hashable, Sendable {
     package let name: String
     /// The default priority of its streams on a shared link.
     package let priority: StreamPriority
-    /// Whether a drain waits for running calls. Layer pulls do not count: they fail over to another holder.
+    /// Whether a drain waits for running calls.
+    ///
+    /// Layer pulls do not count: they fail over to another holder.
     package let delaysDrain: Bool
     /// Whether the blobs that a call has seen are protected from GC until the call ends.
     package let pinsBlobs: Bool
@@ -109,7 +113,9 @@ extension PeerService {
 
 /// The services of a node with their handlers, by name.
 package struct PeerServiceRegistry: Sendable {
-    /// Serves one call. The server resets the stream if the handler throws.
+    /// Serves one call.
+    ///
+    /// The server resets the stream if the handler throws.
     package typealias Handler = @Sendable (_ stream: any PeerStream, _ caller: PeerID) async throws -> Void
 
     private var entries: [String: (service: PeerService, handler: Handler)] = [:]

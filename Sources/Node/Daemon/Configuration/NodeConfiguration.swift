@@ -456,7 +456,9 @@ package struct NodeConfiguration: Sendable {
             help: "Evict until the disk has this much free space"),
     ]
 
-    /// Dependencies and values that the process supplies. Users cannot set them.
+    /// Dependencies and values that the process supplies.
+    ///
+    /// Users cannot set them.
     package struct ProcessValues: Sendable {
         /// The contents of `cluster.keyFile`, or nil without one.
         package var keys: ClusterKeyRing?
@@ -465,22 +467,34 @@ package struct NodeConfiguration: Sendable {
         package var httpHasTLS = false
         /// Checks the certificates of the client API and of registries, for `peerbuild doctor`.
         package var checkCertificates: @Sendable () -> [Finding] = { [] }
-        /// Sends files to the clients of other coordinators. Nil without a client API.
+        /// Sends files to the clients of other coordinators.
+        ///
+        /// Nil without a client API.
         package var treeSender: (any TreeSender)?
-        /// The queue for the node's spans. Nil without a trace collector.
+        /// The queue for the node's spans.
+        ///
+        /// Nil without a trace collector.
         package var spans: SpanQueue?
         package var version = ""
         /// The Unix time at startup.
         package var startSeconds: UInt32 = 0
-        /// Returns the time since 1970, which numbers the gossip periods. It may jump.
+        /// Returns the time since 1970, which numbers the gossip periods.
+        ///
+        /// It may jump.
         package var wallClock: @Sendable () -> Duration = { MembershipShell.systemWallClock }
         package var randomSeed: UInt64 = 0
-        /// The interval between renewals of the leases that the node holds at peers. A lease lasts 30 s.
+        /// The interval between renewals of the leases that the node holds at peers.
+        ///
+        /// A lease lasts 30 s.
         package var leaseRenewalInterval = LeaseRenewal.defaultInterval
-        /// The time within which a build marks a result as needed after finding it. GC waits this long before it evicts.
+        /// The time within which a build marks a result as needed after finding it.
+        ///
+        /// GC waits this long before it evicts.
         package var evictionDelay = Duration.milliseconds(500)
 
-        /// Whether only nodes with the key can join. Without a key, any program on this machine can.
+        /// Whether only nodes with the key can join.
+        ///
+        /// Without a key, any program on this machine can.
         package var hasClusterKey: Bool { keys?.hasClusterKey ?? false }
     }
 }

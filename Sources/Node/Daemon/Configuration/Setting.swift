@@ -12,7 +12,9 @@ package struct Setting<Root: Sendable>: Sendable {
         case file
     }
 
-    /// The property that stores the value. It identifies the setting, and its initial value is the default.
+    /// The property that stores the value.
+    ///
+    /// It identifies the setting, and its initial value is the default.
     package let property: any PartialKeyPath<Root> & Sendable
     /// The flag without its dashes.
     package let flag: String?
@@ -25,7 +27,9 @@ package struct Setting<Root: Sendable>: Sendable {
     package let help: String
     /// Describes a default that is unset or depends on the machine.
     package let defaultDescription: String?
-    /// Parses the texts and stores the result. Returns the invalid texts.
+    /// Parses the texts and stores the result.
+    ///
+    /// Returns the invalid texts.
     package let assign: @Sendable ([String], inout Root) -> [String]
     /// Formats the current value: no text if it is unset, and one for each element of a list.
     package let texts: @Sendable (Root) -> [String]
@@ -55,7 +59,9 @@ package struct Setting<Root: Sendable>: Sendable {
         texts = { type.format($0[keyPath: property]) }
     }
 
-    /// Describes the default for help texts, given a value of `Root` in which nothing is set. Nil if there is none.
+    /// Describes the default for help texts, given a value of `Root` in which nothing is set.
+    ///
+    /// Nil if there is none.
     package func defaultText(in defaults: Root) -> String? {
         let texts = texts(defaults)
         return defaultDescription ?? (texts.isEmpty ? nil : texts.joined(separator: ", "))

@@ -15,7 +15,9 @@ struct SettingType<Value: Sendable>: Sendable {
 // MARK: Combinators
 
 extension SettingType {
-    /// A single value. If several texts are given, the last one counts.
+    /// A single value.
+    ///
+    /// If several texts are given, the last one counts.
     static func scalar(
         _ name: String, _ expected: String, kind: SettingSyntax.Kind = .string,
         format: @escaping @Sendable (Value) -> String = { "\($0)" }, parse: @escaping @Sendable (String) -> Value?
@@ -56,7 +58,9 @@ extension SettingType {
         }
     }
 
-    /// Stores the value as another type. `back` returns nil for a value that is unset.
+    /// Stores the value as another type.
+    ///
+    /// `back` returns nil for a value that is unset.
     func map<Stored>(
         _ convert: @escaping @Sendable (Value) -> Stored, back: @escaping @Sendable (Stored) -> Value?
     ) -> SettingType<Stored> {
@@ -101,7 +105,9 @@ extension SettingType where Value: FixedWidthInteger {
         }
     }
 
-    /// A number of bytes. As in buildkitd.toml, every unit is a power of 1024.
+    /// A number of bytes.
+    ///
+    /// As in buildkitd.toml, every unit is a power of 1024.
     static func size(min: Value = 0, max: Value = .max, orZero: Bool = false) -> Self {
         let format: @Sendable (Value) -> String = { ByteSize.formatExact(Int64($0)) }
         let bounds =
@@ -143,7 +149,9 @@ extension SettingType<DiskSpace> {
 }
 
 extension SettingType<String> {
-    /// The name of a node or cluster. It is short because every gossip message can carry it.
+    /// The name of a node or cluster.
+    ///
+    /// It is short because every gossip message can carry it.
     static var name: Self {
         .string("name", "1 to 64 letters, digits or any of -_.") { (1...64).contains($0.count) && isHostName($0) }
     }
@@ -233,7 +241,9 @@ extension SettingType<Platform> {
 }
 
 extension SettingType<UInt32?> {
-    /// A user or group ID. A negative one leaves the owner unchanged, as in chown(2).
+    /// A user or group ID.
+    ///
+    /// A negative one leaves the owner unchanged, as in chown(2).
     static var ownerID: Self {
         SettingType<Int32>.scalar("id", "a numeric ID", kind: .integer) { Int32($0) }
             .map {

@@ -1,6 +1,8 @@
 internal import HTTP
 
-/// A Dockerfile that `-f` names by an HTTP or HTTPS URL. The client downloads it.
+/// A Dockerfile that `-f` names by an HTTP or HTTPS URL.
+///
+/// The client downloads it.
 struct RemoteDockerfile {
     /// The same limit as in buildx.
     static let bytesMax = 2 << 20
