@@ -62,11 +62,11 @@ extension EndToEnd {
                 let coordinator = cluster.nodes[0]
                 let context = try workspace.context(dockerfile, files)
                 // Peers' leases keep a result for a moment.
-                try await eventually("a pruned result is called so", within: 120) { () async throws -> Bool in
+                try await eventually("why reports the pruned result", within: 120) { () async throws -> Bool in
                     _ = try await coordinator.command(["prune", "--all"])
                     let quiet = try await coordinator.mustBuild(context, base: cluster.base, ["-q"])
                     #expect(!quiet.errors.contains("Built in"))
-                    return try await coordinator.command(["why", "> /last"]).output.contains("collected or pruned")
+                    return try await coordinator.command(["why", "> /last"]).output.contains("garbage-collected")
                 }
                 #expect(try await coordinator.command(["why", "make"]).errors.contains("RUN true"))
             }

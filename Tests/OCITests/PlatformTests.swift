@@ -15,4 +15,10 @@ import Testing
     func `invalid platforms are rejected`(text: String) {
         #expect(Platform(text) == nil)
     }
+
+    @Test(arguments: ["arm64", "aarch64", "amd64", "x86_64", "arm"])
+    func `an empty variant is the same as no variant`(architecture: String) {
+        let platform = Platform(os: "linux", architecture: architecture, variant: "")
+        #expect(platform == Platform(os: "linux", architecture: architecture))
+    }
 }

@@ -15,7 +15,8 @@ package struct Platform: Hashable, Sendable, Codable {
     /// Creates a normalized platform: `arm64/v8` has no variant, and `arm` without a variant is `v7`.
     package init(os: String, architecture: String, variant: String? = nil) {
         self.os = os.lowercased()
-        let normal = Self.normalize(architecture: architecture.lowercased(), variant: variant?.lowercased())
+        let variant = variant == "" ? nil : variant?.lowercased()
+        let normal = Self.normalize(architecture: architecture.lowercased(), variant: variant)
         self.architecture = normal.architecture
         self.variant = normal.variant
     }
@@ -77,9 +78,9 @@ package struct Platform: Hashable, Sendable, Codable {
             ("arm64", variant == "8" || variant == "v8" ? nil : variant)
         case ("armhf", _): ("arm", "v7")
         case ("armel", _): ("arm", "v6")
-        case ("arm", nil), ("arm", ""), ("arm", "7"): ("arm", "v7")
+        case ("arm", nil), ("arm", "7"): ("arm", "v7")
         case ("i386", _), ("i486", _), ("i586", _), ("i686", _): ("386", nil)
-        default: (architecture, variant == "" ? nil : variant)
+        default: (architecture, variant)
         }
     }
 }
