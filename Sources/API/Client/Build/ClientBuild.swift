@@ -23,6 +23,8 @@ package struct ClientBuild: Sendable {
     /// The maximum wait in seconds for the last progress events after the build has ended.
     private static let progressTimeoutSeconds = 5.0
     private static let buildIDKey = "buildkit-controlapi-buildid"
+    /// Keeps gateway calls away from an earlier attempt that the same node has not removed yet.
+    private static let sessionKey = "peerbuild-session"
     private static let traitsKey = "peerbuild-client"
     private static let idLength = 25
 
@@ -125,7 +127,7 @@ package struct ClientBuild: Sendable {
     private func solve(_ sessionID: String) async throws -> Outcome {
         try await withThrowingTaskGroup(of: Part.self) { group in
             group.addTask { .exported(try await solveCall(sessionID)) }
-            group.addTask { .frontend(try await gateway()) }
+            group.addTask { .frontend(try await gateway(sessionID)) }
             var exported: [String: String]?
             var metadata: [String: [UInt8]] = [:]
             var frontendError: (any Error)?
@@ -193,8 +195,8 @@ package struct ClientBuild: Sendable {
     /// Runs the frontend through the gateway, and returns its result or error to the node.
     ///
     /// `Control.Solve` also fails with the frontend's error, and that is the one to throw.
-    private func gateway() async throws -> Result<[String: [UInt8]], any Error> {
-        let metadata: Metadata = [Self.buildIDKey: .string(reference)]
+    private func gateway(_ sessionID: String) async throws -> Result<[String: [UInt8]], any Error> {
+        let metadata: Metadata = [Self.buildIDKey: .string(reference), Self.sessionKey: .string(sessionID)]
         var returned = Moby_Buildkit_V1_Frontend_ReturnRequest()
         let outcome: Result<[String: [UInt8]], any Error>
         do {

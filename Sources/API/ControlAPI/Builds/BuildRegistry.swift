@@ -21,6 +21,8 @@ final class BuildRegistry: Sendable {
 
     private let cancelled = Mutex<[String]>([])
     private let builds = AwaitableRegistry<ActiveBuild>()
+    /// The same builds by reference and session, which distinguishes the attempts of a client that reconnects.
+    private let attempts = AwaitableRegistry<ActiveBuild>()
     /// The finished builds, oldest first, each with its expiry time.
     private let retirements: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>
     private let retired: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>.Continuation
@@ -34,6 +36,11 @@ final class BuildRegistry: Sendable {
         guard builds.insert(build, named: build.reference, replacing: { $0.hasEnded }) else {
             throw RPCError(code: .alreadyExists, message: "build \(build.reference) is already running")
         }
+        _ = attempts.insert(build, named: Self.attempt(build.reference, build.session), replacing: { _ in true })
+    }
+
+    private static func attempt(_ reference: String, _ session: String) -> String {
+        "\(session.utf8.count):\(session)\(reference)"
     }
 
     /// Remembers that a build was cancelled, on whichever coordinator.
@@ -51,14 +58,18 @@ final class BuildRegistry: Sendable {
         for await (build, end) in retirements {
             try? await Task.sleep(until: end)
             builds.remove(build, named: build.reference)
+            attempts.remove(build, named: Self.attempt(build.reference, build.session))
         }
     }
 
     /// Returns the build with a reference, waiting up to `timeout` for it.
     ///
+    /// With `session`, an earlier attempt with the same reference and another session does not match.
+    ///
     /// - Throws: `NotFound`, with BuildKit's message, if no `Solve` arrives.
-    func build(_ reference: String, within timeout: Duration) async throws -> ActiveBuild {
-        guard let build = try await builds.value(named: reference, within: timeout) else {
+    func build(_ reference: String, session: String? = nil, within timeout: Duration) async throws -> ActiveBuild {
+        let (registry, name) = session.map { (attempts, Self.attempt(reference, $0)) } ?? (builds, reference)
+        guard let build = try await registry.value(named: name, within: timeout) else {
             throw RPCError(code: .notFound, message: "no such job \(reference)")
         }
         return build
