@@ -1,10 +1,10 @@
 // swift-tools-version: 6.3
 import PackageDescription
 
-// The module tree of docs/architecture.md. Arrows point down only; `scripts/lint` builds with
+// docs/dev/code-map.md describes the targets and the direction of imports. `scripts/lint` builds with
 // `--explicit-target-dependency-import-check error`, which makes an undeclared import a failure.
 
-/// Settings of every target of ours: Swift 6 mode, no warnings, explicit imports.
+/// Settings of all Swift targets: Swift 6 mode, no warnings, explicit imports.
 let own: [SwiftSetting] = [
     .treatAllWarnings(as: .error),
     .enableUpcomingFeature("ExistentialAny"),
@@ -14,35 +14,26 @@ let own: [SwiftSetting] = [
 
 /// Settings of the cores: optimised in debug builds too.
 ///
-/// Simulations and tests run them millions of times. A failed precondition still says its values.
+/// Simulations and tests run them millions of times. A failed precondition still prints its values.
 let core = own + [.unsafeFlags(["-O", "-assert-config", "Debug"], .when(configuration: .debug))]
 
-/// Settings of the code that a client runs once and ends: it names generic types by calls, not by mangled names.
+/// Links Swift's runtime statically; as shared libraries it costs 12,000 symbol lookups at each start.
 ///
-/// For each protocol in such a name the runtime reads all conformances of the program (docs/performance.md).
-let client =
-    own + [
-        .unsafeFlags(
-            ["-Xfrontend", "-disable-concrete-type-metadata-mangled-name-accessors"], .when(configuration: .release))
-    ]
-
-/// Swift's runtime as a part of the executable: as libraries it costs each start 12,000 look-ups of symbols.
-///
-/// Objects that were compiled for the shared Foundation do not name the archives that the static one needs. Constants lie in
-/// one segment with the code, so that a node releases both after its start (`StartupCode`).
+/// Objects that were compiled for the shared Foundation do not name the archives that the static one needs.
 let staticRuntime: LinkerSetting = .unsafeFlags(
     [
         "-static-stdlib", "-use-ld=lld", "-lCoreFoundation", "-l_FoundationICU", "-l_FoundationCShims",
-        "-l_FoundationCollections", "-lswiftSynchronization", "-Xlinker", "--no-rosegment",
+        "-l_FoundationCollections", "-lswiftSynchronization",
     ], .when(configuration: .release))
 
 let logging: Target.Dependency = .product(name: "Logging", package: "swift-log")
 let protobuf: Target.Dependency = .product(name: "SwiftProtobuf", package: "swift-protobuf")
 let grpcCore: Target.Dependency = .product(name: "GRPCCore", package: "grpc-swift-2")
 let grpcProtobuf: Target.Dependency = .product(name: "GRPCProtobuf", package: "grpc-swift-protobuf")
+let argumentParser: Target.Dependency = .product(name: "ArgumentParser", package: "swift-argument-parser")
 let deque: Target.Dependency = .product(name: "DequeModule", package: "swift-collections")
 
-/// A target in the folder of its name, which lies in `Sources`, in one of its groups, or in `Tools`.
+/// A target whose sources are in `folder/name`.
 func target(
     _ name: String, in folder: String = "Sources", _ dependencies: [Target.Dependency], settings: [SwiftSetting] = own
 ) -> Target {
@@ -50,8 +41,8 @@ func target(
 }
 
 /// An executable that only developers run.
-func tool(_ name: String, _ dependencies: [Target.Dependency]) -> Target {
-    .executableTarget(name: name, dependencies: dependencies, path: "Tools/\(name)", swiftSettings: own)
+func tool(_ name: String, in folder: String, _ dependencies: [Target.Dependency]) -> Target {
+    .executableTarget(name: name, dependencies: dependencies, path: "\(folder)/\(name)", swiftSettings: own)
 }
 
 /// One of Debian's C libraries: its headers as a module, no code.
@@ -94,244 +85,298 @@ let package = Package(
         library("CDeflate", "libdeflate", apt: "libdeflate-dev"),
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
         library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
+        library("CYAML", "yaml-0.1", apt: "libyaml-dev"),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
+        .target(name: "CRE2", path: "Sources/System/CRE2", linkerSettings: [.linkedLibrary("re2")]),
+        .target(name: "DashboardAssets", path: "Sources/Node/DashboardAssets", exclude: ["site"]),
 
-        // Values.
-        target("OCI", in: "Sources/Values", ["COpenSSL"], settings: core),
-        target("ClusterModel", in: "Sources/Values", ["OCI"], settings: core),
-        target("PathPatterns", in: "Sources/Values", [], settings: core),
-        target("Ports", ["ClusterModel", "LLB", "OCI", "SourcePolicies"]),
-        target("DiskAccount", ["ClusterModel", "OCI", "Ports"]),
-        target("LiveItems", ["ClusterModel", "OCI", "Ports"]),
-        target("LLB", in: "Sources/Values", ["OCI", protobuf]),
-        target("SourcePolicies", in: "Sources/Values", ["LLB"]),
-
-        // Cores: no I/O, no clock, no task.
-        target("ClusterKeys", in: "Sources/Keys", ["ClusterModel"], settings: core),
-        target("Gossip", ["ClusterModel"], settings: core),
-        target("CacheMap", ["ClusterModel", "OCI"], settings: core),
-        target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
-        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", "SourcePolicies", protobuf]),
-        target("DockerfileFrontend", ["LLB", "OCI", "PathPatterns"]),
-        target("StepInputs", ["LLB", "OCI", "Transfer", protobuf]),
-        target("Provenance", ["LLB", "OCI", protobuf]),
-
-        // Adapters: one foreign thing each.
-        target("Sodium", in: "Sources/Keys", ["ClusterKeys", "COpenSSL", "CSodium"]),
+        // System interfaces.
+        target("Admission", in: "Sources/System", []),
         target("Files", in: "Sources/System", ["CLinux"]),
+        target("HTTP", in: "Sources/System", ["CCurl"]),
+        target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Tasks"]),
+        target("Isolation", in: "Sources/System", ["CLinux", "Files", "Tasks"]),
         target("Processes", in: "Sources/System", ["CLinux", "Files"]),
         target("Rootless", in: "Sources/System", ["CLinux", "Files", "Processes"]),
         target("Signatures", in: "Sources/System", ["Files", "Processes", "Tasks"]),
-        target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
+        target("Sockets", in: "Sources/System", ["CLinux", "Files"]),
         target("Tasks", in: "Sources/System", []),
-        target("Admission", in: "Sources/System", []),
         target("Telemetry", in: "Sources/System", []),
-        target("Wire", ["Admission", "ClusterKeys", "ClusterModel", "Sodium", "UVLoop", logging]),
-        target("GossipShell", in: "Sources/Node", ["ClusterModel", "Gossip", "Wire", logging]),
-        target("ContentStore", in: "Sources/Layers", ["CDeflate", "CLinux", "Files", "OCI", "Tasks"]),
-        target("Archive", in: "Sources/Layers", ["CZlib", "CZstd", "OCI", "Transfer"]),
-        target("Records", in: "Sources/Layers", ["CacheMap", "ClusterModel", "CSQLite", "OCI"]),
+        target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
+
+        // Values and formats.
+        target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
+        target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
+        target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks"]),
+        target("LLB", in: "Sources/Model", ["OCI", protobuf]),
+        target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
+        target("PathPatterns", in: "Sources/Model", [], settings: core),
+        target("SourcePolicies", in: "Sources/Model", ["GoFormats", "LLB"]),
+
+        // Encrypted connections between nodes.
+        target("ClusterKeys", in: "Sources/Transport", ["ClusterModel"], settings: core),
+        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "COpenSSL", "CSodium"]),
         target(
-            "Snapshots", in: "Sources/Layers",
-            ["Archive", "CLinux", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
-        target("HTTP", in: "Sources/System", ["CCurl"]),
-        target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Tasks"]),
-        target("Registry", in: "Sources/Layers", ["HTTP", "OCI", "Ports", logging]),
-        target(
-            "Images", in: "Sources/Layers",
-            [
-                "Archive", "CDeflate", "CLinux", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "HTTP",
-                "OCI", "Ports", "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry", "Transfer",
-            ]),
-        target("ImageComparison", in: "Sources/Layers", ["Archive", "OCI", "Registry", "Transfer"]),
-        target("CacheExchange", in: "Sources/Layers", ["HTTP", "Images", "OCI", "Ports", "Registry"]),
-        target(
-            "Git", in: "Sources/Layers",
-            ["ClusterModel", "Files", "HTTP", "OCI", "Ports", "Processes", "Signatures", "Snapshots", "Tasks"]),
+            "Wire", in: "Sources/Transport",
+            ["Admission", "ClusterKeys", "ClusterModel", "Sodium", "UVLoop", deque, logging]),
+
+        // Decision logic: no I/O, clock or tasks.
+        target("CacheMap", ["ClusterModel", "OCI"], settings: core),
+        target("Gossip", ["ClusterModel"], settings: core),
+        target("Scheduler", ["CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver"]),
+        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
+        target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
+
+        // Containers and file operations.
         target(
             "Worker",
             [
-                "Archive", "CLinux", "ClusterModel", "CSeccomp", "Files", "LLB", "OCI", "PathPatterns", "Ports",
-                "Processes", "Snapshots", "Tasks", "Transfer",
+                "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "Interfaces", "Isolation", "LLB",
+                "OCI", "PathPatterns", "Processes", "Snapshots", "Sockets", "Tasks", "Transfer",
             ]),
-        target("ClientProtocol", in: "Sources/BuildKit", ["LLB", grpcCore, grpcProtobuf, protobuf]),
-        target("FileSync", in: "Sources/BuildKit", ["ClientProtocol", "Files", "PathPatterns", protobuf]),
-        target(
-            "HTTP2", in: "Sources/BuildKit",
-            ["Admission", "CLinux", "CNGHTTP2", "COpenSSL", "CZlib", "Tasks", deque, grpcCore]),
-        target("TraceExport", in: "Sources/BuildKit", ["HTTP", "HTTP2", "Tasks", "Telemetry", grpcCore, logging]),
 
-        // One node, floor by floor.
+        // Storage.
+        target("Archive", in: "Sources/Storage", ["CZlib", "CZstd", "Files", "OCI", "Transfer"]),
+        target("ContentStore", in: "Sources/Storage", ["CDeflate", "ClusterModel", "Files", "OCI", "Tasks"]),
+        target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
+        target("Registry", in: "Sources/Storage", ["GoFormats", "HTTP", "Interfaces", "OCI", logging]),
         target(
-            "Peers", in: "Sources/Node",
+            "Snapshots", in: "Sources/Storage",
+            ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
+
+        // Frontends, sources and exporters.
+        target("DockerfileFrontend", in: "Sources/Frontend", ["GoFormats", "LLB", "OCI", "PathPatterns"]),
+        target(
+            "GitSource", in: "Sources/Source",
+            ["ClusterModel", "Files", "HTTP", "Interfaces", "OCI", "Processes", "Signatures", "Snapshots", "Tasks"]),
+        target(
+            "ImageSource", in: "Sources/Source",
             [
-                "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "GossipShell", "OCI", "Ports", "Sodium", "Solver",
-                "Tasks", "Telemetry", "Wire", logging, protobuf,
+                "ClusterModel", "ContentStore", "Files", "GoFormats", "HTTP", "Interfaces", "OCI", "Registry",
+                "Signatures", "Snapshots", "Tasks", "Telemetry",
             ]),
         target(
-            "Executing", in: "Sources/Node",
+            "Exporters", in: "Sources/Exporter",
             [
-                "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DiskAccount", "Files", "Git", "Gossip",
-                "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry",
+                "Archive", "CDeflate", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "GoFormats",
+                "ImageSource", "Interfaces", "OCI", "Registry", "Snapshots", "Tasks", "Telemetry", "Transfer",
+            ]),
+        target("Provenance", in: "Sources/Exporter", ["GoFormats", "LLB", "OCI", protobuf]),
+
+        // Cache.
+        target("CacheMiss", in: "Sources/Cache", ["LLB", "OCI", "Transfer", protobuf]),
+        target("CacheRecords", in: "Sources/Cache", ["CacheMap", "ClusterModel", "CSQLite", "OCI"]),
+        target("GarbageCollection", in: "Sources/Cache", ["ClusterModel", "GoFormats", "Interfaces", "OCI"]),
+        target(
+            "RemoteCache", in: "Sources/Cache",
+            [
+                "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
+                "Solver",
+            ]),
+
+        // The node.
+        target(
+            "Cluster", in: "Sources/Node",
+            [
+                "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "Interfaces", "OCI", "Scheduler", "Sodium",
+                "Solver", "Tasks", "Telemetry", "Transfer", "Wire", logging, protobuf,
+            ]),
+        target(
+            "ClusterCache", in: "Sources/Node",
+            [
+                "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore", "DashboardModel", "Files",
+                "GarbageCollection", "Gossip", "ImageSource", "Interfaces", "OCI", "PathPatterns", "Registry",
                 "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
-            "History", in: "Sources/Node",
-            ["ClusterModel", "ContentStore", "Files", "Gossip", "OCI", "Peers", "Ports", "Tasks", logging]),
-        target(
-            "LivePage", in: "Sources/Node",
-            ["ClusterModel", "Gossip", "LiveItems", "OCI", "Peers", "Ports", "Tasks"]),
-        target(
-            "Home", in: "Sources/Node",
+            "Coordinator", in: "Sources/Node",
             [
-                "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
-                "Git", "Gossip", "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance",
-                "Records",
-                "Registry", "Snapshots", "Solver", "SourcePolicies", "StepInputs", "Tasks", "Telemetry", "Transfer",
-                "Worker",
-                logging, protobuf,
-            ]),
-        target(
-            "PeerRuntime", in: "Sources/Node",
-            [
-                "CacheMap", "CLinux", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
-                "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "LiveItems", "LivePage", "OCI",
-                "HTTP", "Peers", "Ports",
-                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire",
+                "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
+                "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GitSource", "GoFormats",
+                "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Provenance", "Registry",
+                "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "Transfer",
                 "Worker", logging, protobuf,
             ]),
-        .target(name: "PageFiles", path: "Sources/Node/PageFiles", exclude: ["site"]),
         target(
-            "Watching", in: "Sources/Node",
-            ["HTTPServing", "LivePage", "PageFiles", "PeerRuntime", "Ports", "Tasks", "Telemetry"]),
-        target("Why", in: "Sources/BuildKit", ["ClientProtocol", "OCI", "Ports", "StepInputs", protobuf]),
-        target(
-            "BuildKitAPI", in: "Sources/BuildKit",
+            "Daemon", in: "Sources/Node",
             [
-                "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LiveItems", "LLB", "OCI", "Ports",
-                "SourcePolicies", "Tasks",
-                "StepInputs", "Telemetry", "Why",
-                grpcCore, grpcProtobuf, logging, protobuf,
+                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
+                "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
+                "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
+                "ImageSource", "Interfaces", "OCI", "Registry", "Scheduler", "Snapshots", "Sodium", "Solver", "Tasks",
+                "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
             ]),
         target(
-            "BuildClient", in: "Sources/BuildKit",
+            "Dashboard", in: "Sources/Node",
+            ["Cluster", "ClusterModel", "DashboardModel", "Gossip", "Interfaces", "OCI", "Tasks", protobuf]),
+        target("DashboardModel", in: "Sources/Node", ["ClusterModel", "Interfaces", "OCI"]),
+        target(
+            "Execution", in: "Sources/Node",
             [
-                "ClientProtocol", "FileSync", "HTTP2", "LLB", "OCI", "Tasks", "Telemetry", grpcCore, grpcProtobuf,
+                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "DashboardModel",
+                "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "ImageSource",
+                "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots", "Solver", "Tasks",
+                "Telemetry", "Transfer", "Worker", logging, protobuf,
+            ]),
+        target(
+            "History", in: "Sources/Node",
+            [
+                "Cluster", "ClusterModel", "ContentStore", "Files", "Gossip", "Interfaces", "OCI", "Tasks", logging,
                 protobuf,
-            ], settings: client),
+            ]),
+
+        // BuildKit's API, and its client.
+        target(
+            "Client", in: "Sources/API",
+            [
+                "FileSync", "GoFormats", "GRPCTransport", "LLB", "OCI", "Protos", "Tasks", "Telemetry", grpcCore,
+                grpcProtobuf, protobuf,
+            ]),
+        target(
+            "ControlAPI", in: "Sources/API",
+            [
+                "CacheMiss", "ClusterModel", "DashboardModel", "FileSync", "GarbageCollection", "GoFormats",
+                "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks", "Telemetry", grpcCore,
+                grpcProtobuf, logging, protobuf,
+            ]),
+        target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", deque, protobuf]),
+        target(
+            "GRPCTransport", in: "Sources/API",
+            ["Admission", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets", "Tasks", deque, grpcCore]),
+        target("Protos", in: "Sources/API", ["LLB", grpcCore, grpcProtobuf, protobuf]),
+        target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),
+
+        // The command line.
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount",
-                "DockerfileFrontend", "HTTP", "HTTPServing", "ImageComparison", "LivePage", "OCI", "PeerRuntime",
-                "Ports",
-                "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Watching",
-                "Worker",
-                logging,
-                .product(name: "ArgumentParser", package: "swift-argument-parser"),
+                "Admission", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard", "DockerfileFrontend",
+                "Execution", "Exporters", "GarbageCollection", "GoFormats", "History", "HTTP", "HTTPServing",
+                "ImageDiff", "Interfaces", "OCI", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry",
+                "TOMLKit", "TraceExport", "Worker", argumentParser, logging, protobuf,
             ],
-            swiftSettings: client, linkerSettings: [staticRuntime]),
-        // Mutated messages and archives into every decoder. Quick to build: cores, Wire and Snapshots, no gRPC.
-        tool(
-            "Fuzz",
-            [
-                "Archive", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI", "Snapshots", "Sodium",
-                "Transfer", "Wire",
-            ]),
-        tool("GossipBench", ["ClusterModel", "Gossip", "GossipShell", "Sodium", "UVLoop", "Wire", logging]),
-        tool(
-            "TransferBench",
-            [
-                "CacheMap", "ClusterModel", "ContentStore", "OCI", "Records", "Snapshots", "Sodium", "Transfer", "Wire",
-                logging,
-            ]),
+            swiftSettings: own, linkerSettings: [staticRuntime]),
+
+        // Programs for contributors.
         target(
-            "Simulation", in: "Tools",
+            "BuildSimulation", in: "Tools",
             [
-                "CacheMap", "ClusterKeys", "ClusterModel", "DiskAccount", "Gossip", "LLB", "OCI", "Ports", "Solver",
-                protobuf,
+                "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "Coordinator", "Execution", "GarbageCollection",
+                "Gossip", "Interfaces", "LLB", "OCI", "Scheduler", "Simulation", "Solver", "Tasks", "Telemetry",
+                "Worker", logging, protobuf,
             ], settings: core),
         tool(
-            "Simulate",
-            ["CacheMap", "Gossip", "Simulation", .product(name: "ArgumentParser", package: "swift-argument-parser")]),
+            "Fuzz", in: "Tools",
+            [
+                "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI", "Snapshots",
+                "Sodium", "Transfer", "Wire",
+            ]),
+        tool(
+            "Simulate", in: "Tools",
+            ["BuildSimulation", "CacheMap", "GoFormats", "Gossip", "Simulation", argumentParser]),
+        target(
+            "Simulation", in: "Tools",
+            ["CacheMap", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "OCI"], settings: core),
+        tool(
+            "GossipBench", in: "Benchmarks",
+            ["Cluster", "ClusterModel", "Gossip", "Sodium", "UVLoop", "Wire", logging]),
+        tool("LinkBenchmark", in: "Benchmarks", ["ClusterModel", "Sodium", "Wire", logging]),
+        tool(
+            "TransferBench", in: "Benchmarks",
+            [
+                "CacheMap", "CacheRecords", "ClusterModel", "ContentStore", "OCI", "Snapshots", "Sodium", "Transfer",
+                "Wire", logging,
+            ]),
 
-        // What `scripts/bench link` runs.
-        tool("LinkBenchmark", ["ClusterModel", "Sodium", "Wire", logging]),
-
-        // A real registry and a small HTTP server for the tests that need one.
-        .target(
-            name: "RegistryFixtures", path: "Tests/RegistryFixtures", swiftSettings: own),
-        tests("OCITests", ["OCI"]),
-        tests("ClusterModelTests", ["ClusterModel", "OCI"]),
-        tests("PathPatternsTests", ["PathPatterns"]),
-        tests("DiskAccountTests", ["CacheMap", "ClusterModel", "DiskAccount", "OCI", "Ports"]),
-        tests("LiveItemsTests", ["ClusterModel", "LiveItems", "OCI", "Ports"]),
-        tests("FileSyncTests", ["ClientProtocol", "CLinux", "FileSync", protobuf]),
-        tests("HTTP2Tests", ["HTTP2", grpcCore]),
-        tests("LLBTests", ["LLB", "OCI", protobuf]),
-        tests("SourcePoliciesTests", ["LLB", "SourcePolicies"]),
-        tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel"]),
-        tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
-        tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
-        tests("TransferTests", ["ClusterModel", "OCI", "PathPatterns", "Transfer"]),
-        tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Simulation", "Solver", protobuf]),
-        tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
-        tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
-        tests("StepInputsTests", ["LLB", "OCI", "StepInputs", "Transfer", protobuf]),
-        tests("SodiumTests", ["ClusterKeys", "Sodium"]),
+        // Tests.
         tests("AdmissionTests", ["Admission"]),
-        tests("TasksTests", ["Tasks"]),
-        tests("TelemetryTests", ["Telemetry", "TraceExport"]),
-        tests("FilesTests", ["Files", "Rootless"]),
-        tests("UVLoopTests", ["UVLoop"]),
-        tests("WireTests", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", "Wire", logging]),
+        target("ArchiveFixtures", in: "Tests", ["Archive", "CZstd", "Snapshots", "Transfer"]),
+        tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
+        tests("BuildSimulationTests", ["BuildSimulation"]),
+        tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
+        tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
+        tests("CacheRecordsTests", ["CacheMap", "CacheRecords", "ClusterModel", "OCI"]),
+        tests("ClientTests", ["Client", "Protos", grpcCore]),
+        tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel"]),
+        tests("ClusterModelTests", ["ClusterModel", "OCI"]),
         tests("ContentStoreTests", ["ContentStore", "OCI"]),
-        tests("HistoryTests", ["ClusterModel", "ContentStore", "History", "OCI", "Ports", logging]),
-        tests("ImageComparisonTests", ["Archive", "ImageComparison", "OCI", "Transfer"]),
-        tests("ArchiveTests", ["Archive", "ClusterModel", "OCI", "Transfer"]),
-        tests("SnapshotsTests", ["Archive", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Transfer"]),
-        tests("GitTests", ["Git", "OCI", "Ports", "RegistryFixtures", "Snapshots"]),
-        tests("RecordsTests", ["CacheMap", "ClusterModel", "OCI", "Records"]),
-        tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
+        tests(
+            "ControlAPITests",
+            [
+                "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection", "GoFormats", "GRPCTransport",
+                "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", grpcCore, logging, protobuf,
+            ]),
+        tests(
+            "DaemonTests",
+            [
+                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
+                "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection", "Gossip", "History",
+                "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures",
+                "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire",
+                "Worker", logging, protobuf,
+            ]),
+        tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
+        tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
+        tests(
+            "EndToEndTests", ["Client", "ClusterModel", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
+        tests("FilesTests", ["Files", "Rootless"]),
+        tests("FileSyncTests", ["Files", "FileSync", "Protos", protobuf]),
+        tests(
+            "GarbageCollectionTests",
+            ["CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
+        tests("GitSourceTests", ["GitSource", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
+        tests("GoFormatsTests", ["GoFormats"]),
+        tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
+        tests("GRPCTransportTests", ["GRPCTransport", grpcCore]),
+        tests(
+            "HistoryTests",
+            ["Cluster", "ClusterModel", "ContentStore", "History", "Interfaces", "OCI", logging, protobuf]),
         tests("HTTPServingTests", ["HTTP", "HTTPServing"]),
-        tests("RegistryTests", ["HTTP", "OCI", "Ports", "Registry", "RegistryFixtures", logging]),
+        tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
+        tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),
         tests(
-            "ImagesTests",
+            "ImageTests",
             [
-                "Archive", "ClusterModel", "ContentStore", "Images", "OCI", "Ports", "Registry", "RegistryFixtures",
-                "HTTP", "Snapshots", logging,
+                "Archive", "ClusterModel", "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource",
+                "Interfaces", "OCI", "Registry", "RegistryFixtures", "Snapshots", logging,
             ]),
-        tests(
-            "CacheExchangeTests",
-            ["CacheExchange", "HTTP", "Images", "OCI", "Ports", "Registry", "RegistryFixtures", logging]),
-        tests(
-            "WorkerTests",
-            ["ClusterModel", "Files", "LLB", "OCI", "Ports", "Processes", "Snapshots", "Transfer", "Worker"]),
-        tests(
-            "PeerRuntimeTests",
-            [
-                "CacheExchange", "CacheMap", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
-                "Files", "Gossip", "History", "Home", "Images", "LLB", "OCI", "PeerRuntime", "Peers", "Ports",
-                "HTTP", "Provenance", "Records", "Registry", "RegistryFixtures", "Snapshots", "Sodium", "Solver",
-                "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
-            ]),
-        tests(
-            "BuildKitAPITests",
-            [
-                "BuildKitAPI", "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LLB", "OCI", "Ports",
-                "SourcePolicies", grpcCore, logging, protobuf,
-            ]),
-        tests("BuildClientTests", ["BuildClient", "ClientProtocol", grpcCore]),
+        tests("LLBTests", ["LLB", "OCI", protobuf]),
+        tests("OCITests", ["OCI"]),
+        tests("PathPatternsTests", ["PathPatterns"]),
         tests(
             "PeerBuildTests",
             [
-                "BuildClient", "ClientProtocol", "DiskAccount", "ImageComparison", "OCI", "PeerBuild", "Ports",
-                "HTTP", "Provenance", "Registry", "Worker",
-                protobuf, .product(name: "ArgumentParser", package: "swift-argument-parser"),
+                "Client", "ClusterModel", "Daemon", "Execution", "GarbageCollection", "History", "HTTP", "ImageDiff",
+                "Interfaces", "OCI", "PeerBuild", "Protos", "Provenance", "Registry", "Worker", argumentParser,
+                protobuf,
             ]),
+        tests("ProvenanceTests", ["GoFormats", "LLB", "OCI", "Provenance", protobuf]),
+        target("RegistryFixtures", in: "Tests", []),
+        tests("RegistryTests", ["HTTP", "Interfaces", "OCI", "Registry", "RegistryFixtures", logging]),
         tests(
-            "EndToEndTests",
-            ["BuildClient", "ClientProtocol", "ClusterModel", "OCI", "Provenance", "RegistryFixtures", grpcCore]),
+            "RemoteCacheTests",
+            [
+                "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
+                "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
+            ]),
+        tests("SchedulerTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
+        tests(
+            "SnapshotsTests",
+            ["Archive", "ArchiveFixtures", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Transfer"]),
+        tests("SodiumTests", ["ClusterKeys", "Sodium"]),
+        tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Solver", protobuf]),
+        tests("SourcePoliciesTests", ["LLB", "SourcePolicies"]),
+        tests("TasksTests", ["Tasks"]),
+        tests("TelemetryTests", ["Telemetry", "TraceExport"]),
+        tests("TransferTests", ["ClusterModel", "OCI", "PathPatterns", "Transfer"]),
+        tests("UVLoopTests", ["UVLoop"]),
+        tests("WireTests", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", "Wire", logging]),
+        tests(
+            "WorkerTests",
+            [
+                "ClusterModel", "Files", "Interfaces", "Isolation", "LLB", "OCI", "Processes", "Snapshots", "Transfer",
+                "Worker",
+            ]),
     ],
     swiftLanguageModes: [.v6]
 )

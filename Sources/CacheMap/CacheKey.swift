@@ -1,6 +1,6 @@
 package import OCI
 
-/// A stable digest that says "this edge, from these inputs"; equal on every node that derives it.
+/// The digest of an operation and its inputs; every node derives the same one.
 package struct CacheKey: Hashable, Sendable, Comparable, Codable {
     package let digest: Digest
 
@@ -8,7 +8,7 @@ package struct CacheKey: Hashable, Sendable, Comparable, Codable {
 
     package static func < (left: CacheKey, right: CacheKey) -> Bool { left.digest < right.digest }
 
-    // One string in JSON, as the digest itself.
+    // Encoded as a single JSON string, like the digest.
     package init(from decoder: any Decoder) throws { digest = try Digest(from: decoder) }
 
     package func encode(to encoder: any Encoder) throws { try digest.encode(to: encoder) }

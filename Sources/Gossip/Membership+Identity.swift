@@ -1,27 +1,31 @@
 internal import ClusterModel
 
-/// What others say of this node: it refutes, or meets another process that has its identity.
+/// Handles records about this node: refutes claims and detects clones.
 extension Membership {
-    // MARK: Records of anybody
+    // MARK: Records about any member
 
-    /// Takes a member's own word; of this node itself it may be old, or another process's.
-    mutating func heard(_ alive: AliveRecord, passingOn passesOn: Bool = true, at now: MonotonicInstant) {
+    /// Applies an alive record.
+    ///
+    /// One about this node is either stale or from a clone.
+    mutating func receive(_ alive: AliveRecord, rebroadcast rebroadcasts: Bool = true, at now: MonotonicInstant) {
         guard alive.id == local.id else {
-            return detector.heard(alive, passingOn: passesOn, at: now, as: &local)
+            return detector.receive(alive, rebroadcast: rebroadcasts, at: now, as: &local)
         }
-        if alive.bootID > local.bootID || local.isOfTwin(alive) {
-            heardOfTwin(bootID: alive.bootID, at: alive.metadata.address, now)
+        if alive.bootID > local.bootID || local.isFromClone(alive) {
+            handleClone(bootID: alive.bootID, at: alive.metadata.address, now)
         } else if alive.bootID < local.bootID {
-            if !own.metadata.isReached(at: alive.metadata.address) { twin.foundBefore(alive.metadata.address) }
-            // Somebody still believes in the boot before this one.
+            if !own.metadata.isReached(at: alive.metadata.address) {
+                identityConflict.recordPreviousAddress(alive.metadata.address)
+            }
+            // A peer still has this node's previous boot ID.
             local.announce(at: now)
         } else if alive.incarnation > local.ownIncarnation {
             local.raiseIncarnation(above: alive.incarnation, at: now)
         }
     }
 
-    /// A short word of a higher incarnation.
-    mutating func heardRefutation(of id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant) {
+    /// Applies a higher incarnation from a record without metadata.
+    mutating func handleRefutation(of id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant) {
         guard id != local.id else {
             guard bootID == local.bootID, incarnation > local.ownIncarnation else { return }
             return local.raiseIncarnation(above: incarnation, at: now)
@@ -32,12 +36,12 @@ extension Membership {
         detector.refuted(member, incarnation: incarnation, at: now, as: &local)
     }
 
-    mutating func heard(_ claim: Claim, at now: MonotonicInstant) {
-        if claim.subject == local.id { accused(claim, at: now) } else { detector.heard(claim, at: now, as: &local) }
+    mutating func receive(_ claim: MemberClaim, at now: MonotonicInstant) {
+        if claim.subject == local.id { accused(claim, at: now) } else { detector.receive(claim, at: now, as: &local) }
     }
 
-    /// Another table says that a member which is up here is dead: the accused is asked.
-    mutating func challenge(_ claim: Claim, at now: MonotonicInstant) {
+    /// Verifies another table's claim that a live member is dead.
+    mutating func challenge(_ claim: MemberClaim, at now: MonotonicInstant) {
         if claim.subject == local.id {
             accused(claim, at: now)
         } else {
@@ -47,73 +51,73 @@ extension Membership {
 
     // MARK: This node
 
-    /// Somebody says that this node is suspect, dead or gone.
-    private mutating func accused(_ claim: Claim, at now: MonotonicInstant) {
+    /// Refutes a claim that this node is suspect, dead or has left.
+    private mutating func accused(_ claim: MemberClaim, at now: MonotonicInstant) {
         guard claim.bootID <= local.bootID else { return }
         guard claim.bootID == local.bootID else { return local.announce(at: now) }
         guard local.stage == .running, claim.incarnation >= local.ownIncarnation else { return }
         detector.prober.health.wasAccused()
         local.outbox.counters.ownRefutations += 1
         local.raiseIncarnation(above: claim.incarnation, at: now)
-        // The accuser gives the verdict: it hears first.
+        // The accuser gives the verdict, so it is notified first.
         guard claim.accuser != local.id, let address = local.table[claim.accuser]?.address else { return }
         local.outbox.send([AliveRecord(own).refutation], to: address, as: .membership)
     }
 
-    /// What another table says of this node.
-    mutating func hearOfSelf(_ standing: Standing, from origin: Origin, at now: MonotonicInstant) {
-        guard standing.bootID == local.bootID else {
-            // Only the whole record says where the other process is.
-            if standing.bootID < local.bootID {
+    /// Handles this node's status in another table.
+    mutating func handleOwnStatus(_ status: MemberStatus, from origin: Origin, at now: MonotonicInstant) {
+        guard status.bootID == local.bootID else {
+            // Only the full record has the address of the other process.
+            if status.bootID < local.bootID {
                 local.announce(at: now)
             } else {
                 antiEntropy.exchangeOnce(with: origin.id, at: now, as: &local)
             }
             return
         }
-        if standing.incarnation > local.ownIncarnation {
-            local.raiseIncarnation(above: standing.incarnation, at: now)
-        } else if standing.state == .dead || standing.incarnation < local.ownIncarnation {
+        if status.incarnation > local.ownIncarnation {
+            local.raiseIncarnation(above: status.incarnation, at: now)
+        } else if status.state == .dead || status.incarnation < local.ownIncarnation {
             local.announce(at: now)
         }
     }
 
-    // MARK: Two processes with this node's identity
+    // MARK: Clones
 
-    mutating func heardOwnIdentity(_ origin: Origin) {
+    mutating func handleOwnIdentity(_ origin: Origin) {
         local.outbox.counters.dropped.ownIdentity += 1
-        if origin.bootID >= local.bootID { reportTwin(at: origin.source) }
+        if origin.bootID >= local.bootID { reportClone(at: origin.source) }
     }
 
-    private mutating func reportTwin(at address: PeerAddress) {
-        guard twin.report() else { return }
+    private mutating func reportClone(at address: PeerAddress) {
+        guard identityConflict.report() else { return }
         local.outbox.effects.append(.notice(.identityConflict(address)))
     }
 
-    mutating func heardOfTwin(bootID theirs: UInt64, at address: PeerAddress, _ now: MonotonicInstant) {
+    mutating func handleClone(bootID theirs: UInt64, at address: PeerAddress, _ now: MonotonicInstant) {
         precondition(theirs >= local.bootID, "boot \(theirs) is taken for a rival of boot \(local.bootID)")
         guard local.stage == .running else { return }
-        reportTwin(at: address)
-        guard !twin.awaitsBoot(above: theirs) else { return }
+        reportClone(at: address)
+        guard !identityConflict.awaitsBoot(above: theirs) else { return }
         let isLower = own.address < address
-        switch twin.answer(
+        switch identityConflict.answer(
             to: address, sharesBoot: theirs == local.bootID, ownsLowerAddress: isLower, at: now,
             period: local.configuration.period)
         {
         case .defend:
-            twin.bootWanted(above: theirs)
-            local.outbox.effects.append(.bootWanted(above: theirs))
+            identityConflict.bootIDNeeded(above: theirs)
+            local.outbox.effects.append(.bootIDNeeded(above: theirs))
         case .giveUp:
             local.enter(.left)
-            local.outbox.effects.append(.notice(.identityGivenUp(address)))
+            local.outbox.effects.append(.notice(.identityRelinquished(address)))
         }
     }
 
-    /// This node goes on under a higher boot id, as if it had restarted.
-    mutating func bootTaken(_ boot: UInt64, at now: MonotonicInstant) {
-        guard local.takeBoot(boot, at: now) else { return }
-        twin.bootTaken()
-        // Its datagrams may be blocked by what others took for its end; a stream is not.
-        if let peer = local.pickUp(1).first { antiEntropy.exchange(with: peer, at: now, as: &local) }
+    /// Switches to a higher boot ID, as after a restart.
+    mutating func bootIDAdvanced(_ boot: UInt64, at now: MonotonicInstant) {
+        guard local.advanceBootID(boot, at: now) else { return }
+        identityConflict.bootIDAdvanced()
+        // Peers may drop this node's datagrams because they consider it gone, so it uses a stream.
+        if let peer = local.randomLiveMembers(1).first { antiEntropy.exchange(with: peer, at: now, as: &local) }
     }
 }

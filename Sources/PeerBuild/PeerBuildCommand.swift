@@ -1,5 +1,5 @@
 internal import ArgumentParser
-internal import BuildClient
+internal import Client
 internal import Foundation
 internal import Glibc
 
@@ -10,35 +10,40 @@ struct PeerBuildCommand: AsyncParsableCommand {
 
     static let configuration = CommandConfiguration(
         commandName: "peerbuild",
-        abstract: "Builds container images on a cluster of equal nodes.",
+        abstract: "Build container images on a masterless cluster of BuildKit-compatible nodes",
         discussion: """
-            To begin:
-              peerbuild build -o out .   builds ./Dockerfile, also without a node
-              peerbuild node             runs a node for builds, buildx and buildctl
-              peerbuild status           shows the nodes of the cluster
-              peerbuild why              tells why steps of the last build ran again
-              peerbuild doctor           checks this machine and its cluster
+            Get started:
+              peerbuild build -o out .   Build ./Dockerfile, even without a running node
+              peerbuild node             Run a node for peerbuild, buildx and buildctl
+              peerbuild status           Show the nodes of the cluster
             """,
         version: version,
-        subcommands: [
-            NodeCommand.self, KeygenCommand.self, BuildCommand.self, AttachCommand.self, CancelCommand.self,
-            ReplayCommand.self, StatusCommand.self, TopCommand.self,
-            ExplainCommand.self, WhyCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self,
-            UncordonCommand.self,
-            CordonCommand.self, LeaveCommand.self,
-            KeysCommand.self, StoreCommand.self, DoctorCommand.self, VersionCommand.self,
+        groupedSubcommands: [
+            CommandGroup(
+                name: "Build",
+                subcommands: [
+                    BuildCommand.self, AttachCommand.self, CancelCommand.self, ReplayCommand.self, WhyCommand.self,
+                    ExplainCommand.self,
+                ]),
+            CommandGroup(
+                name: "Cluster",
+                subcommands: [
+                    NodeCommand.self, StatusCommand.self, TopCommand.self, DrainCommand.self, CordonCommand.self,
+                    UncordonCommand.self, LeaveCommand.self, KeygenCommand.self, KeysCommand.self,
+                ]),
+            CommandGroup(name: "Cache", subcommands: [DiskUsageCommand.self, PruneCommand.self, StoreCommand.self]),
+            CommandGroup(name: "Other", subcommands: [DoctorCommand.self, VersionCommand.self]),
         ])
 
     static func main() async {
-        // A reader that goes away is an error of the write, not the end of the process.
+        // A closed pipe should fail the write, not kill the process.
         signal(SIGPIPE, SIG_IGN)
         do {
-            if try await LinkedPrograms.run(CommandLine.arguments) { return }
+            if try await BuildKitShims.run(CommandLine.arguments) { return }
             // The parser would show the general help for `help biuld`.
-            if CommandLine.arguments.dropFirst().first == "help", let text = advice.unknownCommand {
+            if CommandLine.arguments.dropFirst().first == "help", let text = hint.unknownCommand {
                 throw ValidationError(text)
             }
-            if let build = plainBuild { return try await build.run() }
             var command = try parseAsRoot(arguments)
             if var command = command as? any AsyncParsableCommand {
                 try await command.run()
@@ -46,29 +51,25 @@ struct PeerBuildCommand: AsyncParsableCommand {
                 try command.run()
             }
         } catch {
-            leave(with: error)
+            terminate(with: error)
         }
     }
 
-    /// The arguments without the program's name; those of `build` may be written as for buildx.
+    /// The arguments without the program name.
+    ///
+    /// Those of `build` may use buildx's syntax.
     private static var arguments: [String] {
         let all = CommandLine.arguments.dropFirst()
         guard let command = all.first, command == "build" || command == "b" else { return Array(all) }
         return [command] + BuildxSyntax.normalized(Array(all.dropFirst()))
     }
 
-    /// A `build` without a fault, parsed without a look at the options of all other commands.
-    private static var plainBuild: BuildCommand? {
-        guard CommandLine.arguments.dropFirst().first == "build" else { return nil }
-        return try? BuildCommand.parse(Array(arguments.dropFirst()))
-    }
+    private static var hint: UsageHint { UsageHint(Array(CommandLine.arguments.dropFirst()), of: Self.self) }
 
-    private static var advice: UsageAdvice { UsageAdvice(Array(CommandLine.arguments.dropFirst()), of: Self.self) }
-
-    /// Says why and exits: 1 failed, 64 wrong use, 75 no node, 130 cancelled.
-    private static func leave(with error: any Error) -> Never {
+    /// Prints the error and exits with the matching `ExitStatus`.
+    private static func terminate(with error: any Error) -> Never {
         switch error {
-        case let error as BuildFailure:
+        case let error as SolveError:
             Terminal.printError(error.description)
             Foundation.exit(error.isCancelled ? ExitStatus.cancelled : ExitStatus.failed)
         case let error as UnreachableError:
@@ -84,26 +85,26 @@ struct PeerBuildCommand: AsyncParsableCommand {
         default:
             let (code, text) = (exitCode(for: error), message(for: error))
             guard !code.isSuccess, !text.isEmpty else { exit(withError: error) }
-            Terminal.printError("peerbuild: " + (code == .validationFailure ? advice.text(for: text) : text))
+            Terminal.printError("peerbuild: " + (code == .validationFailure ? hint.text(for: text) : text))
             Foundation.exit(code.rawValue)
         }
     }
 }
 
-/// What scripts see of how a command ended.
+/// The exit codes, which scripts rely on.
 enum ExitStatus {
     static let failed: Int32 = 1
     /// EX_USAGE of sysexits.h: an unknown flag or a bad value.
     static let usage: Int32 = 64
-    /// EX_TEMPFAIL of sysexits.h: nobody answers now.
+    /// EX_TEMPFAIL of sysexits.h: no node is reachable.
     static let unreachable: Int32 = 75
     /// 128 + SIGINT.
     static let cancelled: Int32 = 130
 }
 
-/// Errors whose description is the whole message for the user.
+/// An error whose description is the complete message for the user.
 protocol UserFacing: Error {
-    /// Whether a value is wrong in itself, whatever files and nodes exist.
+    /// Whether it is a usage error: a value that is invalid regardless of files and nodes.
     var isUsage: Bool { get }
 }
 
@@ -111,7 +112,7 @@ extension UserFacing {
     var isUsage: Bool { false }
 }
 
-extension CallFailure: UserFacing {}
+extension CallError: UserFacing {}
 extension NodeAddressError: UserFacing {
     var isUsage: Bool { true }
 }

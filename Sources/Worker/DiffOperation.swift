@@ -3,7 +3,7 @@ package import LLB
 package import Snapshots
 internal import Tasks
 
-/// Runs diff ops (LLB): what leads from one tree to the other, deletions as whiteouts.
+/// Runs LLB diff ops: computes the changes from one snapshot to another, with deletions as whiteouts.
 ///
 /// Input -1 is scratch.
 package enum DiffOperation {
@@ -12,7 +12,7 @@ package enum DiffOperation {
     ) async throws -> LayerChain {
         let lower = try chain(op.lower.input, inputs)
         let upper = try chain(op.upper.input, inputs)
-        return try await BlockingThread.run { try DerivedTrees(in: snapshots).diff(lower: lower, upper: upper) }
+        return try await BlockingThread.run { try DerivedSnapshots(in: snapshots).diff(lower: lower, upper: upper) }
     }
 
     private static func chain(_ index: Int64, _ inputs: [LayerChain]) throws(OperationError) -> LayerChain {

@@ -7,11 +7,11 @@ import Testing
 struct HaveTests {
     private let other = PeerID(rawValue: 8)
 
-    private func answer(_ number: UInt32, _ sizes: [UInt64?]) -> HaveAnswer {
-        HaveAnswer(number: number, sizes: sizes, running: 0, queued: 0)
+    private func answer(_ number: UInt32, _ sizes: [UInt64?]) -> HaveResponse {
+        HaveResponse(number: number, sizes: sizes, running: 0, queued: 0)
     }
 
-    @Test func `a release ends only the leases of its owners`() {
+    @Test func `releasing a lease owner unpins only the layers that no other owner has leased`() {
         var leases = LeaseTable()
         let layers = (0..<3).map { Digest.of([$0]) }
         let granted = [
@@ -19,17 +19,17 @@ struct HaveTests {
             leases.grant([layers[2]], at: .zero),
         ]
         leases.release(["ended", ""], at: .zero)
-        let condemned = leases.condemn(layers, at: .zero)
+        let condemned = leases.beginEviction(layers, at: .zero)
         #expect(granted == [true, true, true] && condemned == [layers[0]])
         let retained = leases.retain(condemned, for: "running", at: .zero)
         leases.finish(condemned)
         #expect(retained && leases.isPinned(layers[0], at: .zero))
     }
 
-    @Test func `an answer counts once, from the peer that was asked, about as many keys`() {
+    @Test func `a response counts once, and only from the queried peer with the right number of keys`() {
         var exchange = HaveExchange(first: 40)
-        let (id, effects) = exchange.ask([mapKey(1), mapKey(2)], peer, datagramBytesMax: 1_100, at: start)
-        #expect(effects == [.send(HoldingQuery(number: 41, keys: [mapKey(1), mapKey(2)]), to: peer)])
+        let (id, effects) = exchange.sendQuery([mapKey(1), mapKey(2)], peer, datagramBytesMax: 1_100, at: start)
+        #expect(effects == [.send(HaveQuery(number: 41, keys: [mapKey(1), mapKey(2)]), to: peer)])
         let right = answer(41, [nil, 3])
         let stranger = exchange.answered(right, by: other)
         let short = exchange.answered(answer(41, [3]), by: peer)
@@ -40,32 +40,32 @@ struct HaveTests {
         #expect(again.isEmpty && exchange.nextAt == nil)
     }
 
-    @Test func `a lost question goes to a stream after its limit, one that is too big at once`() {
+    @Test func `a lost query falls back to a stream after its timeout, and an oversized one at once`() {
         var exchange = HaveExchange(first: 0)
-        let (id, _) = exchange.ask([mapKey(1)], peer, datagramBytesMax: 1_100, at: start)
+        let (id, _) = exchange.sendQuery([mapKey(1)], peer, datagramBytesMax: 1_100, at: start)
         let early = exchange.expire(at: start + .milliseconds(99))
         #expect(early.isEmpty)
         let due = exchange.nextAt ?? start
         let late = exchange.expire(at: due)
         #expect(late == [.unanswered(id, by: peer)])
         let many = (0..<36).map(mapKey)
-        let (big, effects) = exchange.ask(many, peer, datagramBytesMax: 2_000, at: start)
+        let (big, effects) = exchange.sendQuery(many, peer, datagramBytesMax: 2_000, at: start)
         #expect(effects == [.unanswered(big, by: peer)])
-        let (tight, refused) = exchange.ask(Array(many.prefix(20)), peer, datagramBytesMax: 420, at: start)
+        let (tight, refused) = exchange.sendQuery(Array(many.prefix(20)), peer, datagramBytesMax: 420, at: start)
         #expect(refused == [.unanswered(tight, by: peer)])
     }
 
-    @Test func `a lease pins layers for 30 s, and what is being collected is not leased`() {
+    @Test func `a lease pins layers for 30 s, and layers being evicted cannot be leased`() {
         var leases = LeaseTable()
         let (one, two) = (Digest.of([1]), Digest.of([2]))
         let granted = leases.grant([one], at: start)
-        let free = leases.condemn([one, two], at: start + .seconds(29))
+        let free = leases.beginEviction([one, two], at: start + .seconds(29))
         #expect(granted && free == [two])
         let refused = leases.grant([two], at: start + .seconds(29))
         let other = leases.grant([one], at: start + .seconds(29))
         #expect(!refused && other)
-        let renewed = leases.condemn([one], at: start + .seconds(58))
-        let expired = leases.condemn([one], at: start + .seconds(59))
+        let renewed = leases.beginEviction([one], at: start + .seconds(58))
+        let expired = leases.beginEviction([one], at: start + .seconds(59))
         #expect(renewed.isEmpty && expired == [one])
         leases.finish([one, two])
         let again = leases.grant([one, two], at: start + .seconds(60))

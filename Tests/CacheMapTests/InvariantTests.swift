@@ -3,16 +3,16 @@ import Testing
 
 @testable import CacheMap
 
-/// A fault of this node's own ends the process: it would spread as wrong digests and lost layers.
+/// A violated internal invariant ends the process, because it would otherwise spread as wrong digests and lost layers.
 struct InvariantTests {
-    @Test func `a delta is never applied to the digest of another epoch`() async {
+    @Test func `applying a delta to a digest of another epoch traps`() async {
         await #expect(processExitsWith: .failure) {
             var view = PeerView(epoch: 1)
             _ = view.apply(MapDelta(epoch: 2, sequence: 1, root: 0, isPartial: false, adds: [], removes: []))
         }
     }
 
-    @Test func `a collection ends only after it was begun`() async {
+    @Test func `finishing an eviction that never started traps`() async {
         await #expect(processExitsWith: .failure) {
             var leases = LeaseTable()
             leases.finish([Digest.of([1])])

@@ -17,14 +17,14 @@ struct MessageTests {
             .request(DigestRequest(epoch: 5, sequence: 6)), .moved(position), .summaryRequest,
             .buckets((0..<UInt32(DigestMessage.bucketCount)).map { $0 &* 77_777 }),
             .summaries([MapSummary(owner: peer, position: position)]),
-            .have(HoldingQuery(number: 1, keys: [mapKey(1), mapKey(2)])),
-            .haveAnswer(
-                HaveAnswer(number: 1, sizes: [nil, 5], running: 1, queued: 2)),
+            .have(HaveQuery(number: 1, keys: [mapKey(1), mapKey(2)])),
+            .haveResponse(
+                HaveResponse(number: 1, sizes: [nil, 5], running: 1, queued: 2)),
         ]
         return messages + others.map { $0.encoded() }
     }
 
-    @Test func `messages survive their encoding and no truncation is read`() throws {
+    @Test func `messages survive a round trip, and every truncation is refused`() throws {
         for bytes in try messages() {
             #expect(try DigestMessage(decoding: bytes).encoded() == bytes)
             for count in 0..<bytes.count {
@@ -34,7 +34,7 @@ struct MessageTests {
         }
     }
 
-    @Test func `flipped bits never trap, neither in the codec nor in the replica`() throws {
+    @Test func `flipped bits never trap in the codec or in the replica`() throws {
         var owner = try digest(keys: 0..<700)
         var replica = PeerDigests(hashKey: try hashKey())
         try replica.repair(from: &owner, .everything)
@@ -54,39 +54,39 @@ struct MessageTests {
         }
     }
 
-    @Test func `a delta carries many hashes in a packet and comes back as it was`() throws {
+    @Test func `a delta carries many hashes in one packet and survives a round trip`() throws {
         var owner = try digest(keys: 0..<20_000)
         for number in 0..<4_000 { owner.remove(mapKey(number)) }
         let deltas = owner.flush(at: start)
         let bytes = deltas.map { DigestMessage.delta($0).encoded() }
         #expect(bytes.allSatisfy { $0.count <= 1_000 })
         #expect(deltas.reduce(0) { $0 + $1.removes.count } == 4_000)
-        // 2^32 / 4,000 is the mean gap: 20 bits and 1.5.
+        // The mean gap is 2^32 / 4,000, so a hash takes 20 bits plus 1.5 bits of coding overhead.
         #expect(Double(bytes.reduce(0) { $0 + $1.count } * 8) / 4_000 < 22.5)
         for (delta, bytes) in zip(deltas, bytes) {
             #expect(try DigestMessage(decoding: bytes) == .delta(delta))
         }
     }
 
-    @Test func `questions about exact keys survive their encoding and fit a datagram`() throws {
-        let request = HoldingQuery(number: 9, keys: (0..<HoldingQuery.keysPerDatagramMax).map(mapKey))
+    @Test func `key queries survive a round trip and fit a datagram`() throws {
+        let request = HaveQuery(number: 9, keys: (0..<HaveQuery.keysPerDatagramMax).map(mapKey))
         let bytes = request.encoded()
         #expect(bytes.count <= 1_126)
-        #expect(try HoldingQuery(decoding: bytes) == request)
-        let answer = HaveAnswer(
+        #expect(try HaveQuery(decoding: bytes) == request)
+        let answer = HaveResponse(
             number: 9, sizes: [nil, 4, nil, 0, .max, nil, nil, 1, 2], running: 1, queued: 2)
         let answered = answer.encoded()
-        #expect(try HaveAnswer(decoding: answered) == answer)
+        #expect(try HaveResponse(decoding: answered) == answer)
         for count in 0..<bytes.count {
-            #expect(throws: CodecError.self) { try HoldingQuery(decoding: [UInt8](bytes.prefix(count))) }
+            #expect(throws: CodecError.self) { try HaveQuery(decoding: [UInt8](bytes.prefix(count))) }
         }
         for count in 0..<answered.count {
-            #expect(throws: CodecError.self) { try HaveAnswer(decoding: [UInt8](answered.prefix(count))) }
+            #expect(throws: CodecError.self) { try HaveResponse(decoding: [UInt8](answered.prefix(count))) }
         }
         for bit in 0..<answered.count * 8 {
             var broken = answered
             broken[bit / 8] ^= 1 << UInt8(bit % 8)
-            _ = try? HaveAnswer(decoding: broken)
+            _ = try? HaveResponse(decoding: broken)
         }
     }
 }

@@ -29,7 +29,9 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a pool scales from zero and back, and any node reports the demand`() async throws {
+        @Test func `a queued step runs when a worker joins, and any node reports the demand to autoscalers`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["a", "b"], in: workspace, slots: 0, more: ["--http", "127.0.0.1:0", "--placement-timeout", "5m"])
@@ -61,7 +63,7 @@ extension EndToEnd {
                 for client in [sleeper, foreign] { client.send(SIGINT) }
                 try await Self.expect(Load(slots: 2), at: b, in: workspace)
 
-                // The last worker hands its results to the coordinators, so the same build needs no slot.
+                // The last worker replicates its results to the coordinators, so the same build needs no slot.
                 try await worker.stop()
                 try await Self.expect(Load(), at: b, in: workspace)
                 try await b.mustBuild(context, base: cluster.base)

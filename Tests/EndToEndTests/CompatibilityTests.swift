@@ -5,7 +5,7 @@ internal import Testing
 /// Configuration files and command lines that were written for buildkitd and buildx.
 extension EndToEnd {
     @Suite struct Compatibility {
-        @Test func `a node reads the file in etc, and follows buildkitd's keys in it`() async throws {
+        @Test func `a node reads /etc/peerbuild/peerbuild.toml and honours buildkitd's keys`() async throws {
             try await withWorkspace { workspace in
                 try workspace.write(
                     """
@@ -28,9 +28,15 @@ extension EndToEnd {
                     launcher + [try TestNode.binary(), "node", "--check-config", "--slots", "3"])
                 #expect(check.status == 0 && check.errors.contains(":4: grpc.debugAddress has no effect"), "\(check)")
                 #expect(check.errors.contains("/no/such.pem, which cannot be read"), "\(check)")
-                for line in ["runtime = crun  # /etc/peerbuild/peerbuild.toml:6", "slots = 3  # --slots", "m.example"] {
+                for line in [
+                    "binary = \"crun\"  # /etc/peerbuild/peerbuild.toml:6", "slots = 3  # --slots", "m.example",
+                ] {
                     #expect(check.output.contains(line), "\(check.output)")
                 }
+
+                let missing = try await workspace.run(
+                    [try TestNode.binary(), "node", "--check-config", "--runtime", "/no/crun"])
+                #expect(missing.status == 1 && missing.errors.contains("/no/crun"), "\(missing)")
 
                 let node = try TestNode("a", in: workspace, keyFile: nil, launcher: launcher)
                 try await node.start()
@@ -41,7 +47,7 @@ extension EndToEnd {
                 try await node.mustBuild(try workspace.context("FROM base\nRUN true"), base: base)
                 for (name, isRefused) in [("other", true), ("allowed", false)] {
                     let context = try workspace.context("# syntax=127.0.0.1:1/\(name)\nname: app")
-                    // No registry listens there: only who is asked counts.
+                    // No registry listens there. The test checks only which one is contacted.
                     let errors = try await node.build(context, base: base, ["--call", "outline"]).errors
                     let expected = isRefused ? "not an allowed gateway source" : "127.0.0.1:1/allowed:latest"
                     #expect(errors.contains(expected), "\(errors)")
@@ -49,7 +55,9 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a file without a CA gives TLS for any client, but not to a node with a cluster key`() async throws {
+        @Test func `TLS without a CA admits any client, and is refused on a public address with a cluster key`()
+            async throws
+        {
             try await withWorkspace { workspace in
                 let files = try await TestCertificates.make("tls", in: workspace).directory + "/node/"
                 let port = try DockerRegistry.freePort()
@@ -75,7 +83,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `the flags of buildx do what they do there`() async throws {
+        @Test func `peerbuild build accepts buildx's output, tag, SSH, --call and --check flags`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
                 let (node, base, out) = (cluster.nodes[0], cluster.base, workspace.path + "/out")
@@ -130,7 +138,7 @@ extension EndToEnd {
             try await server.stop()
         }
 
-        @Test func `a build policy is never ignored silently`() async throws {
+        @Test func `a build with a Dockerfile.rego policy fails unless the policy is disabled`() async throws {
             try await withWorkspace { workspace in
                 let node = try TestNode("a", in: workspace, keyFile: nil)
                 try await node.start()

@@ -3,9 +3,9 @@ internal import RegistryFixtures
 internal import Testing
 
 extension EndToEnd {
-    /// What operators see of builds: docs/monitoring.md.
+    /// Logs, metrics and traces of builds.
     @Suite struct Monitoring {
-        @Test func `a build shows in the log and metrics of its home, and in the trace of the node that runs it`()
+        @Test func `a build appears in its coordinator's log and metrics, and in the executor's trace`()
             async throws
         {
             let collector = try await LoopbackHTTPServer.start { _ in .init(200) }
@@ -16,17 +16,17 @@ extension EndToEnd {
                         "OTEL_EXPORTER_OTLP_ENDPOINT": "http://" + collector.host, "OTEL_BSP_SCHEDULE_DELAY": "20",
                         "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
                     ])
-                let home = try cluster["a"]
+                let coordinator = try cluster["a"]
                 let url: String = try await eventually("the port is served") {
-                    home.log.firstMatch(of: /metrics are at (http[^"]+)/).map { String($0.1) }
+                    coordinator.log.firstMatch(of: /metrics are at (http[^"]+)/).map { String($0.1) }
                 }
                 func get(_ path: String) async throws -> String {
                     try await workspace.check(["curl", "-s", "--noproxy", "*", "-w", "%{http_code}", url + path])
                 }
-                _ = try await home.command(["cordon", "a"])
-                _ = try await home.build(try workspace.context("FROM base\nRUN exit 3"), base: cluster.base)
+                _ = try await coordinator.command(["cordon", "a"])
+                _ = try await coordinator.build(try workspace.context("FROM base\nRUN exit 3"), base: cluster.base)
 
-                let lines = home.log.split(separator: "\n").compactMap {
+                let lines = coordinator.log.split(separator: "\n").compactMap {
                     try? JSONDecoder().decode([String: String].self, from: Data($0.utf8))
                 }
                 let end = try #require(lines.first { $0["msg"] == "build failed" })
@@ -40,7 +40,7 @@ extension EndToEnd {
                     stride(from: 0, to: trace.count, by: 2).compactMap {
                         UInt8(String(decoding: trace[$0...$0 + 1], as: UTF8.self), radix: 16)
                     })
-                // Only the executor has a span of that name, and only the client has the other.
+                // The first span exists only on the executor, and the second only on the client.
                 for name in ["wait for a slot", "peerbuild build"] {
                     try await eventually("the collector has the span \(name)") {
                         collector.requests.map { Data($0.body) }.contains {
@@ -50,7 +50,7 @@ extension EndToEnd {
                 }
 
                 let ready = try await get("/readyz")
-                _ = try await home.command(["drain", "a"])
+                _ = try await coordinator.command(["drain", "a"])
                 #expect(
                     [ready, try await get("/readyz"), try await get("/livez")] == [
                         "ok\n200", "draining\n503", "ok\n200",
@@ -59,7 +59,7 @@ extension EndToEnd {
             try await collector.stop()
         }
 
-        @Test func `beyond loopback only probes are answered without a client certificate of the authority`()
+        @Test func `beyond loopback, only health probes are served without a valid client certificate`()
             async throws
         {
             try await withWorkspace { workspace in

@@ -2,7 +2,7 @@ internal import Foundation
 internal import Glibc
 internal import Testing
 
-/// P5 of the design: nodes may die.
+/// Builds while nodes fail.
 extension EndToEnd {
     @Suite struct NodeLoss {
         private static let dockerfile = """
@@ -17,64 +17,64 @@ extension EndToEnd {
             """
 
         @Test(arguments: [SIGKILL, SIGSTOP])
-        func `the step of an executor that dies or hangs runs again elsewhere, and nothing else does`(
+        func `only the step of an executor that dies or hangs is rerun on another node`(
             signal: Int32
         ) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true, slots: 1)
                 let context = try workspace.context(Self.dockerfile)
-                let home = try cluster["a"]
+                let coordinator = try cluster["a"]
                 let tree = workspace.path + "/tree"
-                let build = try home.startBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
+                let build = try coordinator.startBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
 
-                let (name, executor) = try await Self.stepElsewhere(of: build, at: home, in: cluster)
+                let (name, executor) = try await Self.stepElsewhere(of: build, at: coordinator, in: cluster)
                 executor.send(signal)
 
                 let result = try await build.end()
                 #expect(result.status == 0, "\(result.errors)")
                 #expect(try workspace.text(of: tree + "/both") == "left\nright\n")
-                let explanation = try await home.explain()
+                let explanation = try await coordinator.explain()
                 for vertex in explanation.vertices ?? [] where vertex.outcome == "executed" {
                     #expect((vertex.attempts ?? 0) == (vertex.name == name ? 2 : 1), "\(vertex)")
                     #expect(vertex.node != executor.name, "\(vertex)")
                 }
                 if signal == SIGSTOP {
                     executor.send(SIGCONT)
-                    try await home.waitForMember(executor.name, "alive", within: 60)
+                    try await coordinator.waitForMember(executor.name, "alive", within: 60)
                 } else {
-                    // A crash leaves what the next start removes.
+                    // Restart the node so that it cleans up after the crash.
                     try await executor.start()
                 }
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }
 
-        @Test func `a build whose home dies goes on at the next address, and joins the step that runs elsewhere`()
+        @Test func `a build fails over when its coordinator dies, and joins the step that runs on another node`()
             async throws
         {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
-                let (home, next) = (try cluster["a"], try cluster["b"])
+                let (coordinator, next) = (try cluster["a"], try cluster["b"])
                 let tree = workspace.path + "/tree"
-                // The last `--addr` counts.
-                let build = try home.startBuild(
+                // The last `--addr` wins.
+                let build = try coordinator.startBuild(
                     try workspace.context(Self.dockerfile), base: cluster.base,
-                    ["--addr", "\(home.address),\(next.address)", "-o", "type=local,dest=\(tree)"])
-                let (name, _) = try await Self.stepElsewhere(of: build, at: home, in: cluster)
-                try await home.crash()
+                    ["--addr", "\(coordinator.address),\(next.address)", "-o", "type=local,dest=\(tree)"])
+                let (name, _) = try await Self.stepElsewhere(of: build, at: coordinator, in: cluster)
+                try await coordinator.crash()
                 let result = try await build.end()
                 #expect(result.status == 0, "\(result.errors)")
-                #expect(result.errors.contains("the build goes on at the next one"), "\(result.errors)")
+                #expect(result.errors.contains("failing over to the next node"), "\(result.errors)")
                 #expect(try workspace.text(of: tree + "/both") == "left\nright\n")
                 let again = try await next.explain().vertices ?? []
                 #expect(again.contains { $0.name == name && $0.outcome != "executed" }, "\(again)")
-                // A crash leaves what the next start removes.
-                try await home.start()
+                // Restart the node so that it cleans up after the crash.
+                try await coordinator.start()
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }
 
-        @Test func `a build whose client is interrupted ends its steps on all nodes`() async throws {
+        @Test func `interrupting the client cancels the build's steps on all nodes`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
                 let context = try workspace.context(
@@ -92,7 +92,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `with a holder only what nobody else holds is lost`() async throws {
+        @Test func `when a node dies, only the results that no other node holds are rebuilt`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
                 let (a, b, c) = (try cluster["a"], try cluster["b"], try cluster["c"])
@@ -122,7 +122,7 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a step that fails by itself is not tried elsewhere`() async throws {
+        @Test func `a step that fails on its own is not retried on another node`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
                 let text = Self.dockerfile.replacingOccurrences(of: "sleep 4;", with: "sleep 1; test -e /absent &&")
@@ -136,20 +136,20 @@ extension EndToEnd {
             }
         }
 
-        /// A step of the build that runs on another node than its home, and that node.
+        /// Returns a step of the build that runs on another node than its coordinator, and that node.
         private static func stepElsewhere(
-            of build: Command, at home: TestNode, in cluster: TestCluster
+            of build: Command, at coordinator: TestNode, in cluster: TestCluster
         ) async throws -> (String, TestNode) {
-            try await eventually("a step runs on another node", state: { build.errors + home.log }) {
+            try await eventually("a step runs on another node", state: { build.errors + coordinator.log }) {
                 guard build.isRunning else { throw HarnessFailure("the build is over: \(build.errors)") }
-                guard let reference = try await home.status().builds.first?.ref else { return nil }
-                let vertices = try await home.explain(reference).vertices ?? []
+                guard let reference = try await coordinator.status().builds.first?.ref else { return nil }
+                let vertices = try await coordinator.explain(reference).vertices ?? []
                 guard
                     let vertex = vertices.first(where: { vertex in
                         (vertex.name ?? "").contains("RUN sleep") && ["b", "c"].contains(vertex.node)
                     }), let node = vertex.node, let name = vertex.name
                 else { return nil }
-                // Placed is not started: the step has to run there.
+                // Scheduled does not mean started, so wait until the step runs there.
                 let executor = try cluster[node]
                 return try Self.hasStep(of: executor) ? (name, executor) : nil
             }

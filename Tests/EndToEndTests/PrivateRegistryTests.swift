@@ -3,7 +3,8 @@ internal import RegistryFixtures
 internal import Testing
 
 extension EndToEnd {
-    /// A registry that accepts only the `registrytoken` of the client, and steps that run away from the coordinator.
+    /// A registry that accepts only the client's `registrytoken`, and steps that run on another node than the
+    /// coordinator.
     @Suite struct PrivateRegistry {
         private static let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"]
 
@@ -46,7 +47,8 @@ extension EndToEnd {
                         #"{"auths":{"\#(front.host)":{"registrytoken":"\#(token)"}}}"#, to: "config.json")
                     let result = try await workspace.run(command, environment: environment)
                     #expect((result.status == 0) == (token == "ready"), "\(result.errors)")
-                    #expect(result.errors.contains("/base:latest: \(front.host) wants a login") == token.isEmpty)
+                    #expect(
+                        result.errors.contains("/base:latest: \(front.host) requires authentication") == token.isEmpty)
                 }
                 #expect(try await cluster["b"].status().counters.verticesExecuted > 0)
             }

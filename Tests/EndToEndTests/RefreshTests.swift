@@ -54,7 +54,7 @@ extension EndToEnd {
                     last = fresh
                 }
 
-                // The refreshing build does not contain the derived stage, whose records are at all nodes.
+                // The refreshing build does not contain the derived stage, whose records are on all nodes.
                 let fresh = try await Self.build(
                     context, at: cluster.nodes[0], of: cluster, ["--no-cache", "--target", "only-update"])
                 let whole = try await Self.build(context, at: cluster.nodes[1], of: cluster)
@@ -66,7 +66,8 @@ extension EndToEnd {
         }
 
         @Test(arguments: ["crash", "partition"])
-        func `a node that was away returns the refreshed result within 10 s of rejoining`(fault: String) async throws {
+        func `a node that was offline returns the refreshed result within 10 s of rejoining`(fault: String) async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true)
                 let (context, network) = (try workspace.context(Self.dockerfile), try #require(cluster.network))
@@ -81,7 +82,7 @@ extension EndToEnd {
                 let fresh = try await Self.build(context, at: refresher, of: cluster, ["--no-cache"])
                 #expect(fresh != old)
 
-                // What the others know has to survive their restarts.
+                // The invalidation must survive restarts of the other nodes.
                 for node in [other, refresher] {
                     try await node.crash()
                     try await node.start()
@@ -112,12 +113,13 @@ extension EndToEnd {
             }
         }
 
-        /// The first copy stays cached while the result that it read is gone: at a node that died, or in a `mode=min` cache.
+        /// The first copy stays cached while the result that it read is lost: on a node that died, or from a `mode=min`
+        /// cache.
         @Test(arguments: ["lost node", "remote cache"])
-        func `an image has the files of one run of a step`(cause: String) async throws {
+        func `an image never mixes the files of two runs of a step`(cause: String) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
-                let (keeper, maker) = (try cluster["a"], try cluster["b"])
+                let (holder, maker) = (try cluster["a"], try cluster["b"])
                 let once = """
                     FROM base AS stamp
                     RUN cat /proc/sys/kernel/random/uuid >/value
@@ -126,18 +128,18 @@ extension EndToEnd {
 
                     """
                 let cache = workspace.path + "/cache"
-                try await maker.drain([keeper])
-                try await keeper.drain([keeper])
+                try await maker.drain([holder])
+                try await holder.drain([holder])
                 let old = try await Self.build(
-                    try workspace.context(once), at: cause == "lost node" ? keeper : maker, of: cluster,
+                    try workspace.context(once), at: cause == "lost node" ? holder : maker, of: cluster,
                     cause == "lost node" ? [] : ["--cache-to", "type=local,dest=" + cache])
                 try await maker.crash()
-                try await keeper.waitForMember("b", "dead")
-                #expect(try await keeper.command(["uncordon", "a"]).status == 0)
+                try await holder.waitForMember("b", "dead")
+                #expect(try await holder.command(["uncordon", "a"]).status == 0)
                 let flags = cause == "lost node" ? [] : ["--cache-from", "type=local,src=" + cache]
-                #expect(try await Self.build(try workspace.context(once), at: keeper, of: cluster, flags) == old)
+                #expect(try await Self.build(try workspace.context(once), at: holder, of: cluster, flags) == old)
                 let twice = try workspace.context(once + "COPY --from=stamp /value /second")
-                let files = try await Self.build(twice, at: keeper, of: cluster, flags)
+                let files = try await Self.build(twice, at: holder, of: cluster, flags)
                 #expect(files["second"] != old["first"])
                 #expect(files["first"] == files["second"])
             }

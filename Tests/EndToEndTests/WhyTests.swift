@@ -2,7 +2,7 @@ internal import Foundation
 internal import Testing
 
 extension EndToEnd {
-    /// What a person reads of a build in a cluster: nodes of steps, the summary, and `peerbuild why`.
+    /// The user-facing reports of a cluster build: the nodes of steps, the summary, and `peerbuild why`.
     @Suite struct Why {
         private static let dockerfile = """
             FROM base
@@ -14,7 +14,7 @@ extension EndToEnd {
 
             """
 
-        /// A change on top of those before it, and what `why` says of the last step then.
+        /// A change on top of the previous ones, and what `why` then reports for the last step.
         private struct Change {
             var edit = ("", "")
             var files: [String: String] = [:]
@@ -24,7 +24,7 @@ extension EndToEnd {
 
         private static let secrets = ["first-secret-value", "second-secret-value"]
         private static let changes = [
-            Change(says: ["no earlier build"]),
+            Change(says: ["no similar earlier build"]),
             Change(says: ["was cached"]),
             Change(
                 files: ["src/a.c": "2", "src/b.c": "1", "unread": "1"],
@@ -40,7 +40,7 @@ extension EndToEnd {
             Change(flags: ["--no-cache"], says: ["--no-cache"]),
         ]
 
-        @Test func `any node names what changed, whichever node led the builds`() async throws {
+        @Test func `any node reports the cause of a cache miss, whichever node coordinated the builds`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
                 var (dockerfile, files) = (Self.dockerfile, ["src/a.c": "1"])
@@ -59,16 +59,16 @@ extension EndToEnd {
                     let missing = parts.filter { !built.errors.contains($0) }
                     #expect(missing.isEmpty, "\(built)")
                 }
-                let home = cluster.nodes[0]
+                let coordinator = cluster.nodes[0]
                 let context = try workspace.context(dockerfile, files)
-                // Leases of peers keep a result for a moment.
-                try await eventually("a pruned result is called so", within: 120) { () async throws -> Bool in
-                    _ = try await home.command(["prune", "--all"])
-                    let quiet = try await home.mustBuild(context, base: cluster.base, ["-q"])
+                // Peers' leases keep a result for a moment.
+                try await eventually("why reports the pruned result", within: 120) { () async throws -> Bool in
+                    _ = try await coordinator.command(["prune", "--all"])
+                    let quiet = try await coordinator.mustBuild(context, base: cluster.base, ["-q"])
                     #expect(!quiet.errors.contains("Built in"))
-                    return try await home.command(["why", "> /last"]).output.contains("collected or pruned")
+                    return try await coordinator.command(["why", "> /last"]).output.contains("garbage-collected")
                 }
-                #expect(try await home.command(["why", "make"]).errors.contains("RUN true"))
+                #expect(try await coordinator.command(["why", "make"]).errors.contains("RUN true"))
             }
         }
     }

@@ -1,7 +1,8 @@
-internal import Files
 internal import Glibc
 internal import Synchronization
 internal import Testing
+
+@testable import Files
 
 /// A new directory that is removed with the test.
 private final class Directory {
@@ -20,13 +21,37 @@ private final class Directory {
 }
 
 @Suite struct FilesTests {
-    @Test func `the text of a failed call ends in lower case`() {
+    @Test func `a system error message ends with the lower-case errno text`() {
         #expect(SystemError("open", "/x", code: ENOENT).description == "open /x: no such file or directory")
         #expect(SystemError("pipe2", code: EMFILE).description == "pipe2: too many open files")
         #expect(SystemError("write", "/x", code: ENOSPC).isDiskFull)
     }
 
-    @Test func `links of a tree lead to places in the tree`() throws {
+    @Test func `the mount table has unescaped mount points and file system types`() {
+        let text = "36 35 98:0 / /a\\040b rw master:1 - ext4 /dev/root rw\n37 36 0:9 / /c rw - overlay overlay rw\n"
+        let entries = MountTable.parse(Array(text.utf8)).map { [$0.mountPoint, $0.fileSystemType] }
+        #expect(entries == [["/a b", "ext4"], ["/c", "overlay"]])
+    }
+
+    @Test func `a copy of a sparse file has the same bytes, and a short source is an error`() throws {
+        let directory = Directory()
+        func create(_ name: String) throws -> FileDescriptor {
+            try FileDescriptor.open(directory.path + "/" + name, O_RDWR | O_CREAT, mode: 0o600)
+        }
+        let (source, target) = (try create("source"), try create("target"))
+        #expect(pwrite(source.number, "data", 4, 1 << 20) == 4)
+        #expect(ftruncate(source.number, 2 << 20) == 0)
+        try source.copy(to: target, size: 2 << 20, name: "target")
+        // The search for holes has moved the file position.
+        #expect(lseek(source.number, 0, SEEK_SET) == 0)
+        let isEqual = try target.readAll(bytesMax: 4 << 20, name: "") == source.readAll(bytesMax: 4 << 20, name: "")
+        #expect(isEqual)
+        #expect(throws: SystemError("read", "target", code: ENODATA)) {
+            try source.copyBuffered(0..<(3 << 20), to: target, name: "target")
+        }
+    }
+
+    @Test func `symbolic links cannot escape a rooted tree`() throws {
         let directory = Directory()
         let tree = try RootedTree(directory.path)
         #expect(symlink("/etc", directory.path + "/absolute") == 0)
@@ -40,7 +65,7 @@ private final class Directory {
         #expect(error == SystemError("open", "/absolute/passwd", code: ENOENT))
     }
 
-    @Test func `a long directory is listed whole and in order`() throws {
+    @Test func `a large directory is listed completely and in order`() throws {
         let directory = Directory()
         let names = (0..<2_000).map { "a name that is not short \($0)" }
         for name in names.reversed() { #expect(mkdir(directory.path + "/" + name, 0o700) == 0) }
@@ -48,7 +73,7 @@ private final class Directory {
         #expect(DirectoryListing.names(directory.path + "/none") == nil)
     }
 
-    @Test func `a directory that is removed while it is open has no names`() throws {
+    @Test func `a directory that is removed while open is listed as empty`() throws {
         let directory = Directory()
         #expect(mkdir(directory.path + "/gone", 0o700) == 0)
         let open = try FileDescriptor.open(directory.path + "/gone", O_RDONLY | O_DIRECTORY)
@@ -56,7 +81,7 @@ private final class Directory {
         #expect(try DirectoryListing.names(in: open, shown: "gone").isEmpty)
     }
 
-    @Test func `a tree is removed without what its links lead to`() throws {
+    @Test func `removing a tree does not follow symbolic links`() throws {
         let (kept, removed) = (Directory(), Directory())
         #expect(mkdir(kept.path + "/inside", 0o700) == 0 && mkdir(removed.path + "/below", 0o700) == 0)
         #expect(symlink(kept.path, removed.path + "/below/link") == 0)
@@ -66,7 +91,7 @@ private final class Directory {
         #expect(FileTree.remove("/proc/self")?.path == "/proc/self")
     }
 
-    @Test func `an entry of a directory is removed with all levels below it`() throws {
+    @Test func `a directory entry is removed recursively`() throws {
         let directory = Directory()
         let holder = try FileDescriptor.open(directory.path, O_RDONLY | O_DIRECTORY)
         var path = directory.path + "/top"
@@ -82,8 +107,8 @@ private final class Directory {
         #expect(try DirectoryListing.names(in: holder, shown: "/").isEmpty)
     }
 
-    /// A step can leave such a tree; it must not keep the node from its next start.
-    @Test func `a tree of more levels than the process has descriptors is removed`() throws {
+    /// A step can create such a tree, and it must not prevent the node's next start.
+    @Test func `a tree deeper than the descriptor limit is removed`() throws {
         let directory = Directory()
         #expect(mkdir(directory.path + "/top", 0o700) == 0)
         var last = try FileDescriptor.open(directory.path + "/top", O_RDONLY | O_DIRECTORY)
@@ -94,14 +119,15 @@ private final class Directory {
         var limit = rlimit()
         #expect(getrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), &limit) == 0)
         let usual = limit
-        limit.rlim_cur = rlim_t(last.number) + 200
+        // Earlier tests in this process may have left descriptors open.
+        limit.rlim_cur = rlim_t(try #require(DirectoryListing.names("/proc/self/fd")).count) + 200
         #expect(setrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), &limit) == 0)
         defer { withUnsafePointer(to: usual) { _ = setrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), $0) } }
         #expect(FileTree.remove(directory.path + "/top") == nil)
         #expect(!directory.holds("top"))
     }
 
-    @Test func `what is opened below a directory is reached through no link`() throws {
+    @Test func `opening beneath a directory rejects symbolic links and parent references`() throws {
         let directory = Directory()
         #expect(mkdir(directory.path + "/inside", 0o700) == 0)
         #expect(symlink("inside", directory.path + "/link") == 0)

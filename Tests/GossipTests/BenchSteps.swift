@@ -2,7 +2,7 @@ import ClusterModel
 
 @testable import Gossip
 
-/// Single rules of failure detection, without the events that lead to them.
+/// Applies single rules of failure detection without the events that lead to them.
 extension Bench {
     mutating func startProbe(of id: PeerID, for purpose: Probe.Purpose, at now: MonotonicInstant) {
         node.detector.prober.start(of: id, for: purpose, at: now, as: &node.local)
@@ -18,19 +18,21 @@ extension Bench {
         node.detector.setSuspicion(suspicion, of: id, as: &node.local)
     }
 
-    mutating func showedLife(_ id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant) {
-        node.detector.showedLife(id, bootID: bootID, incarnation: incarnation, at: now, as: &node.local)
+    mutating func handleAlive(_ id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant) {
+        node.detector.handleAlive(id, bootID: bootID, incarnation: incarnation, at: now, as: &node.local)
     }
 
-    mutating func judge(at now: MonotonicInstant) { node.detector.judge(at: now, as: &node.local) }
+    mutating func processSuspicions(at now: MonotonicInstant) {
+        node.detector.processSuspicions(at: now, as: &node.local)
+    }
 
-    mutating func takeDown(
-        _ entry: MemberTable.Entry, by claim: Claim, to state: Member.State, at now: MonotonicInstant
+    mutating func markDown(
+        _ entry: MemberTable.Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant
     ) {
-        node.detector.takeDown(entry, by: claim, to: state, at: now, as: &node.local)
+        node.detector.markDown(entry, by: claim, to: state, at: now, as: &node.local)
     }
 
-    /// When an accusation needs attention next.
+    /// The time of an accusation's next action.
     func dueAt(_ suspicion: Suspicion) -> MonotonicInstant {
         suspicion.dueAt(node.local.configuration, membersUp: node.upCount)
     }

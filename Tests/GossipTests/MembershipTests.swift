@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-/// One node under test, its peers played by the test.
+/// One node under test, with peers that the test scripts.
 struct Bench {
     static let id = PeerID(rawValue: 1)
     static let address = PeerAddress(host: "10.0.0.1", port: 1)
@@ -33,10 +33,10 @@ struct Bench {
     }
 
     static func claim(
-        _ kind: Claim.Kind, _ subject: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, by accuser: UInt64 = 99
-    ) -> Record {
+        _ kind: MemberClaim.Kind, _ subject: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, by accuser: UInt64 = 99
+    ) -> GossipRecord {
         .claim(
-            Claim(
+            MemberClaim(
                 kind: kind, subject: PeerID(rawValue: subject), bootID: boot, incarnation: incarnation,
                 accuser: PeerID(rawValue: accuser)))
     }
@@ -48,15 +48,15 @@ struct Bench {
     }
 
     mutating func receive(
-        _ records: [Record], from peer: UInt64, boot: UInt64 = 10, source: PeerAddress? = nil
+        _ records: [GossipRecord], from peer: UInt64, boot: UInt64 = 10, source: PeerAddress? = nil
     ) -> [Membership.Effect] {
         handle(
             .datagram(
-                Codec.encode(records), from: source ?? Self.address(peer), sender: PeerID(rawValue: peer),
+                GossipCodec.encode(records), from: source ?? Self.address(peer), sender: PeerID(rawValue: peer),
                 bootID: boot))
     }
 
-    /// Follows the wakes until `duration` has passed; the effects with their instants.
+    /// Follows the wakes until `duration` has passed, and returns the effects with their times.
     mutating func run(for duration: Duration) -> [(at: MonotonicInstant, effect: Membership.Effect)] {
         let end = now + duration
         var seen: [(MonotonicInstant, Membership.Effect)] = []
@@ -73,15 +73,15 @@ struct Bench {
 }
 
 /// The records that went to `peer`.
-func records(_ effects: [Membership.Effect], to peer: UInt64) throws -> [Record] {
-    try effects.flatMap { effect -> [Record] in
+func records(_ effects: [Membership.Effect], to peer: UInt64) throws -> [GossipRecord] {
+    try effects.flatMap { effect -> [GossipRecord] in
         guard case .send(let bytes, Bench.address(peer)) = effect else { return [] }
-        return try Codec.decode(bytes)
+        return try GossipCodec.decode(bytes)
     }
 }
 
 struct MembershipTests {
-    @Test func `a node alone asks for its first round and nothing else`() throws {
+    @Test func `a lone node only schedules its first round`() throws {
         var bench = try Bench(seeds: [Bench.address(9)])
         let effects = bench.handle(.join(seeds: []))
         let first = try #require(bench.wakeAt)
@@ -89,15 +89,15 @@ struct MembershipTests {
         #expect(first > bench.now && first - bench.now <= bench.period)
     }
 
-    @Test func `a seed is asked at once, again after a failure, and reported once`() throws {
+    @Test func `a seed is contacted at once, retried after a failure, and reported once`() throws {
         var bench = try Bench(seeds: [Bench.address(9)])
-        var asked: [MonotonicInstant] = []
+        var requested: [MonotonicInstant] = []
         var notices: [GossipNotice] = []
         var effects = bench.handle(.join(seeds: [Bench.address(9)])).map { (bench.now, $0) }
         for _ in 0..<6 {
             for case (let at, .exchange(let id, let address, nil, _)) in effects {
                 #expect(address == Bench.address(9))
-                asked.append(at)
+                requested.append(at)
                 for case .notice(let notice) in bench.handle(.exchangeFailed(id)) { notices.append(notice) }
             }
             effects = []
@@ -109,28 +109,28 @@ struct MembershipTests {
                 }
             }
         }
-        let waits = zip(asked.dropFirst(), asked).map { ($0 - $1).inSeconds }
+        let waits = zip(requested.dropFirst(), requested).map { ($0 - $1).inSeconds }
         for (wait, expected) in zip(waits, [1.0, 2, 4, 8, 16]) { #expect(abs(wait - expected) <= expected * 0.11) }
         #expect(notices == [.seedUnreachable(Bench.address(9))])
     }
 
-    @Test func `a ping is answered to its source under its number, once`() throws {
+    @Test func `a ping gets one ack with its number at its source address`() throws {
         var bench = try Bench(peers: [2])
-        let ping = Record.ping(
-            Pulse(number: 77, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
+        let ping = GossipRecord.ping(
+            ProbePayload(number: 77, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
         let answer = try records(bench.receive([ping], from: 2), to: 2)
-        let acks = answer.filter { if case .ack(0, let pulse, nil) = $0 { pulse.number == 77 } else { false } }
+        let acks = answer.filter { if case .ack(0, let payload, nil) = $0 { payload.number == 77 } else { false } }
         #expect(acks.count == 1)
     }
 
-    @Test func `a datagram full of questions causes a bounded number of answers`() throws {
+    @Test func `a datagram full of requests causes a bounded number of replies`() throws {
         var bench = try Bench(peers: [2, 3])
-        let flood = Array(repeating: Record.indirectProbe(number: 1, subject: PeerID(rawValue: 3)), count: 60)
+        let flood = Array(repeating: GossipRecord.indirectProbe(number: 1, subject: PeerID(rawValue: 3)), count: 60)
         let sends = bench.receive(flood, from: 2).filter { if case .send = $0 { true } else { false } }
-        #expect(sends.count == Codec.questionsMax)
+        #expect(sends.count == GossipCodec.requestsMax)
     }
 
-    @Test func `a silent member is pinged 3 times, probed through 4 relays and a connection, and accused in private`()
+    @Test func `a silent member gets 3 pings, 4 indirect probes and a TCP probe, and a private accusation`()
         throws
     {
         var bench = try Bench(peers: [2, 3, 4, 5, 6, 7])
@@ -143,7 +143,7 @@ struct MembershipTests {
             if case .connect(_, _, let peer, _) = effect, peer.rawValue == target { seen.connections += 1 }
             guard case .send(let bytes, let address) = effect else { continue }
             let peer = try #require((2...7).first { Bench.address($0) == address })
-            for record in try Codec.decode(bytes) {
+            for record in try GossipCodec.decode(bytes) {
                 if case .ping = record, target == nil { (target, began) = (peer, at) }
                 if case .ping = record, peer == target { seen.pings += 1 }
                 if case .indirectProbe(_, let subject) = record, subject.rawValue == target { seen.relays.insert(peer) }
@@ -155,11 +155,11 @@ struct MembershipTests {
         }
         #expect(seen.pings == 3 && seen.relays.count == 4 && seen.connections == 1)
         #expect(accusedAfter == .milliseconds(450) && seen.accusations.count >= 4)
-        // No relay said a word: perhaps it is this node.
+        // No relay sent a nack, so the fault may be local.
         #expect(bench.node.localHealthScore > 0)
     }
 
-    @Test func `a vouch of a relay saves the subject`() throws {
+    @Test func `a relay's vouch prevents an accusation`() throws {
         var bench = try Bench(peers: [2, 3])
         var reports: [MemberChange] = []
         let end = bench.now + .seconds(5)
@@ -170,7 +170,7 @@ struct MembershipTests {
                 guard case .send(let bytes, let address) = effect,
                     let relay = [2, 3].first(where: { Bench.address($0) == address })
                 else { continue }
-                for case .indirectProbe(let number, _) in try Codec.decode(bytes) {
+                for case .indirectProbe(let number, _) in try GossipCodec.decode(bytes) {
                     _ = bench.receive([.vouch(number: number, bootID: 10, incarnation: 0)], from: relay)
                 }
             }
@@ -178,8 +178,8 @@ struct MembershipTests {
         #expect(reports.isEmpty)
     }
 
-    @Test(arguments: [Claim.Kind.suspect, .dead])
-    func `an accused node raises its incarnation and says so`(kind: Claim.Kind) throws {
+    @Test(arguments: [MemberClaim.Kind.suspect, .dead])
+    func `an accused node raises its incarnation and broadcasts that`(kind: MemberClaim.Kind) throws {
         var bench = try Bench(peers: [2])
         _ = bench.receive([Bench.claim(kind, 1, incarnation: 4)], from: 2)
         #expect(bench.node.own.incarnation == 5)
@@ -190,9 +190,9 @@ struct MembershipTests {
         #expect(bench.node.own.incarnation == 5)
     }
 
-    /// State, then record, then state.
+    /// The initial state, the record, and the expected state.
     ///
-    /// Boot 10, incarnation 1 at first.
+    /// The member starts with boot ID 10 and incarnation 1.
     @Test(arguments: [
         (Member.State.alive, Bench.claim(.suspect, 2, incarnation: 0), Member.State.alive),
         (.alive, Bench.claim(.suspect, 2, incarnation: 1), .suspect),
@@ -215,8 +215,8 @@ struct MembershipTests {
         (.alive, Bench.claim(.left, 2, boot: 9, incarnation: 9), .alive),
         (.suspect, Bench.claim(.dead, 2, boot: 9, incarnation: 9), .suspect),
     ])
-    func `records change states by incarnation and boot`(
-        before: Member.State, record: Record, after: Member.State
+    func `records change a member's state according to incarnation and boot ID`(
+        before: Member.State, record: GossipRecord, after: Member.State
     ) throws {
         var bench = try Bench(peers: [3])
         _ = bench.receive([.alive(Bench.alive(2, incarnation: 1))], from: 3)
@@ -233,7 +233,7 @@ struct MembershipTests {
         #expect(bench.state(of: 2) == after)
     }
 
-    @Test func `a node whose own loop was late voids its probes and gives suspects the time back`() throws {
+    @Test func `a paused node discards its probes and extends its suspicions`() throws {
         var bench = try Bench(peers: [2, 3])
         while !bench.node.detector.prober.probes.contains(where: { $0.purpose == .scheduled }), let due = bench.wakeAt {
             bench.now = due
@@ -243,16 +243,18 @@ struct MembershipTests {
         let before = try #require(bench.node.local.table.suspicions[PeerID(rawValue: 2)]).startedAt
         bench.now = bench.now + .seconds(3)
         let effects = bench.handle(.timer)
-        guard case .notice(.loopWasLate(let late)) = effects.first else { return #expect(Bool(false), "\(effects)") }
+        guard case .notice(.eventLoopStalled(let late)) = effects.first else {
+            return #expect(Bool(false), "\(effects)")
+        }
         #expect(late > .seconds(2))
         #expect(bench.node.local.table.suspicions[PeerID(rawValue: 2)]?.startedAt == before + late)
-        // The rest of what waited in the socket is not late once more.
+        // Further datagrams from the same pause do not count as another pause.
         let next = bench.receive([.nack(number: 1)], from: 3)
         #expect(!next.contains { if case .notice = $0 { true } else { false } })
         #expect(bench.state(of: 3) == .alive)
     }
 
-    @Test func `what no member writes is reported and changes nothing`() throws {
+    @Test func `a malformed datagram is reported and changes nothing`() throws {
         var bench = try Bench(peers: [2])
         let hash = bench.node.stateHash
         let effects = bench.handle(
@@ -261,7 +263,7 @@ struct MembershipTests {
         #expect(bench.node.stateHash == hash)
     }
 
-    @Test func `the same identity with a higher boot id is reported once`() throws {
+    @Test func `this node's identity with a higher boot ID is reported once`() throws {
         var bench = try Bench(peers: [2])
         let first = bench.receive([.alive(Bench.alive(1, boot: 11))], from: 2)
         #expect(first.contains(.notice(.identityConflict(Bench.address(1)))))
@@ -271,8 +273,8 @@ struct MembershipTests {
 
     @Test func `a user record is delivered once and only from a known member`() throws {
         var bench = try Bench(peers: [2, 3])
-        let record = Record.user(UserRecord(origin: PeerID(rawValue: 2), bootID: 10, sequence: 1, bytes: [7]))
-        let stranger = Record.user(UserRecord(origin: PeerID(rawValue: 8), bootID: 10, sequence: 1, bytes: [7]))
+        let record = GossipRecord.user(UserRecord(origin: PeerID(rawValue: 2), bootID: 10, sequence: 1, bytes: [7]))
+        let stranger = GossipRecord.user(UserRecord(origin: PeerID(rawValue: 8), bootID: 10, sequence: 1, bytes: [7]))
         let deliver = Membership.Effect.deliver([7], from: PeerID(rawValue: 2))
         #expect(
             bench.receive([record, stranger], from: 3).filter { if case .deliver = $0 { true } else { false } } == [
@@ -281,14 +283,14 @@ struct MembershipTests {
         #expect(!bench.receive([record], from: 2).contains(deliver))
     }
 
-    @Test func `a node alone leaves at once`() throws {
+    @Test func `a lone node finishes its leave at once`() throws {
         var bench = try Bench()
         _ = bench.handle(.leave)
         #expect(bench.run(for: .milliseconds(1)).map(\.effect).contains(.leaveFinished))
         #expect(bench.handle(.timer).isEmpty)
     }
 
-    @Test func `a snapshot holds the others and is written at most once per interval`() throws {
+    @Test func `a snapshot lists the peers and is written at most once per interval`() throws {
         var bench = try Bench(peers: [2])
         var written: [(MonotonicInstant, [MemberSnapshot])] = []
         for case (let at, .persist(let members)) in bench.run(for: .milliseconds(500)) { written.append((at, members)) }
@@ -298,7 +300,7 @@ struct MembershipTests {
         #expect(written[1].0 - written[0].0 >= .seconds(5))
     }
 
-    @Test func `a configuration out of range names its key`() {
+    @Test func `an out-of-range configuration value is reported with its key`() {
         var configuration = GossipConfiguration()
         configuration.packetLimit = 511
         #expect(throws: GossipConfigurationError.outOfRange(key: "packetLimit", value: "511", allowed: "512...65507")) {
@@ -325,11 +327,11 @@ struct SuspicionTests {
     /// Members up, accusers, evidence, periods until the verdict.
     @Test(
         arguments: [
-            (2, 1, .silence, 2.0), (3, 1, .silence, 6), (3, 2, .silence, 2), (64, 1, .silence, 16),
-            (64, 3, .silence, 2),
+            (2, 1, .noAnswer, 2.0), (3, 1, .noAnswer, 6), (3, 2, .noAnswer, 2), (64, 1, .noAnswer, 16),
+            (64, 3, .noAnswer, 2),
             (64, 1, .refused, 16), (64, 2, .refused, 0), (2, 1, .refused, 0), (64, 4, .accepted, 30),
         ] as [(Int, Int, Suspicion.Evidence, Double)])
-    func `accusers and evidence decide how long a suspect has`(
+    func `the suspicion timeout depends on the accusers and the evidence`(
         membersUp: Int, accusers: Int, evidence: Suspicion.Evidence, periods: Double
     ) {
         let suspicion = Self.suspicion(membersUp: membersUp, accusers: accusers, evidence: evidence)
@@ -337,19 +339,19 @@ struct SuspicionTests {
         #expect(abs(wait - periods) < 0.001)
     }
 
-    @Test func `an accuser counts once, and one is not enough for all to hear`() {
-        var suspicion = Self.suspicion(membersUp: 9, accusers: 1, evidence: .silence)
-        suspicion.confirm(by: PeerID(rawValue: 0), evidence: .silence)
-        #expect(suspicion.accusers.count == 1 && !suspicion.isReadyForAll)
-        suspicion.confirm(by: PeerID(rawValue: 1), evidence: .silence)
-        #expect(suspicion.accusers.count == 2 && suspicion.isReadyForAll)
+    @Test func `an accuser counts once, and one accuser does not make a suspicion public`() {
+        var suspicion = Self.suspicion(membersUp: 9, accusers: 1, evidence: .noAnswer)
+        suspicion.confirm(by: PeerID(rawValue: 0), evidence: .noAnswer)
+        #expect(suspicion.accusers.count == 1 && !suspicion.isReadyToPublish)
+        suspicion.confirm(by: PeerID(rawValue: 1), evidence: .noAnswer)
+        #expect(suspicion.accusers.count == 2 && suspicion.isReadyToPublish)
     }
 
-    @Test func `a member that came back from the dead has longer, for ten minutes`() {
-        var returns = Returns()
+    @Test func `a member that returned from the dead has a longer timeout for ten minutes`() {
+        var returns = FlapCounter()
         #expect(returns.factor(at: .zero) == 1)
         let factors = (0..<5).map { _ in
-            returns.note(at: .zero)
+            returns.countReturn(at: .zero)
             return returns.factor(at: .zero)
         }
         #expect(factors == [2, 4, 8, 8, 8])
@@ -373,7 +375,7 @@ struct ProbeScheduleTests {
         #expect(pairs.count == count * (count - 1))
     }
 
-    @Test func `rounds begin where they end`() {
+    @Test func `each round starts where the previous one ends`() {
         let schedule = ProbeSchedule(
             period: .seconds(1), wallClockOffset: .milliseconds(1_700), id: PeerID(rawValue: 3))
         for offset in stride(from: Int64(-3_000), to: 3_000, by: 37) {

@@ -24,9 +24,9 @@ struct SeedBalancerTests {
                 effects += bench.handle(
                     answerer.map { .exchangeAnswered(id, Self.state(of: $0)) } ?? .exchangeFailed(id))
             case .send(let bytes, _):
-                // The member stays alive.
-                for case .ping(let pulse) in try Codec.decode(bytes) {
-                    effects += bench.receive([.ack(incarnation: 0, pulse, seenAt: nil)], from: answerer ?? 0)
+                // Answer pings so that the member stays alive.
+                for case .ping(let payload) in try GossipCodec.decode(bytes) {
+                    effects += bench.receive([.ack(incarnation: 0, payload, seenAt: nil)], from: answerer ?? 0)
                 }
             case .some: break
             case nil:
@@ -39,17 +39,17 @@ struct SeedBalancerTests {
 
     private static func state(of peer: UInt64) -> [UInt8] {
         let entry = StateMessage.Entry(
-            state: .alive, alive: Bench.alive(peer), load: LoadRecord(), loadAge: 0, holdings: Holdings())
+            state: .alive, alive: Bench.alive(peer), load: LoadRecord(), loadAge: 0, cacheSummary: CacheSummary())
         return StateMessage(sender: PeerID(rawValue: peer), bootID: 10, entries: [entry]).encoded()
     }
 
-    @Test func `a node that is alone retries without backoff until its seed timeout`() throws {
+    @Test func `a lone node retries without backoff until its seed timeout`() throws {
         let dials = try dials(answeredBy: nil)
         #expect(dials.count { $0 < 30 } == 120)
         #expect((3...7).contains(dials.count { $0 >= 30 }))
     }
 
-    @Test func `a seed is redialed eight times if whoever answers has another address`() throws {
+    @Test func `a seed is redialed eight times if the answering node advertises another address`() throws {
         #expect(try dials(answeredBy: 2) == [0, 0.25, 0.75, 1.75, 3.75, 7.75, 15.75, 31.75, 63.75])
         #expect(try dials(answeredBy: 9) == [0])
     }
@@ -63,12 +63,12 @@ struct SeedBalancerTests {
     }
 
     @Test func `unplaced steps are gossiped, and cost bytes only while there are some`() throws {
-        var pulse = CodecTests.pulse
-        let plain = Codec.encode([Record.ping(pulse)])
-        pulse.load.unplaced = UnplacedSteps(["arm64": 3, "loong64": 100, "other": 1])
-        let bytes = Codec.encode([Record.ping(pulse)])
-        #expect(try Codec.decode(bytes) == [.ping(pulse)] && bytes.count == plain.count + 8)
-        #expect(pulse.load.unplaced.counts == ["arm64": 3, "loong64": 96])
-        #expect(pulse.load.isNews(after: CodecTests.load))
+        var payload = GossipCodecTests.payload
+        let plain = GossipCodec.encode([GossipRecord.ping(payload)])
+        payload.load.unplaced = UnplacedSteps(["arm64": 3, "loong64": 100, "other": 1])
+        let bytes = GossipCodec.encode([GossipRecord.ping(payload)])
+        #expect(try GossipCodec.decode(bytes) == [.ping(payload)] && bytes.count == plain.count + 8)
+        #expect(payload.load.unplaced.counts == ["arm64": 3, "loong64": 96])
+        #expect(payload.load.differsSignificantly(after: GossipCodecTests.load))
     }
 }

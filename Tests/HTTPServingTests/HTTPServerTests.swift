@@ -6,7 +6,7 @@ import Testing
 @Suite(.timeLimit(.minutes(1))) struct HTTPServerTests {
     /// Runs `body` with the URL of a server on loopback.
     private func serving(
-        _ limits: ServingLimits = ServingLimits(), _ handler: @escaping HTTPServer.Handler,
+        _ limits: HTTPServerLimits = HTTPServerLimits(), _ handler: @escaping HTTPServer.Handler,
         _ body: (String) async throws -> Void
     ) async throws {
         let descriptor = socket(AF_INET, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
@@ -26,7 +26,7 @@ import Testing
         if let failure { throw failure }
     }
 
-    private func ask(
+    private func roundTrip(
         _ url: String, method: String = "GET", _ name: String = "X-A", _ value: String = "b"
     ) async throws
         -> String
@@ -41,23 +41,24 @@ import Testing
         return answer.status == 200 ? String(decoding: bytes, as: UTF8.self) : "\(answer.status)"
     }
 
-    @Test func `a handler gets only requests that are let in`() async throws {
-        try await serving(ServingLimits(), { .text("\($0.path) \($0.query["q"] ?? "") \($0.headers["x-a"] ?? "")") }) {
+    @Test func `requests with a foreign host, another method or oversized headers are rejected`() async throws {
+        try await serving(HTTPServerLimits(), { .text("\($0.path) \($0.query["q"] ?? "") \($0.headers["x-a"] ?? "")") })
+        {
             url in
             let answers = [
-                try await ask(url + "/a%20b?q=1%262"), try await ask(url, "Host", "localhost:9"),
-                try await ask(url, "Host", "127.0.0.1.example.org"),
-                try await ask(url + "/open", "Host", "example.org"),
-                try await ask(url, method: "DELETE"),
-                try await ask(url, "Cookie", String(repeating: "c", count: 40_000)),
+                try await roundTrip(url + "/a%20b?q=1%262"), try await roundTrip(url, "Host", "localhost:9"),
+                try await roundTrip(url, "Host", "127.0.0.1.example.org"),
+                try await roundTrip(url + "/open", "Host", "example.org"),
+                try await roundTrip(url, method: "DELETE"),
+                try await roundTrip(url, "Cookie", String(repeating: "c", count: 40_000)),
             ]
             #expect(answers == ["/a b 1&2 b\n", "/  \n", "403", "/open  \n", "405", "431"])
         }
     }
 
-    @Test func `a stream outlasts the idle time, and a late handler does not`() async throws {
-        var limits = ServingLimits()
-        (limits.idleSeconds, limits.answerSeconds) = (1, 2)
+    @Test func `a stream outlives the idle timeout, while a slow handler gets status 503`() async throws {
+        var limits = HTTPServerLimits()
+        (limits.idleTimeoutSeconds, limits.responseTimeoutSeconds) = (1, 2)
         let (late, isLate) = AsyncStream.makeStream(of: Void.self)
         let handler: HTTPServer.Handler = { request in
             guard request.path == "/stream" else {
@@ -65,7 +66,7 @@ import Testing
                 isLate.finish()
                 return .text("late")
             }
-            return ServedResponse(
+            return HTTPServerResponse(
                 type: "text/plain",
                 body: .stream { stream in
                     try await stream.write("a")
@@ -74,19 +75,20 @@ import Testing
                 })
         }
         try await serving(limits, handler) { url in
-            async let streamed = ask(url + "/stream")
-            let answers = [try await ask(url), try await streamed]
+            async let streamed = roundTrip(url + "/stream")
+            let answers = [try await roundTrip(url), try await streamed]
             #expect(answers == ["503", "ab"])
         }
     }
 
-    @Test(arguments: [true, false]) func `a stream ends when its client goes, or does not read`(goes: Bool) async throws
-    {
-        var limits = ServingLimits()
-        (limits.streamsMax, limits.idleSeconds) = (1, goes ? 600 : 1)
+    @Test(arguments: [true, false]) func `a stream is cancelled when its client disconnects or stops reading`(
+        goes: Bool
+    ) async throws {
+        var limits = HTTPServerLimits()
+        (limits.streamsMax, limits.idleTimeoutSeconds) = (1, goes ? 600 : 1)
         let (ends, ended) = AsyncStream.makeStream(of: Int.self)
         let handler: HTTPServer.Handler = { _ in
-            ServedResponse(
+            HTTPServerResponse(
                 type: "text/plain",
                 body: .stream { stream in
                     var written = 0
@@ -102,7 +104,7 @@ import Testing
             let client = HTTPClient()
             let answer = try await client.send(HTTPRequest(url: url))
             if goes {
-                #expect(try await ask(url) == "503")
+                #expect(try await roundTrip(url) == "503")
                 client.shutdown()
             }
             let written = await ends.first { _ in true }

@@ -6,7 +6,7 @@ import Testing
     /// The delays, in seconds, until the schedule gives up on one kind of failure.
     private static func delays(_ reason: RetryReason, retry: Int = 30, attemptsMax: Int = .max) -> [Double] {
         var limits = HTTPLimits()
-        limits.retry = .seconds(retry)
+        limits.retryTimeout = .seconds(retry)
         var backoff = Backoff(limits, attemptsMax: attemptsMax)
         return Array(AnyIterator { backoff.delay(after: reason).map { $0 / .seconds(1) } }.prefix(100))
     }
@@ -31,7 +31,7 @@ import Testing
         #expect(Self.delays(.serverError(retryAfter: .seconds(200)), retry: 300) == [200])
     }
 
-    @Test func `a response says whether and when to retry`() async throws {
+    @Test func `the retry reason follows the status and the Retry-After header`() async throws {
         let client = HTTPClient()
         func reason(_ status: Int, _ header: String) async throws -> RetryReason? {
             let server = try await LoopbackHTTPServer.start { _ in .init(status, headers: [("Retry-After", header)]) }

@@ -1,5 +1,5 @@
 internal import ArgumentParser
-internal import BuildClient
+internal import Client
 internal import Foundation
 internal import Testing
 
@@ -11,9 +11,9 @@ internal import Testing
     ) throws -> BuildPlan {
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
-        let world = BuildPlan.World(
+        let system = BuildPlan.ClientSystem(
             environment: environment, standardInput: { input }, temporaryDirectory: scratch.make)
-        return try BuildPlan(try BuildOptions.parse(BuildxSyntax.normalized(arguments)), world)
+        return try BuildPlan(try BuildFlags.parse(BuildxSyntax.normalized(arguments)), system)
     }
 
     @Test(arguments: [
@@ -65,7 +65,7 @@ internal import Testing
 
     @Test(
         arguments: [
-            (["-o", "out"], "local", [:], BuildRequest.Target.directory("out")),
+            (["-o", "out"], "local", [:], SolveOptions.Target.directory("out")),
             (["-o", "-"], "tar", [:], .standardOutput),
             (["-o", "type=oci,dest=x.tar,compression=zstd"], "oci", ["compression": "zstd"], .file("x.tar")),
             (["-o", "type=tar,\"dest=a,b.tar\""], "tar", [:], .file("a,b.tar")),
@@ -79,12 +79,12 @@ internal import Testing
                 ["-o", "type=oci,dest=-", "--annotation", "index,manifest:k=v"], "oci",
                 ["annotation-index.k": "v", "annotation-manifest.k": "v"], .standardOutput
             ),
-        ] as [([String], String, [String: String], BuildRequest.Target)])
+        ] as [([String], String, [String: String], SolveOptions.Target)])
     func `outputs become exporters`(
-        flags: [String], type: String, attributes: [String: String], target: BuildRequest.Target
+        flags: [String], type: String, attributes: [String: String], target: SolveOptions.Target
     ) throws {
         let exporters = try Self.plan(flags + ["/tmp"]).request.exporters
-        #expect(exporters == [BuildRequest.Exporter(type: type, attributes: attributes, target: target)])
+        #expect(exporters == [SolveOptions.Exporter(type: type, attributes: attributes, target: target)])
     }
 
     @Test(arguments: [
@@ -95,7 +95,7 @@ internal import Testing
         ["--build-context", "x", "/tmp"], ["--cache-to", "type=local,dest=/dev/null", "/tmp"],
         ["--build-context", "x=oci-layout:///no/layout", "/tmp"], ["-o", "-", "-o", "type=oci,dest=-", "/tmp"],
     ])
-    func `flags that make no sense are refused by name`(arguments: [String]) {
+    func `invalid flags, missing files and conflicting outputs are rejected`(arguments: [String]) {
         #expect(throws: BuildPlanError.self) { try Self.plan(arguments) }
     }
 
@@ -106,7 +106,7 @@ internal import Testing
         "-o type=registry", "--no-cache --no-cache-filter a", "--attest type=x", "--secret src=x",
         "--cache-to mode=max",
     ])
-    func `a bad value is wrong use`(line: String) {
+    func `an invalid value is a usage error`(line: String) {
         let error = #expect(throws: BuildPlanError.self) {
             try Self.plan(line.split(separator: " ").map(String.init) + ["/tmp"])
         }
@@ -114,9 +114,9 @@ internal import Testing
     }
 
     @Test(arguments: ["--builder=b", "--debug", "--squash", "--rm", "--isolation=x", "--security-opt=x"])
-    func `a flag without meaning says so`(flag: String) throws {
-        let remarks = try Self.plan([flag, "-o", "type=cacheonly", "/tmp"]).remarks
-        #expect(remarks.count == 1 && remarks[0].hasPrefix(flag.prefix { $0 != "=" } + " has no effect"))
+    func `an ignored flag produces a warning`(flag: String) throws {
+        let warnings = try Self.plan([flag, "-o", "type=cacheonly", "/tmp"]).warnings
+        #expect(warnings.count == 1 && warnings[0].hasPrefix(flag.prefix { $0 != "=" } + " has no effect"))
     }
 
     @Test(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx"))
@@ -146,7 +146,7 @@ internal import Testing
     @Test func `a local cache that does not exist yet is skipped with a warning`() throws {
         let plan = try Self.plan(["--cache-from", "type=local,src=/no/such/cache", "/tmp"])
         #expect(plan.request.cacheImports.isEmpty)
-        #expect(plan.remarks.contains { $0.contains("/no/such/cache has no cache with the tag latest") })
+        #expect(plan.warnings.contains { $0.contains("/no/such/cache has no cache with the tag latest") })
     }
 
     @Test(arguments: [
@@ -172,28 +172,28 @@ internal import Testing
             ["--iidfile", "/no/such/id"], ["--metadata-file", "/tmp"], ["-o", "/dev/null"], ["-o", "/dev/null/x/y"],
             ["-o", "type=tar,dest=/dev/null/files.tar"],
         ])
-    func `outputs that cannot be written are refused before the build, with path and reason`(flags: [String]) throws {
+    func `unwritable outputs are rejected before the build, with the path and the reason`(flags: [String]) throws {
         let error = #expect(throws: BuildPlanError.self) { try Self.plan(flags + ["/tmp"]) }
         let text = try #require(error?.description)
         let path = try #require(flags[1].split(separator: "=").last)
-        #expect(text.contains("\(path): can't be written: "))
+        #expect(text.contains("\(path): cannot be written: "))
         #expect(["No such file", "Is a directory", "Not a directory"].contains { text.contains($0) }, "\(text)")
     }
 
     @Test func `type cacheonly has no exporter`() throws {
         let plan = try Self.plan(["-o", "type=cacheonly", "/tmp"])
         #expect(plan.request.exporters.isEmpty)
-        #expect(plan.remarks.isEmpty)
-        #expect(try Self.plan(["/tmp"]).remarks.count == 1)
+        #expect(plan.warnings.isEmpty)
+        #expect(try Self.plan(["/tmp"]).warnings.count == 1)
     }
 
-    @Test func `host network is asked for as an entitlement`() throws {
+    @Test func `--network host requests the network.host entitlement`() throws {
         let request = try Self.plan(["--network", "host", "--allow", "security.insecure", "/tmp"]).request
         #expect(request.entitlements == ["network.host", "security.insecure"])
         #expect(request.attributes["force-network-mode"] == "host")
     }
 
-    @Test func `standard input is a Dockerfile or an archive`() throws {
+    @Test func `standard input is accepted as a Dockerfile or as a context archive`() throws {
         let dockerfile = try Self.plan(["-"], input: Array("FROM scratch\n".utf8)).request
         #expect(Set(dockerfile.directories.keys) == ["context", "dockerfile"])
         let archive = try Self.plan(["-"], input: [0x1F, 0x8B, 8, 0]).request
@@ -209,7 +209,7 @@ internal import Testing
         #expect(request.directories.isEmpty)
     }
 
-    @Test func `a secret in a pipe is read once for all steps`() throws {
+    @Test func `a secret from a pipe is read once for all steps`() throws {
         let pipe = Pipe()
         try pipe.fileHandleForWriting.write(contentsOf: Data([1, 2, 3]))
         try pipe.fileHandleForWriting.close()
@@ -223,7 +223,7 @@ internal import Testing
         #expect(secrets == ["a": .environment("X"), "b": .file("/etc/hostname"), "V": .environment("V")])
     }
 
-    @Test func `metadata shows encoded descriptors as objects`() throws {
+    @Test func `the metadata file has Base64-encoded descriptors as JSON objects`() throws {
         let descriptor = Data(#"{"size":3}"#.utf8).base64EncodedString()
         let data = try BuildMetadata.json(of: ["containerimage.descriptor": descriptor, "image.name": "a"])
         let object = try #require(JSONSerialization.jsonObject(with: data) as? [String: Any])
@@ -237,11 +237,11 @@ internal import Testing
             (nil, ["PEERBUILD_HOST": "p", "BUILDKIT_HOST": "b"], "p", true), (nil, ["BUILDKIT_HOST": "b"], "b", true),
             (nil, [:], nil, false),
         ] as [(String?, [String: String], String?, Bool)])
-    func `the node's address comes from flag, environment or default`(
+    func `the node's address comes from the flag, the environment or the default`(
         flag: String?, environment: [String: String], host: String?, isExplicit: Bool
     ) throws {
         func text(_ host: String) -> String { "tcp://\(host):1234" }
-        let options = try NodeOptions.parse(flag.map { ["-H", text($0)] } ?? [])
+        let options = try ConnectionFlags.parse(flag.map { ["-H", text($0)] } ?? [])
         let choice = try options.choice(environment: environment.mapValues(text))
         #expect(choice.addresses == [host.map { .tcp(host: $0, port: 1234) } ?? .standard])
         #expect(choice.isExplicit == isExplicit)

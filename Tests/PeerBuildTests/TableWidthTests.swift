@@ -1,5 +1,5 @@
-internal import BuildClient
-internal import ClientProtocol
+internal import Client
+internal import Protos
 internal import SwiftProtobuf
 internal import Testing
 
@@ -32,12 +32,14 @@ struct TableWidthTests {
         var (vertex, explained) = (Peerbuild_V1_VertexReport(), Peerbuild_V1_ExplainResponse())
         (vertex.node, vertex.name, vertex.outcome, vertex.attempts) = (node, step, "executed", 2)
         vertex.candidates = [.with { $0.node = node }, .with { $0.node = node }]
-        (explained.ref, explained.home, explained.vertices, explained.bytesServed) = (id, node, [vertex], [node: 1])
-        var (news, usage) = (Peerbuild_V1_NodeUsage(), UsageReport())
-        (news.node, news.record.id) = (node, id)
-        news.record.description_p = step
-        news.record.recordType = "source.git.checkout"
-        _ = usage.take(news)
+        (explained.ref, explained.coordinator, explained.vertices, explained.bytesServed) = (
+            id, node, [vertex], [node: 1]
+        )
+        var (nodeUsage, usage) = (Peerbuild_V1_NodeUsage(), UsageReport())
+        (nodeUsage.node, nodeUsage.record.id) = (node, id)
+        nodeUsage.record.description_p = step
+        nodeUsage.record.recordType = "source.git.checkout"
+        _ = usage.apply(nodeUsage)
         var why = Peerbuild_V1_WhyResponse.Step()
         (why.name, why.node, why.against) = (step, node, id)
         why.reasons = [.with { ($0.text, $0.origin) = (id + id, step) }]
@@ -56,7 +58,7 @@ struct TableWidthTests {
         }
     }
 
-    @Test func `an address stays whole, and an ordinary member has one line`() {
+    @Test func `an address is never split, and a typical member fits on one line`() {
         let tables = Self.tables(columns: 80)
         #expect(tables[0].contains(Self.address), "\(tables[0])")
         let usual = Self.status("builder-1", "10.0.0.11:7946", conditions: []).table(columns: 80)

@@ -2,45 +2,45 @@ import Testing
 
 @testable import Provenance
 
-/// What clients may write after `attest:provenance=`.
+/// Tests the value of `attest:provenance=`.
 @Suite struct ProvenanceOptionsTests {
     private func options(_ text: String) throws -> ProvenanceOptions? {
         try ProvenanceOptions.of(["attest:provenance": text])
     }
 
-    @Test func `a build that asks for none, or disables it, has no provenance`() throws {
+    @Test func `provenance is off if it is not requested or is disabled`() throws {
         #expect(try ProvenanceOptions.of(["build-arg:X": "1", "attest:sbom": ""]) == nil)
         #expect(try options("disabled=true") == nil)
         #expect(try options("mode=max,disabled=true") == nil)
         #expect(try options("disabled=false") != nil)
     }
 
-    @Test func `without options it is whole, in today's form`() throws {
+    @Test func `the defaults are max mode and the current SLSA version`() throws {
         let plain = try #require(try options(""))
         #expect(plain == ProvenanceOptions())
         #expect(plain.version.predicateType == "https://slsa.dev/provenance/v1")
-        #expect(plain.detail == .max && plain.filename == "provenance.json" && !plain.isInlineOnly)
-        #expect(try ProvenanceOptions.of(["build-arg:BUILDKIT_ATTEST_PROVENANCE": "mode=min"])?.detail == .min)
+        #expect(plain.mode == .max && plain.filename == "provenance.json" && !plain.isInlineOnly)
+        #expect(try ProvenanceOptions.of(["build-arg:BUILDKIT_ATTEST_PROVENANCE": "mode=min"])?.mode == .min)
     }
 
-    @Test func `every option is read, and a quoted one may have commas`() throws {
+    @Test func `all options are parsed, and quoted ones may contain commas`() throws {
         let text = """
             version=v0.2,mode=min,"builder-id=https://ci/1,2",filename=p.json,reproducible=true,inline-only=1,\
             complete-materials=t,capture-usage=true
             """
         let options = try #require(try options(text))
         #expect(options.version.predicateType == "https://slsa.dev/provenance/v0.2")
-        #expect(options.detail == .min && options.builderID == "https://ci/1,2" && options.filename == "p.json")
-        #expect(options.isReproducible && options.isInlineOnly && options.needsAllSources)
+        #expect(options.mode == .min && options.builderID == "https://ci/1,2" && options.filename == "p.json")
+        #expect(options.isReproducible && options.isInlineOnly && options.requiresCompleteMaterials)
         #expect(options.unknown == ["capture-usage"])
-        #expect(try self.options("mode=full")?.detail == .max)
+        #expect(try self.options("mode=full")?.mode == .max)
     }
 
     @Test(arguments: [
         ("version=v2", "invalid provenance SLSA version: v2"), ("mode=all", "invalid mode \"all\""),
         ("reproducible=maybe", "failed to parse reproducible flag \"maybe\""), ("filename=../x", "invalid filename"),
     ])
-    func `a value that makes no sense is refused by name`(text: String, error: String) {
+    func `the error for an invalid value names it`(text: String, error: String) {
         let found = #expect(throws: ProvenanceError.self) { try options(text) }
         #expect(found?.description.hasPrefix(error) == true)
     }

@@ -1,4 +1,5 @@
 import Foundation
+import GoFormats
 import LLB
 import OCI
 import SwiftProtobuf
@@ -6,14 +7,14 @@ import Testing
 
 @testable import Provenance
 
-/// What a predicate says of a build: `FROM busybox`, then a step with a secret, read from a client's directory.
+/// Tests the predicate of a build that runs `FROM busybox` and a step with a secret, from a local context.
 @Suite struct ProvenancePredicateTests {
     private let platform = Platform(os: "linux", architecture: "amd64")
     private let image = Digest.of([1])
     private let definition: Pb_Definition
     private let graph: DefinitionGraph
-    private var facts = BuildFacts()
-    private var run: BuildRun
+    private var facts = ProvenanceCapture()
+    private var run: BuildInvocation
 
     init() throws {
         var builder = DefinitionBuilder()
@@ -47,13 +48,14 @@ import Testing
                 }), inputs: [base], platform: platform, locations: [place])
         definition = try builder.definition(of: step)
         graph = try DefinitionGraph(definition)
-        run = BuildRun(
+        run = BuildInvocation(
             id: "build1", started: 1_700_000_000_000_000_001, finished: 1_700_000_001_500_000_000, platform: platform,
             dockerfileVersion: "1.0")
-        run.places[graph.vertices[1].digest] = BuildRun.Place(node: "n2", outcome: "executed")
+        run.placements[graph.vertices[1].digest] = BuildInvocation.StepPlacement(node: "n2", outcome: "executed")
         let blob = Descriptor(mediaType: MediaType.ociLayerGzip, digest: Digest.of([7]), size: 9)
         let layers = [
-            BuildRun.Layer(name: Digest.of([3]), blob: blob), BuildRun.Layer(name: Digest.of([4]), blob: nil),
+            BuildInvocation.Layer(name: Digest.of([3]), blob: blob),
+            BuildInvocation.Layer(name: Digest.of([4]), blob: nil),
         ]
         run.outputs = [graph.vertices[0].digest: [[layers[0]]], graph.vertices[1].digest: [layers]]
         facts.add(graph, pins: [:])
@@ -74,39 +76,39 @@ import Testing
         return try ProvenancePredicate(facts, of: definition, in: run, as: options)
     }
 
-    @Test func `the release whose defaults a build had is told with its request`() throws {
+    @Test func `the request records the compatibility version`() throws {
         var other = self
         other.run.compatibilityVersion = 10
         #expect(try other.predicate().buildDefinition.externalParameters.request.compatibilityVersion == 10)
-        #expect(try OldProvenancePredicate(other.predicate()).invocation.parameters.compatibilityVersion == 10)
+        #expect(try ProvenancePredicateV02(other.predicate()).invocation.parameters.compatibilityVersion == 10)
     }
 
-    @Test func `the request is told with its options, without what belongs to one machine`() throws {
-        let asked = try predicate().buildDefinition.externalParameters
-        #expect(asked.configSource == .init(uri: nil, digest: nil, path: "Dockerfile"))
-        #expect(asked.request.frontend == "dockerfile.v0")
+    @Test func `the request records its options, except machine-specific ones`() throws {
+        let requested = try predicate().buildDefinition.externalParameters
+        #expect(requested.configSource == .init(uri: nil, digest: nil, path: "Dockerfile"))
+        #expect(requested.request.frontend == "dockerfile.v0")
         #expect(
-            asked.request.args == [
+            requested.request.args == [
                 "build-arg:FOO": "bar", "label:a": "b", "target": "all", "context:more": "https://xxxxx:xxxxx@host/y",
             ])
-        #expect(asked.request.secrets == [.init(id: "key", isOptional: true)])
-        #expect(asked.request.locals?.map(\.name) == ["context"])
+        #expect(requested.request.secrets == [.init(id: "key", isOptional: true)])
+        #expect(requested.request.locals?.map(\.name) == ["context"])
         let details = try predicate().runDetails.metadata.details
         #expect(details.vcs == ["source": "https://xxxxx:xxxxx@host/x.git", "revision": "12"])
     }
 
-    @Test func `a small one has no arguments, labels, secrets and steps, and says that it is not whole`() throws {
-        let small = try predicate { $0.detail = .min }
-        let asked = small.buildDefinition.externalParameters.request
-        #expect(asked.args == ["target": "all", "context:more": "https://xxxxx:xxxxx@host/y"])
-        #expect(asked.secrets == nil)
+    @Test func `min mode omits arguments, labels, secrets and steps, and is marked incomplete`() throws {
+        let small = try predicate { $0.mode = .min }
+        let requested = small.buildDefinition.externalParameters.request
+        #expect(requested.args == ["target": "all", "context:more": "https://xxxxx:xxxxx@host/y"])
+        #expect(requested.secrets == nil)
         #expect(small.buildDefinition.internalParameters.buildConfig == nil)
         #expect(small.runDetails.metadata.details.source == nil && small.runDetails.metadata.details.layers == nil)
         #expect(!small.runDetails.metadata.completeness.request)
         #expect(try predicate().runDetails.metadata.completeness.request)
     }
 
-    @Test func `steps are numbered behind their inputs, and name the node that answered for them`() throws {
+    @Test func `steps are numbered after their inputs and name the node that produced their result`() throws {
         let steps = try #require(try predicate().buildDefinition.internalParameters.buildConfig)
         #expect(steps.llbDefinition.map(\.id) == ["step0", "step1", "step2"])
         #expect(steps.llbDefinition.map(\.inputs) == [[], ["step0:0"], ["step1:0"]])
@@ -114,36 +116,36 @@ import Testing
         #expect(steps.digestMapping.count == 3)
         #expect(steps.step(of: graph.vertices[1].digest) == "step1")
         #expect(steps.llbDefinition[1].op["Op"]?["exec"]?["meta"]?["args"] == .array([.string("make")]))
-        #expect(steps.llbDefinition[2].op["Op"] == .object([:]))
+        #expect(steps.llbDefinition[2].op["Op"] == JSONValue([:]))
     }
 
-    @Test func `the source file comes with the lines of each step`() throws {
+    @Test func `the source file is included with the lines of each step`() throws {
         let source = try #require(try predicate().runDetails.metadata.details.source)
         #expect(source.infos.map(\.filename) == ["Dockerfile"])
         #expect(Data(base64Encoded: source.infos[0].data) == Data("FROM busybox".utf8))
         #expect(source.locations.keys.sorted() == ["step0", "step1"])
-        let range = JSONNode.object(["start": .object(["line": .integer(2)])])
-        #expect(source.locations["step1"]?["locations"] == .array([.object(["ranges": .array([range])])]))
+        let range = JSONValue(["start": JSONValue(["line": 2])])
+        #expect(source.locations["step1"]?["locations"] == .array([JSONValue(["ranges": [range]])]))
     }
 
-    @Test func `outputs are told by the names of their layers, and by blobs where there are any`() throws {
+    @Test func `outputs are recorded by layer ID, and by blob where one exists`() throws {
         let details = try predicate().runDetails.metadata.details
         #expect(details.layerNames == ["step0:0": [Digest.of([3])], "step1:0": [Digest.of([3]), Digest.of([4])]])
         #expect(details.layers?.mapValues { $0.map { $0.map(\.digest) } } == ["step0:0": [[Digest.of([7])]]])
     }
 
-    @Test func `a directory cannot be named, so that the sources are not complete`() throws {
+    @Test func `a local directory makes the materials incomplete`() throws {
         let run = try predicate().runDetails.metadata
         #expect(!run.completeness.resolvedDependencies && run.isHermetic == nil)
-        let error = #expect(throws: ProvenanceError.self) { try predicate { $0.needsAllSources = true } }
+        let error = #expect(throws: ProvenanceError.self) { try predicate { $0.requiresCompleteMaterials = true } }
         #expect(error == .incomplete(["context"]))
         #expect(error?.description.hasPrefix("provenance materials are incomplete") == true)
     }
 
-    @Test func `a build of an image alone whose steps have no network is hermetic`() throws {
-        var facts = BuildFacts()
+    @Test func `a build with only image sources and no network access is hermetic`() throws {
+        var facts = ProvenanceCapture()
         facts.add(graph, pins: [:])
-        #expect(facts.namesAllSources && facts.usesNetwork)
+        #expect(facts.hasCompleteMaterials && facts.usesNetwork)
         var builder = DefinitionBuilder()
         let base = builder.add(.source(.with { $0.identifier = "docker-image://busybox@\(image)" }))
         let exec = Pb_ExecOp.with {
@@ -152,24 +154,24 @@ import Testing
             $0.network = .none
         }
         let step = builder.add(.exec(exec), inputs: [base])
-        var quiet = BuildFacts()
+        var quiet = ProvenanceCapture()
         quiet.add(try DefinitionGraph(try builder.definition(of: step)), pins: [:])
         let predicate = try ProvenancePredicate(quiet, of: definition, in: run, as: ProvenanceOptions())
         #expect(predicate.runDetails.metadata.isHermetic == true)
         #expect(predicate.runDetails.metadata.completeness == .init(request: false, resolvedDependencies: true))
     }
 
-    @Test func `both forms have SLSA's names, and times to the nanosecond`() throws {
+    @Test func `both versions use SLSA's field names and nanosecond timestamps`() throws {
         let predicate = try predicate { $0.builderID = "ci" }
-        let new = try JSONDecoder().decode(JSONNode.self, from: Data(try predicate.json(.v1)))
+        let new = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v1)))
         let run = new["runDetails"]
-        #expect(run?["builder"] == .object(["id": .string("ci")]))
+        #expect(run?["builder"] == JSONValue(["id": "ci"]))
         #expect(run?["metadata"]?["invocationId"] == .string("build1"))
         #expect(run?["metadata"]?["startedOn"] == .string("2023-11-14T22:13:20.000000001Z"))
         #expect(run?["metadata"]?["buildkit_completeness"]?["request"] == .boolean(true))
         #expect(new["buildDefinition"]?["internalParameters"]?["builderPlatform"] == .string("linux/amd64"))
         #expect(new["buildDefinition"]?["internalParameters"]?["dockerfileVersion"] == .string("1.0"))
-        let old = try JSONDecoder().decode(JSONNode.self, from: Data(try predicate.json(.v02)))
+        let old = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v02)))
         #expect(old["buildType"] == .string("https://mobyproject.org/buildkit@v1"))
         #expect(old["invocation"]?["configSource"]?["entryPoint"] == .string("Dockerfile"))
         #expect(old["invocation"]?["environment"]?["platform"] == .string("linux/amd64"))
@@ -178,22 +180,24 @@ import Testing
         #expect(old["materials"] == new["buildDefinition"]?["resolvedDependencies"])
     }
 
-    @Test func `fields of the node's operator stand beside the others, and take no name of theirs`() throws {
+    @Test func `the operator's custom fields are added but cannot replace standard fields`() throws {
         var run = run
-        try run.added.add(Array(#"{"site": "a", "n": [1, 2.5]}"#.utf8), from: "a.json")
-        try run.added.add(Array(#"{"site": "b"}"#.utf8), from: "b.json")
+        try run.customFields.add(Array(#"{"site": "a", "n": [1, 2.5]}"#.utf8), from: "a.json")
+        try run.customFields.add(Array(#"{"site": "b"}"#.utf8), from: "b.json")
         let predicate = try ProvenancePredicate(facts, of: definition, in: run, as: ProvenanceOptions())
-        let new = try JSONDecoder().decode(JSONNode.self, from: Data(try predicate.json(.v1)))
+        let new = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v1)))
         let internals = new["buildDefinition"]?["internalParameters"]
         #expect(internals?["site"] == .string("b"))
         #expect(internals?["n"] == .array([.integer(1), .number(2.5)]))
         #expect(internals?["buildConfig"] != nil && internals?["builderPlatform"] != nil)
-        let old = try JSONDecoder().decode(JSONNode.self, from: Data(try predicate.json(.v02)))
+        let old = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v02)))
         #expect(old["invocation"]?["environment"]?["site"] == .string("b"))
-        for (text, why) in [("[]", "it is no JSON object"), (#"{"platform": 1}"#, "platform is a field")] {
-            let error = #expect(throws: ProvenanceError.self) { try run.added.add(Array(text.utf8), from: "c.json") }
+        for (text, reason) in [("[]", "it is not a JSON object"), (#"{"platform": 1}"#, "platform is a reserved")] {
+            let error = #expect(throws: ProvenanceError.self) {
+                try run.customFields.add(Array(text.utf8), from: "c.json")
+            }
             #expect(error?.description.hasPrefix("c.json cannot be added") == true)
-            #expect(error?.description.contains(why) == true)
+            #expect(error?.description.contains(reason) == true)
         }
     }
 }

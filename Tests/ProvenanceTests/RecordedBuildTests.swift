@@ -6,16 +6,16 @@ import Testing
 
 @testable import Provenance
 
-/// What can be learnt from a provenance for building again.
+/// Tests reading provenance in order to rebuild from it.
 @Suite struct RecordedBuildTests {
     private static let image = Digest.of([1])
     private static let commit = String(repeating: "a", count: 40)
 
-    /// The statement of `FROM busybox`, a step at node `n1`, and a repository as the context.
+    /// Returns the statement of a build with `FROM busybox`, a step on node `n1`, and a Git context.
     private static func statement(
         _ options: ProvenanceOptions = ProvenanceOptions(),
         attributes: [String: String] = ["context": "https://u:p@host/x.git#main:sub", "filename": "a/Dockerfile"],
-        source: String = "git://host/x.git#main:sub", _ change: (inout BuildFacts) -> Void = { _ in }
+        source: String = "git://host/x.git#main:sub", _ change: (inout ProvenanceCapture) -> Void = { _ in }
     ) throws -> [UInt8] {
         var builder = DefinitionBuilder()
         _ = builder.addSourceFile(
@@ -46,15 +46,15 @@ import Testing
                 }), inputs: [base, files])
         let definition = try builder.definition(of: step)
         let graph = try DefinitionGraph(definition)
-        var run = BuildRun(
+        var run = BuildInvocation(
             id: "b", started: 0, finished: 0, platform: Platform(os: "linux", architecture: "amd64"),
             dockerfileVersion: "1")
-        var facts = BuildFacts()
-        var pins: [Digest: BuildFacts.Pin] = [:]
+        var facts = ProvenanceCapture()
+        var pins: [Digest: ProvenanceCapture.Pin] = [:]
         for vertex in graph.vertices {
             switch vertex.operation.op {
             case .exec:
-                run.places[vertex.digest] = .init(node: "n1", outcome: "executed")
+                run.placements[vertex.digest] = .init(node: "n1", outcome: "executed")
                 run.outputs[vertex.digest] = [
                     [.init(name: Digest.of([3]), blob: nil), .init(name: Digest.of([4]), blob: nil)]
                 ]
@@ -74,7 +74,7 @@ import Testing
     }
 
     @Test(arguments: [ProvenanceOptions.Version.v1, .v02])
-    func `both versions say how to build again`(version: ProvenanceOptions.Version) throws {
+    func `both SLSA versions yield the parameters for a rebuild`(version: ProvenanceOptions.Version) throws {
         var options = ProvenanceOptions()
         options.version = version
         let build = try RecordedBuild(
@@ -86,17 +86,17 @@ import Testing
                 ]))
         #expect(build.frontend == "dockerfile.v0" && build.filename == "a/Dockerfile")
         #expect(build.options == ["target": "t", "build-arg:A": "b"])
-        // The mask of a login would be taken for one.
+        // Masked credentials are removed, because they would be used as real ones.
         #expect(build.context == "https://host/x.git#main:sub")
         #expect(build.dockerfile == Array("FROM busybox".utf8))
         #expect(build.clientContexts.isEmpty)
         #expect(build.steps.filter { !$0.command.isEmpty }.map(\.node) == ["n1"])
-        #expect(build.places.nodes(of: ["make", "all"]) == ["n1"])
+        #expect(build.placements.nodes(of: ["make", "all"]) == ["n1"])
         #expect(build.node(ofLayer: 1, of: 2) == "n1")
         #expect(build.node(ofLayer: 1, of: 3) == nil)
     }
 
-    @Test func `what only the client had is named`() throws {
+    @Test func `inputs that only the client had are reported`() throws {
         let directory = try RecordedBuild(
             statement: try Self.statement(
                 attributes: ["context:base": "oci-layout://store:latest@\(Self.image)"], source: "local://context"))
@@ -108,11 +108,11 @@ import Testing
         #expect(archive.context == nil && archive.clientContexts == ["context"])
     }
 
-    @Test func `what does not say enough is refused with a remedy`() throws {
+    @Test func `insufficient provenance is rejected with advice`() throws {
         var small = ProvenanceOptions()
-        small.detail = .min
+        small.mode = .min
         let text = try Self.statement(small)
-        #expect(throws: RecordedBuildError.reduced) { try RecordedBuild(statement: text) }
+        #expect(throws: RecordedBuildError.minMode) { try RecordedBuild(statement: text) }
         #expect(throws: RecordedBuildError.unknownType("x")) {
             try RecordedBuild(statement: Array(#"{"predicateType":"x","predicate":{}}"#.utf8))
         }
@@ -123,10 +123,10 @@ import Testing
                 if case .malformed? = $0 as? RecordedBuildError { true } else { false }
             }
         }
-        #expect("\(RecordedBuildError.reduced)".contains("--provenance=mode=max"))
+        #expect("\(RecordedBuildError.minMode)".contains("--provenance=mode=max"))
     }
 
-    @Test func `sources are pinned to what they were`() throws {
+    @Test func `sources are pinned to their recorded versions`() throws {
         let pins = try RecordedBuild(statement: try Self.statement()).materials.flatMap(SourcePin.pins)
         let (image, place) = ("docker-image://docker.io/library/busybox:latest", "git://host/x.git#")
         #expect(
@@ -151,7 +151,7 @@ import Testing
         }
     }
 
-    @Test func `a source that was read otherwise is named, pinned or not`() throws {
+    @Test func `a source that resolved differently is reported, whether pinned or not`() throws {
         let first = try RecordedBuild(statement: try Self.statement())
         var now = first
         #expect(now.changedSources(since: first).isEmpty)
@@ -170,17 +170,17 @@ import Testing
             ])
     }
 
-    @Test func `places of commands survive a request, within bounds`() {
-        var places = StepPlaces()
-        places.add(command: ["make"], node: "a")
-        places.add(command: ["make"], node: "b")
-        places.add(command: ["test", "x"], node: "b")
-        let read = StepPlaces(options: places.options.merging(["target": "x"]) { own, _ in own })
-        #expect(read == places)
+    @Test func `the nodes that ran each command round-trip through request options, within limits`() {
+        var placements = StepAntiAffinity()
+        placements.add(command: ["make"], node: "a")
+        placements.add(command: ["make"], node: "b")
+        placements.add(command: ["test", "x"], node: "b")
+        let read = StepAntiAffinity(options: placements.options.merging(["target": "x"]) { own, _ in own })
+        #expect(read == placements)
         #expect(read.nodes(of: ["make"]) == ["a", "b"])
         #expect(read.nodes(of: ["test x"]).isEmpty)
-        let many = (0...StepPlaces.commandsMax).map(String.init).joined(separator: ",")
-        let bounded = StepPlaces(options: [StepPlaces.optionPrefix + "a": many])
-        #expect(bounded.options.values.first?.split(separator: ",").count == StepPlaces.commandsMax)
+        let many = (0...StepAntiAffinity.commandsMax).map(String.init).joined(separator: ",")
+        let bounded = StepAntiAffinity(options: [StepAntiAffinity.optionPrefix + "a": many])
+        #expect(bounded.options.values.first?.split(separator: ",").count == StepAntiAffinity.commandsMax)
     }
 }

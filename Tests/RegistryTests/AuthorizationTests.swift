@@ -1,4 +1,5 @@
 import Foundation
+import Interfaces
 import OCI
 import Registry
 import RegistryFixtures
@@ -6,7 +7,7 @@ import Synchronization
 import Testing
 
 @Suite struct AuthorizationTests {
-    /// A registry that wants a bearer token from its own token server.
+    /// Starts a registry that requires a bearer token from its own token server.
     private static func tokenRegistry() async throws -> (server: LoopbackHTTPServer, body: [UInt8]) {
         let body = Array("private".utf8)
         let realm = Mutex("")
@@ -40,21 +41,23 @@ import Testing
         return LoopbackHTTPServer.Response(200, body: Array(#"{"\#(name)":"good","expires_in":300}"#.utf8))
     }
 
-    @Test(arguments: [RegistryLogin(username: "me", secret: "secret"), RegistryLogin(username: "", secret: "id/token")])
-    func `a token is fetched once a scope and used for every request`(login: RegistryLogin) async throws {
+    @Test(arguments: [
+        RegistryCredentials(username: "me", secret: "secret"), RegistryCredentials(username: "", secret: "id/token"),
+    ])
+    func `a token is fetched once per scope and reused for every request`(account: RegistryCredentials) async throws {
         let (server, body) = try await Self.tokenRegistry()
         let client = RegistryFixture.client()
-        let asked = Mutex<[String]>([])
+        let requested = Mutex<[String]>([])
         let credentials = ClosureCredentials { host in
-            asked.withLock { $0.append(host) }
-            return login
+            requested.withLock { $0.append(host) }
+            return account
         }
         let repository = client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: credentials)
         for _ in 0..<3 { #expect(try await repository.readBlob(RegistryFixture.blob(body)) == body) }
         let tokens = server.requests.filter { $0.target.hasPrefix("/token") }
         #expect(tokens.count == 1)
-        #expect(asked.withLock { $0 } == [server.host])
-        if !login.username.isEmpty {
+        #expect(requested.withLock { $0 } == [server.host])
+        if !account.username.isEmpty {
             #expect(tokens.first?.target.contains("service=reg%2C%20istry") == true)
             #expect(tokens.first?.target.contains("scope=repository%3Aapp%3Apull") == true)
         }
@@ -62,10 +65,10 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a refused login is told with the token server's words and the remedy`() async throws {
+    @Test func `rejected credentials are reported with the token server's message and a remedy`() async throws {
         let (server, body) = try await Self.tokenRegistry()
         let client = RegistryFixture.client()
-        let credentials = ClosureCredentials { _ in RegistryLogin(username: "me", secret: "wrong") }
+        let credentials = ClosureCredentials { _ in RegistryCredentials(username: "me", secret: "wrong") }
         let repository = client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: credentials)
         let error = await #expect(throws: RegistryError.self) {
             try await repository.readBlob(RegistryFixture.blob(body))
@@ -77,14 +80,14 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a challenge of an unknown kind is sent no login`() async throws {
+    @Test func `credentials are not sent for an unknown challenge scheme`() async throws {
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(401, headers: [("WWW-Authenticate", "Digest realm=x")])
         }
         let client = RegistryFixture.client()
         let repository = client.repository(
             of: try Reference(parsing: "\(server.host)/app:1"),
-            credentials: ClosureCredentials { _ in RegistryLogin(username: "me", secret: "secret") })
+            credentials: ClosureCredentials { _ in RegistryCredentials(username: "me", secret: "secret") })
         let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
         #expect(error?.kind == .unauthorized)
         #expect(server.requests.allSatisfy { $0.header("Authorization") == nil })
@@ -93,14 +96,14 @@ import Testing
     }
 
     @Test(.enabled(if: DockerRegistry.canAuthenticate, "htpasswd is not installed"))
-    func `a real registry with Basic authentication accepts the right password only`() async throws {
+    func `a real registry with Basic authentication accepts only the right password`() async throws {
         let registry = try await DockerRegistry.start(user: "me", password: "secret")
         defer { registry.stop() }
         let client = RegistryFixture.client()
         let reference = try Reference(parsing: "\(registry.host)/app:1")
         let bytes = Array("x".utf8)
         for (secret, isRight) in [("secret", true), ("wrong", false)] {
-            let credentials = ClosureCredentials { _ in RegistryLogin(username: "me", secret: secret) }
+            let credentials = ClosureCredentials { _ in RegistryCredentials(username: "me", secret: secret) }
             let repository = client.repository(of: reference, credentials: credentials)
             if isRight {
                 try await repository.upload(RegistryFixture.blob(bytes)) { BlobSource(bytes) }

@@ -5,18 +5,19 @@ import Registry
 import RegistryFixtures
 import Testing
 
-/// A client with short waits, and what tests push.
+/// A client with short timeouts, and content for tests to push.
 struct RegistryFixture {
     static func client(
         _ hosts: [String: RegistryHostConfiguration] = [:], answerTimeout: Duration = .seconds(30),
         blobTimeout: Duration = .zero
     ) -> RegistryClient {
         var limits = HTTPLimits(
-            connect: .seconds(5), answer: answerTimeout, silence: answerTimeout, notice: answerTimeout / 4)
-        limits.blob = blobTimeout
+            connectTimeout: .seconds(5), responseTimeout: answerTimeout, idleTimeout: answerTimeout,
+            noticeDelay: answerTimeout / 4)
+        limits.blobTimeout = blobTimeout
         // Three retries.
         limits.retryDelay = .milliseconds(5)
-        limits.retry = .milliseconds(35)
+        limits.retryTimeout = .milliseconds(35)
         let configuration = RegistryConfiguration(hosts: hosts, limits: limits)
         return RegistryClient(configuration: configuration, logger: Logger(label: "test"))
     }
@@ -38,7 +39,7 @@ struct RegistryFixture {
         Descriptor(mediaType: type, digest: Digest.of(bytes), size: Int64(bytes.count))
     }
 
-    /// Manifest JSON of an image with that config and layer.
+    /// Returns the manifest JSON of an image with this config and layer.
     static func manifest(config: Descriptor, layer: Descriptor) -> [UInt8] {
         let text = """
             {"schemaVersion":2,"mediaType":"\(MediaType.ociManifest)","config":{"mediaType":"\(MediaType.ociConfig)",\

@@ -11,7 +11,7 @@ import Testing
     private static let blob = RegistryFixture.blob(bytes)
 
     private static func repository(_ server: LoopbackHTTPServer, _ client: RegistryClient) throws -> Repository {
-        client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+        client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
     }
 
     /// A server that takes a second for `method` on a blob, and responds at once to other requests.
@@ -60,14 +60,14 @@ import Testing
             blobTimeout: .seconds(30))
         try await Self.repository(committing, client).upload(Self.blob) { BlobSource(Self.bytes) }
         try await Self.repository(fetching, client).download(Self.blob) { _ in }
-        // Also as a mirror: the registry behind it is not asked.
+        // The same holds for a mirror: the registry behind it is not queried.
         try await Self.repository(committing, client).download(Self.blob) { _ in }
         #expect(committing.requests.map(\.method) == ["HEAD", "POST", "PUT"])
         client.shutdown()
         for server in [committing, fetching] { try await server.stop() }
     }
 
-    @Test(.timeLimit(.minutes(1))) func `a mirror that hangs does not get the blob timeout`() async throws {
+    @Test(.timeLimit(.minutes(1))) func `a hanging mirror is skipped before the blob timeout`() async throws {
         let mirror = try await LoopbackHTTPServer.start { _ in .init(200, silentAfter: -1) }
         let server = try await LoopbackHTTPServer.start { _ in .init(200, body: Self.bytes) }
         let client = RegistryFixture.client(
@@ -78,7 +78,7 @@ import Testing
         for server in [mirror, server] { try await server.stop() }
     }
 
-    @Test func `an immutable tag accepts its own manifest again, also after a lost response, and no other`()
+    @Test func `an immutable tag accepts only its own manifest again, even after a lost response`()
         async throws
     {
         let stored = Mutex<Digest?>(nil)

@@ -1,25 +1,26 @@
 import Foundation
+import Interfaces
 import OCI
 import Registry
 import RegistryFixtures
 import Testing
 
 @Suite struct RepositoryTests {
-    @Test func `what is pushed to a real registry is pulled back equal`() async throws {
+    @Test func `content pushed to a real registry is pulled back unchanged`() async throws {
         try await RegistryFixture.withRegistry { registry, client in
             let layer = (0..<3_000_000).map { UInt8(truncatingIfNeeded: $0 &* 31 ^ $0 >> 7) }
             let config = Array(#"{"os":"linux"}"#.utf8)
             let reference = try Reference(parsing: "\(registry.host)/team/app:1")
-            let repository = client.repository(of: reference, credentials: AnonymousAccess())
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials())
             let layerBlob = RegistryFixture.blob(layer)
             let configBlob = RegistryFixture.blob(config)
             #expect(try await repository.upload(layerBlob) { BlobSource(layer) } == .uploaded)
-            #expect(try await repository.upload(layerBlob) { BlobSource(layer) } == .alreadyThere)
+            #expect(try await repository.upload(layerBlob) { BlobSource(layer) } == .alreadyExists)
             #expect(try await repository.upload(configBlob) { BlobSource(config) } == .uploaded)
             let manifest = RegistryFixture.manifest(config: configBlob, layer: layerBlob)
             try await repository.putManifest(manifest, mediaType: MediaType.ociManifest, as: "1")
 
-            let fresh = client.repository(of: reference, credentials: AnonymousAccess())
+            let fresh = client.repository(of: reference, credentials: AnonymousCredentials())
             let root = try await fresh.resolve()
             #expect(root.digest == Digest.of(manifest))
             #expect(root.mediaType == MediaType.ociManifest)
@@ -32,15 +33,15 @@ import Testing
         }
     }
 
-    @Test func `a blob of another repository of the same registry is mounted, not sent`() async throws {
+    @Test func `a blob from another repository of the same registry is mounted instead of uploaded`() async throws {
         try await RegistryFixture.withRegistry { registry, client in
             let bytes = Array("shared layer".utf8)
             let blob = RegistryFixture.blob(bytes)
             let first = client.repository(
-                of: try Reference(parsing: "\(registry.host)/base:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/base:1"), credentials: AnonymousCredentials())
             try await first.upload(blob) { BlobSource(bytes) }
             let second = client.repository(
-                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousCredentials())
             let outcome = try await second.upload(blob, mountSources: ["base"]) {
                 Issue.record("the bytes were asked for")
                 return BlobSource(bytes)
@@ -50,10 +51,10 @@ import Testing
         }
     }
 
-    @Test func `a missing tag is told with image, host and status`() async throws {
+    @Test func `a missing tag is reported with the image, host and status`() async throws {
         try await RegistryFixture.withRegistry { registry, client in
             let reference = try Reference(parsing: "\(registry.host)/nothing:here")
-            let repository = client.repository(of: reference, credentials: AnonymousAccess())
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials())
             let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
             #expect(error?.kind == .notFound)
             #expect(error?.status == 404)
@@ -61,11 +62,11 @@ import Testing
         }
     }
 
-    @Test func `a port where nobody listens is told as connection refused`() async throws {
+    @Test func `a closed port is reported as connection refused`() async throws {
         let port = try DockerRegistry.freePort()
         let client = RegistryFixture.client()
         let reference = try Reference(parsing: "127.0.0.1:\(port)/app:1")
-        let repository = client.repository(of: reference, credentials: AnonymousAccess())
+        let repository = client.repository(of: reference, credentials: AnonymousCredentials())
         let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
         #expect(error?.kind == .unreachable)
         let text = try #require(error?.description)
@@ -73,11 +74,11 @@ import Testing
         client.shutdown()
     }
 
-    @Test func `a registry without TLS that is spoken to with TLS is told as such`() async throws {
+    @Test func `a TLS connection to a plain HTTP registry is reported as a TLS error`() async throws {
         try await RegistryFixture.withRegistry { registry, other in
             let client = RegistryFixture.client([registry.host: RegistryHostConfiguration(http: false)])
             let reference = try Reference(parsing: "\(registry.host)/app:1")
-            let repository = client.repository(of: reference, credentials: AnonymousAccess())
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials())
             let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
             #expect(error?.kind == .tls)
             #expect(error?.description.contains("set http = true") == true)
@@ -85,19 +86,21 @@ import Testing
         }
     }
 
-    @Test func `an insecure access falls back to plain HTTP`() async throws {
+    @Test func `insecure access falls back to plain HTTP`() async throws {
         try await RegistryFixture.withRegistry { registry, other in
             let client = RegistryFixture.client([registry.host: RegistryHostConfiguration(http: false)])
             let bytes = Array("x".utf8)
             let reference = try Reference(parsing: "\(registry.host)/app:1")
-            let repository = client.repository(of: reference, credentials: AnonymousAccess(), isInsecure: true)
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials(), isInsecure: true)
             #expect(try await repository.upload(RegistryFixture.blob(bytes)) { BlobSource(bytes) } == .uploaded)
             client.shutdown()
         }
     }
 
     @Test(arguments: [true, nil] as [Bool?])
-    func `http with insecure, or insecure on loopback, works with and without TLS`(http: Bool?) async throws {
+    func `an insecure loopback registry works with and without TLS, whether or not http is set`(
+        http: Bool?
+    ) async throws {
         let files = try DockerRegistry.certificates()
         defer { try? FileManager.default.removeItem(atPath: files) }
         let pair = RegistryHostConfiguration.KeyPair(key: files + "/client.key", certificate: files + "/client.pem")
@@ -107,24 +110,24 @@ import Testing
             let client = RegistryFixture.client([registry.host: .init(http: http, insecure: true, keyPairs: [pair])])
             defer { client.shutdown() }
             let repository = client.repository(
-                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousCredentials())
             try await repository.upload(RegistryFixture.blob([1])) { BlobSource([1]) }
             #expect(try await repository.readBlob(RegistryFixture.blob([1])) == [1])
         }
     }
 
-    @Test func `mirrors are asked first and a mirror that lacks the image is passed over`() async throws {
+    @Test func `mirrors are tried first, and a mirror without the image is skipped`() async throws {
         try await RegistryFixture.withRegistry { registry, plain in
             let bytes = Array("mirrored".utf8)
             let blob = RegistryFixture.blob(bytes)
             let upstream = plain.repository(
-                of: try Reference(parsing: "\(registry.host)/proxy/library/app:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/proxy/library/app:1"), credentials: AnonymousCredentials())
             try await upstream.upload(blob) { BlobSource(bytes) }
             let mirror = try await LoopbackHTTPServer.start { _ in LoopbackHTTPServer.Response(404) }
             let client = RegistryFixture.client([
                 "docker.io": RegistryHostConfiguration(mirrors: [mirror.host, "http://\(registry.host)/proxy"])
             ])
-            let hub = client.repository(of: try Reference(parsing: "app:1"), credentials: AnonymousAccess())
+            let hub = client.repository(of: try Reference(parsing: "app:1"), credentials: AnonymousCredentials())
             #expect(try await hub.readBlob(blob) == bytes)
             #expect(mirror.requests.map(\.target) == ["/v2/library/app/blobs/\(blob.digest)?ns=docker.io"])
             client.shutdown()
@@ -133,7 +136,7 @@ import Testing
     }
 
     @Test(arguments: [nil, 40_000] as [Int?])
-    func `wrong bytes of a mirror are read anew from the registry, and the mirror is told of`(
+    func `a corrupt blob from a mirror is downloaded from the registry, and the mirror is reported`(
         cutAfter: Int?
     )
         async throws
@@ -150,26 +153,26 @@ import Testing
         }
         let client = RegistryFixture.client([server.host: RegistryHostConfiguration(mirrors: [mirror.host])])
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let blob = RegistryFixture.blob(bytes)
         let restart = await #expect(throws: BlobRestart.self) { try await repository.download(blob) { _ in } }
-        #expect(restart?.description.contains("\(mirror.host) sent a wrong answer: the blob has digest") == true)
+        #expect(restart?.description.contains("\(mirror.host) sent an invalid response: the blob has digest") == true)
         let pieces = Pieces()
         try await repository.download(blob) { await pieces.add($0) }
         #expect(await pieces.bytes == bytes)
         #expect(mirror.requests.count == 1)
         #expect(server.requests.last?.header("Range") == nil)
 
-        // Without the registry its mirror's fault is part of the message.
+        // If the registry is down too, the message includes the mirror's error.
         try await server.stop()
         let error = await #expect(throws: RegistryError.self) { try await repository.download(blob) { _ in } }
         #expect(error?.description.contains("cannot reach \(server.host)") == true)
-        #expect(error?.description.contains("its mirror: \(mirror.host) sent a wrong answer") == true)
+        #expect(error?.description.contains("its mirror: \(mirror.host) sent an invalid response") == true)
         client.shutdown()
         try await mirror.stop()
     }
 
-    @Test func `a broken download goes on at the byte where it broke`() async throws {
+    @Test func `an interrupted download resumes at the same offset`() async throws {
         let bytes = (0..<100_000).map { UInt8(truncatingIfNeeded: $0) }
         let server = try await LoopbackHTTPServer.start { request in
             guard let range = request.header("Range"), let start = Int(range.dropFirst(6).dropLast()) else {
@@ -179,19 +182,19 @@ import Testing
         }
         let client = RegistryFixture.client()
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let pieces = Pieces()
         try await repository.download(RegistryFixture.blob(bytes)) { await pieces.add($0) }
         #expect(await pieces.bytes == bytes)
         #expect(server.requests.count == 2)
-        // How much of the first answer came through is the kernel's business.
+        // The kernel determines how much of the first response arrived.
         let range = try #require(server.requests.last?.header("Range"))
         #expect((1...40_000).contains(Int(range.dropFirst("bytes=".count).dropLast()) ?? 0))
         client.shutdown()
         try await server.stop()
     }
 
-    @Test func `a layer that its registry may not have comes from where its descriptor says, without the login`()
+    @Test func `a foreign layer is downloaded from its descriptor's URL, without credentials`()
         async throws
     {
         let bytes = Array("foreign".utf8)
@@ -204,7 +207,7 @@ import Testing
         let client = RegistryFixture.client()
         let repository = client.repository(
             of: try Reference(parsing: "\(server.host)/app:1"),
-            credentials: ClosureCredentials { _ in RegistryLogin(username: "me", secret: "secret") })
+            credentials: ClosureCredentials { _ in RegistryCredentials(username: "me", secret: "secret") })
         var blob = RegistryFixture.blob(bytes, type: MediaType.dockerForeignLayerGzip)
         await #expect(throws: RegistryError.self) { try await repository.download(blob) { _ in } }
         blob.urls = ["ftp://\(elsewhere.host)/no", "http://\(elsewhere.host)/layer"]
@@ -218,7 +221,7 @@ import Testing
         try await elsewhere.stop()
     }
 
-    @Test func `a registry with a certificate of its own authority is spoken to as a named client`() async throws {
+    @Test func `a registry with a private CA is accessed with a client certificate`() async throws {
         let files = try DockerRegistry.certificates()
         defer { try? FileManager.default.removeItem(atPath: files) }
         let registry = try await DockerRegistry.start(tls: files)
@@ -243,7 +246,7 @@ import Testing
             let client = RegistryFixture.client([registry.host: settings])
             defer { client.shutdown() }
             let repository = client.repository(
-                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousCredentials())
             guard isRight else {
                 let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
                 #expect(error?.kind == .tls || error?.kind == .unreachable)
@@ -254,13 +257,13 @@ import Testing
         }
     }
 
-    @Test func `bytes with another digest are refused`() async throws {
+    @Test func `a blob or manifest with the wrong digest is rejected`() async throws {
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(200, body: Array("evil".utf8))
         }
         let client = RegistryFixture.client()
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let wanted = RegistryFixture.blob(Array("good".utf8))
         let error = await #expect(throws: RegistryError.self) { try await repository.download(wanted) { _ in } }
         #expect(error?.kind == .invalid)
@@ -270,7 +273,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a server error is tried again, with a bound, and its words are passed on`() async throws {
+    @Test func `a server error is retried a bounded number of times, and its message is reported`() async throws {
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(
                 503, headers: [("Content-Type", "application/json")],
@@ -278,7 +281,7 @@ import Testing
         }
         let client = RegistryFixture.client()
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let error = await #expect(throws: RegistryError.self) {
             try await repository.readBlob(RegistryFixture.blob([1]))
         }

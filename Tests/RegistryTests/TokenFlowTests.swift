@@ -1,5 +1,5 @@
+import Interfaces
 import OCI
-import Ports
 import Registry
 import RegistryFixtures
 import Synchronization
@@ -10,7 +10,7 @@ import Testing
     private typealias Response = LoopbackHTTPServer.Response
 
     private static let body = Array("private".utf8)
-    private static let login = RegistryLogin(username: "me", secret: "secret")
+    private static let credentials = RegistryCredentials(username: "me", secret: "secret")
 
     private static func challenge(
         _ request: LoopbackHTTPServer.Request, realm: String? = nil, scope: String = ""
@@ -22,7 +22,8 @@ import Testing
     private static func token(_ text: String) -> Response { Response(200, body: Array(#"{"token":"\#(text)"}"#.utf8)) }
 
     private static func repository(
-        _ server: LoopbackHTTPServer, _ client: RegistryClient, _ credentials: any CredentialSource = AnonymousAccess()
+        _ server: LoopbackHTTPServer, _ client: RegistryClient,
+        _ credentials: any CredentialSource = AnonymousCredentials()
     ) throws -> Repository {
         client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: credentials)
     }
@@ -46,8 +47,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a revoked token is replaced, and a registry that rejects all tokens is not asked forever`() async throws
-    {
+    @Test func `a revoked token is replaced, and retries end if the registry rejects all tokens`() async throws {
         let issued = Mutex(0)
         let valid = Mutex(1)
         let server = try await LoopbackHTTPServer.start { request in
@@ -80,12 +80,12 @@ import Testing
             let isGrant = request.body.starts(with: "grant_type=password&username=me&password=secret&".utf8)
             return isGrant ? Self.token("good") : Response(status)
         }
-        let repository = try Self.repository(server, client, ClosureCredentials { _ in Self.login })
+        let repository = try Self.repository(server, client, ClosureCredentials { _ in Self.credentials })
         #expect(try await repository.readBlob(blob) == Self.body)
         try await server.stop()
     }
 
-    @Test func `after a redirect the other registry gets its own credentials only`() async throws {
+    @Test func `after a redirect, the other registry receives only its own credentials`() async throws {
         let other = try await LoopbackHTTPServer.start { request in
             if request.target.hasPrefix("/token") { return Self.token("other") }
             return request.header("Authorization") == "Bearer other"
@@ -97,7 +97,7 @@ import Testing
                 : Response(307, headers: [("Location", "http://\(other.host)/v2/moved/blobs/x")])
         }
         let credentials = ClosureCredentials {
-            $0 == other.host ? RegistryLogin(username: "o", secret: "o") : Self.login
+            $0 == other.host ? RegistryCredentials(username: "o", secret: "o") : Self.credentials
         }
         #expect(try await Self.repository(server, client, credentials).readBlob(blob) == Self.body)
         #expect(other.requests.map { $0.header("Authorization") } == [nil, "Basic bzpv", "Bearer other"])
@@ -105,7 +105,7 @@ import Testing
     }
 
     @Test(arguments: ["401", "403", "unreachable"])
-    func `the client's token is used when the node gets none that works, and counts as credentials`(
+    func `the client's token is used if the node's is rejected, and counts as credentials`(
         failure: String
     ) async throws {
         let realm = failure == "unreachable" ? "http://127.0.0.1:\(try DockerRegistry.freePort())/" : nil
@@ -117,22 +117,23 @@ import Testing
             default: return Self.challenge(request, realm: realm)
             }
         }
-        let asked = Mutex<[[String]]>([])
+        let requested = Mutex<[[String]]>([])
         let source = ClosureCredentials { _ in
             nil
         } token: { request in
-            asked.withLock { $0.append([request.host] + request.scopes) }
+            requested.withLock { $0.append([request.host] + request.scopes) }
             return RegistryToken(text: "client")
         }
-        let credentials = NotedCredentials(source)
+        let credentials = RecordingCredentials(source)
         let repository = try Self.repository(server, client, credentials)
         for _ in 0..<2 { #expect(try await repository.readBlob(blob) == Self.body) }
-        #expect(asked.withLock(\.self) == [[server.host, "repository:app:pull"]])
-        #expect(credentials.marks.count == 1)
+        #expect(requested.withLock(\.self) == [[server.host, "repository:app:pull"]])
+        #expect(credentials.credentialHashes.count == 1)
         try await server.stop()
     }
 
-    @Test func `a layer is uploaded when the token server refuses the scope of a mount`() async throws {
+    @Test func `a layer is uploaded when the token server refuses the scope of a cross-repository mount`() async throws
+    {
         let server = try await LoopbackHTTPServer.start { request in
             if request.target.hasPrefix("/token") {
                 return request.target.contains("base") ? Response(403) : Self.token("good")

@@ -6,7 +6,7 @@ internal import Transfer
 @testable internal import Snapshots
 
 @Suite struct VerifyTests {
-    @Test func `every kind of damage is named, and what is damaged comes from a peer`() async throws {
+    @Test func `every kind of damage is reported, and repaired from a peer`() async throws {
         let (holder, store) = (try TestStore(), try TestStore())
         let chain = try holder.layer(
             """
@@ -26,10 +26,11 @@ internal import Transfer
         let found = Set(damages.map { "\(String(decoding: $0.path, as: UTF8.self)) \($0.kind)" })
         #expect(
             found.isSuperset(of: [
-                "d/big content", "gone missing", "mode metadata", "surplus surplus", "d/other surplus", "link metadata",
+                "d/big content", "gone missing", "mode metadata", "surplus unexpected", "d/other unexpected",
+                "link metadata",
             ]), "\(found)")
         #expect(!found.contains { $0.hasPrefix("small") || $0.hasPrefix("null") })
-        try store.inspector.setAside(damages)
+        try store.inspector.quarantineUnpinned(damages)
         #expect(!store.snapshots.contains(layer))
         let tally = PullTally()
         try await store.puller.pull(
@@ -39,20 +40,20 @@ internal import Transfer
         #expect(tally.values.content <= Int64(FastCDC.chunkBytesMax) + 2 && tally.values.resumed > 2_500_000)
     }
 
-    @Test func `a layer in use is neither set aside nor removed`() throws {
+    @Test func `a pinned layer cannot be quarantined offline or removed`() throws {
         let store = try TestStore()
         let chain = try store.layer("echo 1 > a")
         let layer = chain.layers[0].id
         shell("echo 2 > \(store.snapshots.contentPath(of: layer))/a")
         let view = try store.snapshots.view(of: chain)
-        #expect(throws: SnapshotError.self) { try store.inspector.setAside(store.inspector.verify(layer)) }
+        #expect(throws: SnapshotError.self) { try store.inspector.quarantineUnpinned(store.inspector.verify(layer)) }
         #expect(throws: SnapshotError.self) { try store.snapshots.remove(layer) }
         view.release()
         try store.snapshots.remove(layer)
         #expect(!store.snapshots.contains(layer))
     }
 
-    @Test func `layers of another format are dropped at the start, once`() throws {
+    @Test func `layers of another format are dropped once, at startup`() throws {
         let store = try TestStore()
         let layer = try store.layer("echo 1 > a").layers[0].id
         #expect(try SnapshotStore(root: store.root + "/store").droppedLayers == 0)

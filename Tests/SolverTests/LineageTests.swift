@@ -18,7 +18,7 @@ import Testing
 
     /// Runs a build to its end, and returns the commands that ran.
     @discardableResult
-    private mutating func build(_ target: Edge, as name: String = "build") throws -> [String] {
+    private mutating func build(_ target: Edge, as name: BuildID = "build") throws -> [String] {
         let before = world.ran.count
         world.fulfilled[name] = nil
         try world.request(name, builder.graph(for: target))
@@ -33,7 +33,7 @@ import Testing
     }
 
     @Test(arguments: [true, false])
-    mutating func `a cached reader of a lost result runs again if the new run has other files`(isSame: Bool) throws {
+    mutating func `a cached reader of a lost result reruns if the new run produces other files`(isSame: Bool) throws {
         if isSame { world.contents["/"] = "the same files" }
         let first = builder.run("first", on: base, reading: [builder.run("a", on: base)])
         try build(first)
@@ -42,14 +42,14 @@ import Testing
         #expect(ran == (isSame ? ["a", "second"] : ["a", "first", "second"]))
     }
 
-    @Test mutating func `a cached reader spares a lost result that nothing else needs`() throws {
+    @Test mutating func `a cached reader skips a lost result that nothing else needs`() throws {
         let first = builder.run("first", on: base, reading: [builder.run("a", on: base)])
         try build(first)
         world.records[try key(of: "a")] = nil
         #expect(try build(builder.run("second", on: first)) == ["second"])
     }
 
-    @Test mutating func `a cached reader of a stage follows a new run of that stage's parent`() throws {
+    @Test mutating func `a cached reader of a stage is rebuilt after a new run of that stage's parent`() throws {
         let parent = builder.run("parent", on: base)
         let first = builder.run("first", on: base, reading: [builder.run("stage", on: parent)])
         try build(first)
@@ -58,7 +58,7 @@ import Testing
             try build(builder.run("second", on: first, reading: [parent])) == ["parent", "stage", "first", "second"])
     }
 
-    @Test mutating func `steps below one that ignores the cache do not take older records`() throws {
+    @Test mutating func `descendants of a step that ignores the cache do not use older records`() throws {
         try build(builder.run("c", on: builder.run("b", on: builder.run("a", on: base))))
         let refreshed = builder.run("a", on: base, ignoreCache: true)
         #expect(try build(builder.run("c", on: builder.run("b", on: refreshed))) == ["a", "b", "c"])
@@ -71,14 +71,14 @@ import Testing
         world.settle()
         let key = try key(of: "shared")
         world.records[key] = nil
-        world.send(.invalidated([Invalidation(key: key, generation: 5, holder: SolverHarness.home)]))
+        world.send(.invalidated([Invalidation(key: key, generation: 5, holder: SolverHarness.coordinator)]))
         #expect(try build(shared) == ["shared"])
         world.finish("slow")
         #expect(world.fulfilled["old"]?.count == 1)
         #expect(world.ran.count { $0 == "slow" } == 1)
     }
 
-    @Test mutating func `a running build makes a revoked result and its dependents again`() throws {
+    @Test mutating func `a running build rebuilds a revoked result and its dependents`() throws {
         world.held = ["c"]
         try world.request(
             "b", builder.graph(for: builder.run("c", on: builder.run("b", on: builder.run("a", on: base)))))
@@ -92,7 +92,7 @@ import Testing
         #expect(world.fulfilled["b"]?.count == 1)
     }
 
-    /// Every run makes other files here, so the result shows all runs that went into it.
+    /// Every run produces different files here, so the result reveals all runs that went into it.
     @Test(arguments: UInt64(0)..<200)
     mutating func `no result mixes two runs of a step while records are evicted at random`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)

@@ -4,7 +4,7 @@ import OCI
 import Solver
 import Testing
 
-/// Whose fault a failure is, and what the solver makes of it.
+/// The solver's handling of failures, by their cause.
 @Suite struct RefusalTests {
     private func graph() throws -> DefinitionGraph {
         var builder = GraphBuilder()
@@ -20,20 +20,20 @@ import Testing
         return world
     }
 
-    /// The node that has the held step gives it back.
-    private func refuse(_ world: inout SolverHarness, _ blame: Blame, _ number: Int) throws {
+    /// Makes the node that has the held step refuse it.
+    private func refuse(_ world: inout SolverHarness, _ cause: FailureCause, _ number: Int) throws {
         let held = try #require(world.holding.last)
         let node = PeerID(rawValue: UInt64(number))
         // Placement has chosen a node that is not excluded.
         world.send(.placed(held.vertex, on: node))
-        let failure = VertexFailure("reason \(number)", blame: blame)
+        let failure = VertexFailure("reason \(number)", cause: cause)
         world.send(.refused(held.vertex, Refusal(node: node, name: "n\(number)", failure: failure)))
         world.settle()
     }
 
-    @Test func `what is a node's fault runs elsewhere, and the build never hears of it`() throws {
+    @Test func `a step that fails because of its node reruns elsewhere without failing the build`() throws {
         var world = try world()
-        for number in 11..<14 { try refuse(&world, .node(.controlGroups), number) }
+        for number in 11..<14 { try refuse(&world, .node(.cgroups), number) }
         let last = try #require(world.runs.last)
         #expect(last.excluded == (11..<14).map { PeerID(rawValue: $0) })
         #expect(last.node == nil)
@@ -41,19 +41,20 @@ import Testing
         #expect(world.failed.isEmpty && world.fulfilled["b1"]?.count == 1)
     }
 
-    @Test func `when all nodes are unable the build fails with each one's reason`() throws {
+    @Test func `when no node can run a step, the build fails with each node's reason`() throws {
         var world = try world()
-        try refuse(&world, .node(.controlGroups), 11)
+        try refuse(&world, .node(.cgroups), 11)
         try refuse(&world, .node(.disk), 12)
-        try refuse(&world, .node(.controlGroups), 13)
+        try refuse(&world, .node(.cgroups), 13)
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         let message = try #require(world.failed["b1"]).message
-        #expect(message.hasPrefix("reason 11; no node can run the step: n11, n13: no control groups"), "\(message)")
+        #expect(
+            message.hasPrefix("reason 11; no node can run the step: n11, n13: cgroups cannot be created"), "\(message)")
         #expect(message.contains("n12: the disk"), "\(message)")
     }
 
-    /// A step with an optional device, which is held.
+    /// Returns a harness with a held step that has an optional device.
     private func deviceWorld() throws -> SolverHarness {
         var world = SolverHarness(seed: 1)
         world.held = ["a"]
@@ -65,7 +66,7 @@ import Testing
         return world
     }
 
-    @Test func `a device is sought at more nodes than run other steps`() throws {
+    @Test func `a step that needs a device is tried on more nodes than other steps are`() throws {
         var world = try world()
         for number in 11..<111 { try refuse(&world, .node(.device), number) }
         #expect(world.failed.isEmpty && world.runs.last?.excluded.count == 100)
@@ -77,13 +78,13 @@ import Testing
         var world = try deviceWorld()
         try refuse(&world, .node(.runtime), 11)
         for number in 12..<15 { try refuse(&world, .node(.device), number) }
-        #expect(!world.holding.map(\.seeksDevices).contains(false))
+        #expect(!world.holding.map(\.requiresOptionalDevices).contains(false))
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         let last = try #require(world.runs.last)
-        #expect(world.failed.isEmpty && !last.seeksDevices)
+        #expect(world.failed.isEmpty && !last.requiresOptionalDevices)
         #expect(last.excluded == [PeerID(rawValue: 11)])
-        // The search is not made twice.
+        // The search for the device is not repeated.
         try refuse(&world, .node(.device), 12)
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
@@ -95,29 +96,29 @@ import Testing
         world.send(.unplaceable(try #require(world.holding.last).vertex, reason: "no devices"))
         world.settle()
         #expect(world.failed.isEmpty)
-        #expect(world.runs.last?.seeksDevices == false)
+        #expect(world.runs.last?.requiresOptionalDevices == false)
     }
 
-    @Test func `a step runs without an optional device after as many nodes as are asked`() throws {
+    @Test func `a step runs without an optional device after the maximum number of refusals`() throws {
         var world = try deviceWorld()
-        for number in 0..<Solver.devicesSoughtMax { try refuse(&world, .node(.device), 11 + number) }
-        #expect(world.failed.isEmpty && world.runs.last?.seeksDevices == false)
+        for number in 0..<Solver.deviceRefusalsMax { try refuse(&world, .node(.device), 11 + number) }
+        #expect(world.failed.isEmpty && world.runs.last?.requiresOptionalDevices == false)
         world.finish("a")
         #expect(world.fulfilled["b1"]?.count == 1)
     }
 
-    @Test func `a failure that nobody can explain is tried on one more node`() throws {
+    @Test func `a failure with an unknown cause is retried on one more node`() throws {
         var world = try world()
-        try refuse(&world, .unclear, 11)
+        try refuse(&world, .unknown, 11)
         #expect(world.failed.isEmpty)
-        try refuse(&world, .unclear, 12)
+        try refuse(&world, .unknown, 12)
         #expect(world.failed["b1"]?.message == "reason 11 (the same step failed at n11 and n12)")
         #expect(world.ran.count { $0 == "a" } == 2)
     }
 
-    @Test func `where there is one node its reason stands alone`() throws {
+    @Test func `on a single node the build fails with just that node's error`() throws {
         var world = try world()
-        try refuse(&world, .unclear, 11)
+        try refuse(&world, .unknown, 11)
         world.send(.unplaceable(try #require(world.holding.last).vertex))
         world.settle()
         #expect(world.failed["b1"]?.message == "reason 11")
@@ -136,13 +137,13 @@ import Testing
         #expect(world.runs.last?.excluded.count == 5)
     }
 
-    @Test func `a result that its holder does not give is sought elsewhere, then made anew`() throws {
+    @Test func `a result that its holder fails to deliver is looked up elsewhere, then rebuilt`() throws {
         var world = SolverHarness(seed: 1)
         try world.request("b1", try graph())
         world.settle()
         let target = try #require(try graph().target)
         let count = { (world: SolverHarness) in world.ran.count { $0 == "b" } }
-        // The record still names the holder that did not give it: it is not believed.
+        // The record still names the holder that failed to deliver, which is ignored.
         for times in 2..<4 {
             world.send(.resultLost(build: "b1", target))
             try world.request("b1", try graph())
@@ -153,7 +154,7 @@ import Testing
         #expect(world.runs.last?.ignoresCache == true)
     }
 
-    @Test func `a result that is lost again and again fails the build`() throws {
+    @Test func `a result that is lost repeatedly fails the build`() throws {
         var world = SolverHarness(seed: 1)
         try world.request("b1", try graph())
         world.settle()
@@ -166,6 +167,6 @@ import Testing
         #expect(world.failed.isEmpty)
         world.send(.resultLost(build: "b1", target))
         world.settle()
-        #expect(world.failed["b1"]?.message.contains("again and again") == true)
+        #expect(world.failed["b1"]?.message.contains("lost it repeatedly") == true)
     }
 }

@@ -4,33 +4,33 @@ import LLB
 import OCI
 import Solver
 
-/// A world around a solver: records, contents, nodes.
+/// A fake environment for a solver, with records, contents and nodes.
 ///
-/// It answers effects until nothing is left to do, in an order that a seed chooses.
+/// It answers effects until none is left, in an order that a seed chooses.
 struct SolverHarness {
-    static let home = PeerID(rawValue: 1)
+    static let coordinator = PeerID(rawValue: 1)
     static let peers = (1...3).map { PeerID(rawValue: UInt64($0)) }
 
     var solver = Solver()
     var random: SplitMix64
     var records: [CacheKey: FoundRecord] = [:]
-    /// Content digests by source identifier and path; what is not here is derived from the tree's name.
+    /// Content digests by source identifier and path; other digests are derived from the snapshot's name.
     var contents: [String: String] = [:]
-    /// What a cache outside the cluster has, by command; nil where its blobs are gone.
+    /// The results in the remote cache, by command; nil if their blobs are gone.
     var offered: [String: VertexResult?] = [:]
-    /// Steps of which caches outside have no result, and all that is made of them, by command.
-    var spared: Set<String> = []
-    /// The size of each offered layer; a million bytes take a second.
+    /// The commands whose results the remote cache lacks, although it has those of all their consumers.
+    var skipped: Set<String> = []
+    /// The size of each layer in the remote cache; a million bytes take one second.
     var offeredBytes: Int64 = 1
-    /// What is known of steps that have run before, by command.
+    /// The run times of known steps, by command.
     var runSeconds: [String: Double] = [:]
-    /// Offers that were taken or refused for a price, by command.
-    var weighed: [String: OutsideOffer] = [:]
-    /// Longest runs of steps, in seconds, by command.
+    /// The remote cache hits that were compared with running their step, by command.
+    var compared: [String: RemoteCacheHit] = [:]
+    /// The timeouts of runs in seconds, by command.
     var limits: [String: Double] = [:]
-    /// Steps whose offered result was loaded after their run had failed, by command.
+    /// The commands whose remote cache hit was loaded after their run had failed.
     var fellBack: [String: VertexFailure] = [:]
-    /// Offered results that were loaded, by command, in order.
+    /// The commands whose remote cache hit was loaded, in order.
     var loaded: [String] = []
     /// Steps that ran, by command, in order.
     var ran: [String] = []
@@ -38,18 +38,18 @@ struct SolverHarness {
     var fulfilled: [BuildID: [LayerChain]] = [:]
     var failed: [BuildID: VertexFailure] = [:]
     var cancelled: [VertexID] = []
-    /// Builds that came to vertices that others had.
+    /// The builds that joined existing vertices.
     var joined: [(VertexID, BuildID)] = []
     var outcomes: [VertexID: VertexOutcome] = [:]
-    /// Commands that fail by themselves.
+    /// The commands that fail on any node.
     var failing: Set<String> = []
-    /// Commands that wait until somebody calls `finish`.
+    /// The commands that run until the test calls `finish`.
     var held: Set<String> = []
-    /// Whether a step adds a layer to its root file system, and each run another one, as on real nodes.
+    /// Whether each run of a step adds a distinct layer to its root filesystem, as on real nodes.
     var growsLayers = false
     /// Whether results name the runs that they derive from, as on real nodes.
     var tracksLineage = false
-    /// The run behind each layer that was grown.
+    /// The run that produced each layer.
     var madeLayers: [Digest: (command: String, inputs: [LayerChain])] = [:]
     private var runCount: Int64 = 100
     private(set) var pending: [SolverEffect] = []
@@ -65,7 +65,7 @@ struct SolverHarness {
 
     mutating func send(_ event: SolverEvent) { pending += solver.handle(event) }
 
-    /// Works off effects in random order.
+    /// Handles all pending effects in random order.
     mutating func settle() {
         while !pending.isEmpty {
             let index = Int(random.next() % UInt64(pending.count))
@@ -94,19 +94,19 @@ struct SolverHarness {
 
     private mutating func carryOut(_ effect: SolverEffect) {
         switch effect {
-        case .keySource(let id): identify(id)
+        case .identifySource(let id): identify(id)
         case .lookUp(let id, let key):
-            if records[key] == nil, spared.contains(command(id)) { return send(.spared(id, key: key)) }
+            if records[key] == nil, skipped.contains(command(id)) { return send(.skipped(id, key: key)) }
             let isOffered = records[key] == nil && offered[command(id)] != nil
             guard isOffered else { return send(.lookedUp(id, key: key, record: records[key])) }
-            var offer = OutsideOffer(place: "cache", bytes: offeredBytes, bytesPerSecond: 1_000_000)
+            var offer = RemoteCacheHit(place: "cache", bytes: offeredBytes, bytesPerSecond: 1_000_000)
             offer.runSeconds = runSeconds[command(id)]
-            offer.offeredInputs = Set(
+            offer.cachedInputs = Set(
                 Solver.View.lineage(of: id, in: solver).last?.inputs.filter { offered[command($0.vertex)] != nil } ?? []
             )
-            send(.offered(id, key: key, offer))
-        case .weighed(let id, let offer): weighed[command(id)] = offer
-        case .limit(let id, let seconds): limits[command(id)] = seconds
+            send(.remoteCacheHit(id, key: key, offer))
+        case .compared(let id, let offer): compared[command(id)] = offer
+        case .startTimeout(let id, let seconds): limits[command(id)] = seconds
         case .fellBack(let id, let failure): fellBack[command(id)] = failure
         case .load(let id, let key):
             loaded.append(command(id))
@@ -133,9 +133,9 @@ struct SolverHarness {
 
     private mutating func identify(_ id: VertexID) {
         guard let vertex = solver.vertex(id) else { return }
-        let key = CacheKeyAlgebra.sourceKey(kind: "test", identity: [vertex.name + (contents[vertex.name] ?? "")])
+        let key = CacheKeyDerivation.sourceKey(kind: "test", identity: [vertex.name + (contents[vertex.name] ?? "")])
         let isLocal = vertex.name.hasPrefix("local://")
-        send(.sourceKeyed(id, key, result: isLocal ? Self.result(vertex.name, on: Self.home) : nil))
+        send(.sourceIdentified(id, key, result: isLocal ? Self.result(vertex.name, on: Self.coordinator) : nil))
     }
 
     private mutating func run(_ assignment: Assignment) {
@@ -169,7 +169,7 @@ struct SolverHarness {
         if tracksLineage {
             result.lineage = assignment.lineage
             runCount += 1
-            result.lineage[assignment.key] = solver.vertex(assignment.vertex)?.run(
+            result.lineage[assignment.key] = solver.vertex(assignment.vertex)?.operation.run(
                 of: assignment.key, endedAt: runCount)
         }
         records[assignment.key] = FoundRecord(canonicalKey: assignment.key, result: result)
@@ -179,7 +179,7 @@ struct SolverHarness {
         send(.finished(assignment.vertex, result, .executed(on: node)))
     }
 
-    /// A dead node's records are gone, and the solver hears of it.
+    /// Drops a dead node's records and notifies the solver.
     mutating func kill(_ node: PeerID) {
         records = records.filter { !$0.value.result.holders.contains(node) }
         holding = holding.filter { self.node(of: $0) != node }

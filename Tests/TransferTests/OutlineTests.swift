@@ -3,7 +3,7 @@ internal import OCI
 internal import Testing
 internal import Transfer
 
-/// Chunks that changed in some places, put together of what an old version has and what comes.
+/// Tests reassembling modified chunks from an old version and the transferred pieces.
 @Suite struct OutlineTests {
     private func noise(_ count: Int, seed: UInt64) -> [UInt8] {
         var random = SplitMix64(seed: seed)
@@ -15,18 +15,18 @@ internal import Transfer
     }
 
     @Test(arguments: UInt64(0)..<8)
-    func `a chunk with a stretch changed, left out or added needs little more than that`(seed: UInt64) throws {
+    func `an edit, deletion or insertion in a chunk transfers little more than the change`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed &+ 1_000)
         let old = noise(150_000 + Int(random.next() % 100_000), seed: seed)
         let at = Int(random.next() % 100_000)
-        let stretch = noise(4_096, seed: seed &+ 99)
+        let extent = noise(4_096, seed: seed &+ 99)
         let other = noise(80_000, seed: seed &+ 7)
         var known = KnownPieces()
         other.withUnsafeBytes { known.add($0) }
         old.withUnsafeBytes { known.add($0) }
         let (head, tail) = (Array(old[..<at]), Array(old[at...]))
         let rest = Array(tail.dropFirst(4_096))
-        let versions: [[UInt8]] = [head + stretch + rest, head + rest, head + stretch + tail]
+        let versions: [[UInt8]] = [head + extent + rest, head + rest, head + extent + tail]
         for new in versions {
             let outline = pieces(of: new)
             #expect(outline.reduce(0) { $0 + $1.length } == new.count)
@@ -36,13 +36,13 @@ internal import Transfer
             let merge = try ChunkMerge(both, chunkLengths: [new.count, other.count], known: known)
             #expect(merge.wantedBytes < 4_096 + 3 * ChunkOutline.pieceBytesMax, "\(merge.wanted)")
             let lengths = both.map(\.length)
-            let stretches = try ServedChunks.stretches(of: merge.wanted, lengths: lengths)
+            let extents = try ServedChunks.extents(of: merge.wanted, lengths: lengths)
             let all = new + other
-            #expect(merge.chunks(with: stretches.flatMap { all[$0] }) == [new, other])
+            #expect(merge.chunks(with: extents.flatMap { all[$0] }) == [new, other])
         }
     }
 
-    @Test func `an outline of another length than the chunks is refused, and too few bytes give no chunk`() throws {
+    @Test func `an outline of the wrong length is rejected, and incomplete data yields a short chunk`() throws {
         let piece = ChunkOutline.Piece(length: 600, key: 1)
         let known = KnownPieces()
         for (pieces, lengths) in [
@@ -56,7 +56,7 @@ internal import Transfer
         #expect(merge.chunks(with: [1, 2, 3]) == [[1, 2, 3]])
     }
 
-    @Test func `a holder tells nothing of small chunks and gives no pieces that are not there`() throws {
+    @Test func `a holder sends no outline for small chunks and rejects requests for nonexistent pieces`() throws {
         func file(_ name: UInt8, _ size: Int) -> LayerEntry {
             let content = [UInt8](repeating: name, count: size)
             return LayerEntry(
@@ -67,9 +67,9 @@ internal import Transfer
         #expect(try served.outlined([0..<1]).map(\.length) == [5_000])
         #expect(throws: TransferError.self) { try served.outlined([0..<2]) }
         #expect(throws: TransferError.self) { try served.outlined([0..<3]) }
-        #expect(try ServedChunks.stretches(of: [0..<1, 2..<4], lengths: [5, 6, 7, 8]) == [0..<5, 11..<26])
+        #expect(try ServedChunks.extents(of: [0..<1, 2..<4], lengths: [5, 6, 7, 8]) == [0..<5, 11..<26])
         for ranges in [[], [0..<5], [1..<2, 0..<1], [0..<2, 1..<3], [2..<2]] {
-            #expect(throws: TransferError.self) { try ServedChunks.stretches(of: ranges, lengths: [5, 6, 7, 8]) }
+            #expect(throws: TransferError.self) { try ServedChunks.extents(of: ranges, lengths: [5, 6, 7, 8]) }
         }
     }
 }

@@ -14,14 +14,14 @@ internal import Transfer
         ])
     }
 
-    @Test func `a layer's chunks are counted once and in its order`() throws {
+    @Test func `a layer's chunks are deduplicated and kept in order`() throws {
         let table = try ChunkTable(manifest())
         #expect(table.chunks.map(\.length) == [3, 1, 2])
-        #expect(table.places(of: 0).map(\.entry) == [0, 2])
+        #expect(table.locations(of: 0).map(\.entry) == [0, 2])
         #expect(table.bytes == 6)
     }
 
-    @Test func `chunks of one digest and several lengths are told apart, in a part of the layer too`() throws {
+    @Test func `chunks with equal digests but different lengths stay distinct, also in a partial layer`() throws {
         func file(_ path: String, _ size: Int64) -> LayerEntry {
             let content = ChunkedContent(whole: Digest.of([1]))
             return LayerEntry(path: Array(path.utf8), mode: 0o644, kind: .file(size: size, content: content))
@@ -31,11 +31,11 @@ internal import Transfer
             entries: [directory, file("d/a", 10), file("d/b", 20), file("d/c", 10), file("e", 30)])
         let table = ChunkTable(whole)
         #expect(table.chunks.map(\.length) == [10, 20, 30])
-        #expect(table.places(of: 0).map(\.entry) == [1, 3])
+        #expect(table.locations(of: 0).map(\.entry) == [1, 3])
         #expect(table.bytes == 60)
 
         let footprint = try #require(try TreeFootprint(of: [ContentSelector(path: "/d")], in: [whole]))
-        let part = try LayerPart(of: whole, footprint)
+        let part = try PartialLayer(of: whole, footprint)
         let wanted = part.ordinalsOfWhole(Array(ChunkTable(part.manifest).chunks.indices))
         #expect(wanted == [0, 1])
         let plan = PullPlan(missing: wanted, holders: 1) { part.wholeTable.chunks[$0].length }
@@ -45,7 +45,7 @@ internal import Transfer
         }
     }
 
-    @Test func `a manifest comes in packs and is checked against its name`() throws {
+    @Test func `a manifest arrives in packs and is verified against its digest`() throws {
         let manifest = try manifest()
         let encoded = manifest.encoded()
         var pull = ManifestPull(manifest.id)
@@ -58,14 +58,14 @@ internal import Transfer
                 try pull.begin(total: total)
             }
         }
-        #expect(throws: TransferError.wrongManifest(expected: Digest.of([5]), actual: manifest.id)) {
+        #expect(throws: TransferError.manifestMismatch(expected: Digest.of([5]), actual: manifest.id)) {
             var pull = ManifestPull(Digest.of([5]))
             try pull.begin(total: Int64(encoded.count))
             _ = try pull.receive(encoded)
         }
     }
 
-    @Test func `a pack is as long as what was asked for, whatever the holder says`() throws {
+    @Test func `a pack must have the requested length, whatever the holder claims`() throws {
         func pack(
             _ plain: Int, _ encoded: Int, _ bytes: Int, _ coding: TransferMessage.Coding = .plain
         ) -> TransferMessage {
@@ -91,19 +91,19 @@ internal import Transfer
             [pack(4, 5, 4, .zstd)], [pack(4, 4, 5)], [.part([1])],
             [pack(4, 4, 2), pack(4, 4, 4)], [pack(4, 4, 2), .part([])], [pack(4, 4, 2), .part([1, 2, 3])],
             [.pack(.init(request: 7, coding: .plain, plainBytes: 4, encodedBytes: 4, bytes: [1, 2, 3, 4]))],
-            [.failure("no")], [.askManifest],
+            [.failure("no")], [.getManifest],
         ] {
             #expect(throws: TransferError.self, "\(bad)") { try assemble(bad) }
         }
     }
 
-    @Test func `a holder refuses want lists that make no sense`() throws {
+    @Test func `a holder rejects invalid want lists`() throws {
         let served = try ServedChunks(manifest())
         #expect(try served.wanted([0..<1, 2..<3]).map(\.length) == [3, 2])
         for ranges in [[], [0..<4], [1..<2, 0..<1], [0..<2, 1..<3], [0..<0], [0..<1_000_000_000]] {
             #expect(throws: TransferError.self) { try served.wanted(ranges) }
         }
-        // A pack is the most that is sent for one request.
+        // A request may not exceed one pack.
         let chunk = Int64(FastCDC.chunkBytesMax)
         let pieces = (0..<17).map { ChunkedContent.Piece(digest: Digest.of([UInt8($0)]), length: chunk) }
         let large = LayerEntry(
@@ -113,11 +113,11 @@ internal import Transfer
         #expect(throws: TransferError.self) { try many.wanted([0..<17]) }
     }
 
-    @Test func `messages survive their encoding, and cuts and flipped bits of them never crash`() throws {
+    @Test func `messages round-trip, and truncation or bit flips never crash the decoder`() throws {
         let pack = TransferMessage.Pack(request: 3, coding: .zstd, plainBytes: 900, encodedBytes: 500, bytes: [1, 2])
         let messages: [TransferMessage] = [
-            .head(total: 300, [1, 2]), .part([]), .askManifest, .manifest(total: 1 << 40), .failure("why"),
-            .want(request: 70_000, [0..<4, 70_000..<70_001]), .pack(pack), .askOutline(request: 1, [2..<3]),
+            .head(total: 300, [1, 2]), .part([]), .getManifest, .manifest(total: 1 << 40), .failure("why"),
+            .want(request: 70_000, [0..<4, 70_000..<70_001]), .pack(pack), .getOutline(request: 1, [2..<3]),
             .outline(request: 5, [.init(length: 4_096, key: 1), .init(length: 1, key: .max)]),
             .wantPieces(request: 6, [0..<1, 2..<9], pieces: [3..<5]), .waiting,
         ]
@@ -135,8 +135,8 @@ internal import Transfer
         #expect(throws: TransferError.self) { try TransferMessage(decoding: [99]) }
     }
 
-    @Test func `compression stops on a fast link and pauses on what does not shrink`() {
-        var choice = CompressionChoice()
+    @Test func `compression stops on a fast link and pauses for incompressible data`() {
+        var choice = CompressionPolicy()
         func tries(_ count: Int) -> [Bool] { (0..<count).map { _ in choice.nextLevel() != nil } }
         #expect(tries(1) == [true])
         let shrank = [choice.compressed(from: 100, to: 40), choice.compressed(from: 100, to: 95)]
@@ -148,24 +148,24 @@ internal import Transfer
         #expect(tries(1) == [true])
     }
 
-    @Test func `a burst does not make a shaped link fast, and a slow sample not a fast one slow`() {
-        var shaped = CompressionChoice()
+    @Test func `outlier samples do not change the estimated link speed`() {
+        var shaped = CompressionPolicy()
         for _ in 0..<5 { shaped.measured(linkRate: 120e6) }
         #expect(shaped.nextLevel() == -3)
         for _ in 0..<2 { shaped.measured(linkRate: 2e9) }
         for _ in 0..<10 { shaped.measured(linkRate: 2e9, isLowerBound: true) }
         #expect(shaped.nextLevel() == -3)
-        var fast = CompressionChoice()
+        var fast = CompressionPolicy()
         for _ in 0..<5 { fast.measured(linkRate: 2e9, isLowerBound: true) }
         for _ in 0..<2 { fast.measured(linkRate: 5e6) }
         for _ in 0..<9 { fast.measured(linkRate: 1e6, isLowerBound: true) }
         #expect(fast.nextLevel() == nil)
-        // A link that became fast is found out even if it never has enough to send.
+        // A link that became fast is detected even if it is never saturated.
         for _ in 0..<30 { shaped.measured(linkRate: 2e9, isLowerBound: true) }
         #expect(shaped.nextLevel() == nil)
-        // The slower the link, the more effort.
+        // Slower links use higher compression levels.
         let levels = [5e6, 40e6, 120e6, 200e6].map { rate in
-            var choice = CompressionChoice()
+            var choice = CompressionPolicy()
             choice.measured(linkRate: rate)
             return choice.nextLevel()
         }

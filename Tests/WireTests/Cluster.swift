@@ -26,7 +26,7 @@ struct LineHandler: LogHandler {
     func log(event: LogEvent) { lines.add("\(event.level) \(event.message)") }
 }
 
-/// A node's peer plane on loopback, for tests.
+/// A node's peer transport on loopback, for tests.
 struct TestNode {
     let links: PeerLinks
     let address: PeerAddress
@@ -34,7 +34,7 @@ struct TestNode {
 
     static func start(
         keys: ClusterKeyRing, host: String = "127.0.0.1", clusterName: String = "test", identity: NodeIdentity? = nil,
-        times: LinkTimes = LinkTimes(), _ change: (inout PeerLinkConfiguration) -> Void = { _ in }
+        times: LinkTimeouts = LinkTimeouts(), _ change: (inout PeerLinkConfiguration) -> Void = { _ in }
     ) async throws -> TestNode {
         let log = LogLines()
         var configuration = PeerLinkConfiguration(
@@ -47,7 +47,8 @@ struct TestNode {
         return TestNode(links: links, address: try await links.start(), log: log)
     }
 
-    /// Services of tests: `echo` returns what it gets, `sink` counts bytes and says how many, `mute` never reads.
+    /// The test services: `echo` returns its input, `sink` returns the number of bytes received, and `mute` never
+    /// reads.
     static let serve: PeerLinks.Handler = { service, _, stream in
         do {
             switch service {
@@ -75,9 +76,9 @@ struct TestNode {
     }
 }
 
-/// Two nodes of one cluster; stopped when `body` is over.
+/// Runs `body` with two nodes of one cluster, and stops them afterwards.
 func withPair(
-    host: String = "127.0.0.1", times: LinkTimes = LinkTimes(),
+    host: String = "127.0.0.1", times: LinkTimeouts = LinkTimeouts(),
     change: (inout PeerLinkConfiguration) -> Void = { _ in },
     _ body: (TestNode, TestNode) async throws -> Void
 ) async throws {
@@ -93,7 +94,7 @@ func withPair(
     await right.stop()
 }
 
-/// Waits until `condition` holds, or fails after a minute: a machine that is busy with other things is no failure.
+/// Waits until `condition` holds, or fails after a minute, which allows for a busy machine.
 func eventually(_ what: String, _ condition: () async throws -> Bool) async rethrows {
     let end = ContinuousClock.now + .seconds(60)
     while ContinuousClock.now < end {

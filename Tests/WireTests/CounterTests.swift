@@ -6,7 +6,7 @@ import Testing
 @testable import Wire
 
 extension PeerLinks {
-    /// Sends what `send` refuses to, as a hostile holder of the key would.
+    /// Sends a message that `send` would refuse, as a hostile holder of the key could.
     fileprivate func sendUnchecked(_ message: [UInt8]) {
         for entry in streams.values {
             _ = entry.link.machine.streams.send(message, on: entry.id)
@@ -15,9 +15,9 @@ extension PeerLinks {
     }
 }
 
-/// What goes wrong is counted by its cause and logged once a minute.
+/// Failures are counted by cause and logged once a minute.
 @Suite struct CounterTests {
-    @Test func `a node that runs a copy of this node's root is counted and named`() async throws {
+    @Test func `datagrams from a clone of this node are counted and logged`() async throws {
         let keys = ClusterKeyRing(primary: try .generate())
         let identity = try NodeIdentity.generate()
         let original = try await TestNode.start(keys: keys, identity: identity)
@@ -46,7 +46,7 @@ extension PeerLinks {
         for node in [receiver, later, earlier] { await node.stop() }
     }
 
-    @Test func `a page that is longer than any message ends the link and is counted`() async throws {
+    @Test func `an oversized message closes the link and is counted`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("echo", to: right.address, expecting: nil)
             try await stream.send([1])
@@ -58,13 +58,13 @@ extension PeerLinks {
         }
     }
 
-    @Test func `datagrams are counted with the bytes of their packets, also those that the kernel does not take`()
+    @Test func `datagrams are counted with their packet sizes, including those that the kernel refuses`()
         async throws
     {
         try await withPair { left, right in
             try await left.links.sendDatagram([1, 2, 3], to: right.address)
             await eventually("it is there") { await right.links.counters().datagramsIn == 1 }
-            // First words are padded; what answers them is bound.
+            // The first packet is padded, and the reply to it is bound.
             try await right.links.sendDatagram([4], to: left.address)
             await eventually("the answer is there") { await left.links.counters().datagramsIn == 1 }
             let (near, far) = (await left.links.counters(), await right.links.counters())
@@ -77,19 +77,19 @@ extension PeerLinks {
         }
     }
 
-    @Test func `who has not proved its address gets as many bytes as it sent, the envelope's included`() async throws {
+    @Test func `an unvalidated address gets as many bytes as it sent, including the envelope`() async throws {
         try await withPair { left, right in
             try await left.links.sendDatagram([1], to: right.address)
             await eventually("it is there") { await right.links.counters().datagramsIn == 1 }
-            let room = PeerLinks.datagramBytes(inPacketOf: 1_200)
-            try await right.links.sendDatagram([UInt8](repeating: 1, count: room + 1), to: left.address)
+            let remainingBytes = PeerLinks.datagramBytes(inPacketOf: 1_200)
+            try await right.links.sendDatagram([UInt8](repeating: 1, count: remainingBytes + 1), to: left.address)
             #expect(await right.links.counters().dropped(.unvalidated) == 1)
             #expect(await right.links.counters().datagramsOut == 0)
-            try await right.links.sendDatagram([UInt8](repeating: 1, count: room), to: left.address)
+            try await right.links.sendDatagram([UInt8](repeating: 1, count: remainingBytes), to: left.address)
             try await right.links.sendDatagram([1], to: left.address)
             #expect(await right.links.counters().dropped(.unvalidated) == 2)
             await eventually("what was allowed is there") { await left.links.counters().datagramsIn == 1 }
-            // An answer to a bound packet proves it.
+            // A reply to a bound packet validates the address.
             try await left.links.sendDatagram([2], to: right.address)
             await eventually("proved") { await right.links.counters().datagramsIn == 2 }
             try await right.links.sendDatagram([UInt8](repeating: 1, count: 4_000), to: left.address)
@@ -98,8 +98,7 @@ extension PeerLinks {
         }
     }
 
-    @Test func `packets under a key in its grace are taken, counted, and say which key their sender has`() async throws
-    {
+    @Test func `packets under a retired key are accepted and counted, and reveal the sender's key`() async throws {
         let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
         var ring = ClusterKeyRing(primary: new, others: [old])
         try ring.remove(old.fingerprint, graceSeconds: 3_600, now: PeerLinks.unixSeconds)
@@ -108,29 +107,29 @@ extension PeerLinks {
         for _ in 0..<3 { try await left.links.sendDatagram([1], to: right.address) }
         await eventually("taken") { await right.links.counters().datagramsIn == 3 }
         #expect(await right.links.counters().datagramsUnderRetiredKey == 3)
-        let notice = await right.links.otherKeys.first { _ in true }
-        #expect(notice == OtherKey(peer: left.links.peerID, address: left.address))
+        let notice = await right.links.keyMismatches.first { _ in true }
+        #expect(notice == KeyMismatch(peer: left.links.peerID, address: left.address))
         await left.stop()
         await right.stop()
     }
 
-    @Test func `who seals with another key is told once a peer and two seconds`() async throws {
-        let (notices, feed) = AsyncStream.makeStream(of: OtherKey.self)
-        let keys = HeardKeys(notices: feed)
+    @Test func `a key mismatch is reported once per peer in two seconds`() async throws {
+        let (notices, feed) = AsyncStream.makeStream(of: KeyMismatch.self)
+        let keys = PeerKeyTracker(notices: feed)
         let (key, sealing) = (try ClusterKey.generate().fingerprint, try ClusterKey.generate().fingerprint)
         let now = ContinuousClock.now
         for (peer, second) in [(1, 0), (1, 1), (2, 1), (1, 2)] as [(UInt64, Int)] {
-            keys.heardOther(
+            keys.recordMismatch(
                 key, of: PeerID(rawValue: peer), at: PeerAddress(host: "127.0.0.1", port: UInt16(peer)),
                 sealing: sealing, now: now + .seconds(second))
         }
         feed.finish()
-        let told = await notices.reduce(into: []) { $0.append($1.peer.rawValue) }
-        #expect(told == [1, 2, 1])
+        let reported = await notices.reduce(into: []) { $0.append($1.peer.rawValue) }
+        #expect(reported == [1, 2, 1])
     }
 
-    @Test func `a cause is logged once a minute, with how many went unsaid`() {
-        var log = CauseLog<Int>()
+    @Test func `a cause is logged once a minute, with the number of suppressed lines`() {
+        var log = RateLimitedLog<Int>()
         let start = ContinuousClock.now
         var lines: [UInt64?] = []
         for second in [0, 1, 59, 60, 61] { lines.append(log.due(7, at: start + .seconds(second))) }

@@ -4,31 +4,33 @@ import Testing
 @testable import UVLoop
 @testable import Wire
 
-/// Credit, windows and bounds of streams, to the byte.
-@Suite struct `The bounds of streams` {
+/// The exact limits of flow control.
+@Suite struct `Flow control limits` {
     private static let window = 2 << 20
     private static let cost = 32
 
-    @Test func `a peer may send its window, each frame with its cost, and not a byte more`() throws {
+    @Test func `a peer may send exactly its window, including the cost of each frame`() throws {
         for last in [window: true, window + 1: false].map({ ($0.key, $0.value) }) {
             var streams = try StreamMultiplexer.opened(1)
             _ = try streams.receive(messageText((1 << 20) - Self.cost))
             let rest = messageText(last.0 - (1 << 20) - Self.cost)
             if last.1 {
                 _ = try streams.receive(rest)
-                #expect(throws: LinkFault.self, "an empty one costs as well") { try streams.receive(messageText(0)) }
+                #expect(throws: LinkProtocolError.self, "an empty one costs as well") {
+                    try streams.receive(messageText(0))
+                }
             } else {
-                #expect(throws: LinkFault.self) { try streams.receive(rest) }
+                #expect(throws: LinkProtocolError.self) { try streams.receive(rest) }
             }
         }
         var streams = try StreamMultiplexer.opened(1)
         for _ in 0..<Self.window / Self.cost { _ = try streams.receive(messageText(0)) }
-        #expect(throws: LinkFault.self) { try streams.receive(messageText(0)) }
+        #expect(throws: LinkProtocolError.self) { try streams.receive(messageText(0)) }
     }
 
     private let window = Self.window
 
-    @Test func `credit comes back when a quarter of the window is read, once, and is a window again`() throws {
+    @Test func `credit is returned once when a quarter of the window has been read`() throws {
         for (bytes, credits) in [(window / 4 - Self.cost, 1), (window / 4 - Self.cost - 1, 0)] {
             var streams = try StreamMultiplexer.opened(1)
             _ = try streams.receive(messageText(bytes))
@@ -45,13 +47,13 @@ import Testing
             #expect(text == RecordText.of(.credit, stream: 1, data: [0, 0x10, 0, 0]))
             #expect(streams.fill().isEmpty)
         }
-        // What was given back is the window, not more.
+        // The returned credit restores the window and no more.
         _ = try streams.receive(messageText((1 << 20) - Self.cost))
         _ = try streams.receive(messageText((1 << 20) - Self.cost))
-        #expect(throws: LinkFault.self) { try streams.receive(messageText(0)) }
+        #expect(throws: LinkProtocolError.self) { try streams.receive(messageText(0)) }
     }
 
-    @Test func `no credit for a stream that its peer has ended`() throws {
+    @Test func `a stream that the peer has finished gets no credit`() throws {
         var streams = try StreamMultiplexer.opened(1)
         _ = try streams.receive(messageText(1 << 19))
         _ = try streams.receive(messageText(1 << 19))
@@ -74,7 +76,7 @@ import Testing
         return streams
     }
 
-    @Test func `a sender stops where the credit ends and goes on with the first byte that pays a frame`() throws {
+    @Test func `a sender stops when its credit ends and resumes when it covers a frame`() throws {
         for (bytes, credit, sent) in [
             (100, 132, [100]), (100, 131, []), (10_000, 4_128, [4_096 + 4]), (10_000, 4_127, []),
             (10_000, 4_200, [4_168 + 4]),
@@ -91,7 +93,7 @@ import Testing
         #expect(try streams.dueFrames().map(\.bytes) == [100])
     }
 
-    @Test func `credit fills the window to the byte`() throws {
+    @Test func `credit may fill the window exactly`() throws {
         for (credit, isFine) in [(132, true), (133, false)] as [(UInt8, Bool)] {
             var streams = StreamMultiplexer(isDialer: true)
             let id = try streams.open(service: "x")
@@ -102,36 +104,36 @@ import Testing
                 _ = try streams.receive(record)
                 #expect(streams.streams[id]?.sendCredit == window)
             } else {
-                #expect(throws: LinkFault.self) { try streams.receive(record) }
+                #expect(throws: LinkProtocolError.self) { try streams.receive(record) }
             }
         }
     }
 
-    @Test func `a stream takes 256 KiB before its sender waits, and says once that there is room again`() throws {
+    @Test func `a stream buffers 256 KiB before its sender waits, and signals room once`() throws {
         for sizes in [[(256 << 10) - 1, 1], [1_000, 256 << 10], [500 << 10]] {
             var streams = StreamMultiplexer(isDialer: true)
             let id = try streams.open(service: "x")
             for size in sizes {
-                #expect(streams.hasRoom(id))
+                #expect(streams.hasCapacity(id))
                 _ = streams.send([UInt8](repeating: 1, count: size), on: id)
             }
-            #expect(!streams.hasRoom(id))
+            #expect(!streams.hasCapacity(id))
             var writable = 0
             var allowance = Int.max
             let block = ByteBlock(capacity: WireLimits.recordTextBytesMax)
             for _ in 0..<10 {
                 var writer = FrameWriter(block.start, capacity: block.capacity)
                 writable += streams.fill(&writer, bulkAllowance: &allowance).count { $0 == .writable(stream: id) }
-                #expect((writable == 1) == streams.hasRoom(id), "\(sizes)")
+                #expect((writable == 1) == streams.hasCapacity(id), "\(sizes)")
             }
             #expect(writable == 1)
             _ = streams.send([UInt8](repeating: 1, count: 300 << 10), on: id)
             streams.reset(id)
-            #expect(streams.hasRoom(id), "who is over finds out by sending")
+            #expect(streams.hasCapacity(id), "who is over finds out by sending")
         }
     }
 
-    @Test func `the end of a stream waits for the credit of what is before it`() throws {
+    @Test func `a finish frame waits for the data before it`() throws {
         var streams = try Self.left(131)
         _ = streams.send([UInt8](repeating: 1, count: 100), on: 1)
         streams.finish(1)
@@ -140,7 +142,7 @@ import Testing
         #expect(try streams.dueFrames().map(\.type) == [.dataEnd, .finish])
     }
 
-    @Test func `control frames fill a record whole, and the next one begins with the one that did not fit`() throws {
+    @Test func `a control frame that does not fit a record starts the next record`() throws {
         var streams = StreamMultiplexer(isDialer: true)
         // 69 bytes and then 16 each: a record ends with room for a ping's data, not for its header too.
         _ = try streams.open(service: String(repeating: "s", count: 60))
@@ -149,13 +151,7 @@ import Testing
         #expect(streams.fill().count == 905 * 16)
     }
 
-    @Test func `what is received is counted by priority, and what is sent without what waits`() throws {
-        var streams = StreamMultiplexer(isDialer: false)
-        _ = try streams.receive(RecordText.open(1, priority: 1))
-        _ = try streams.receive(messageText(10))
-        _ = try streams.receive(RecordText.open(3))
-        _ = try streams.receive(messageText(7, on: 3))
-        #expect(streams.receivedBytes == [.pull: 10, .control: 7])
+    @Test func `bulk frames use up the rate allowance, and control frames do not`() throws {
         var sender = StreamMultiplexer(isDialer: true)
         let id = try sender.open(service: "x", priority: .prefetch)
         _ = sender.send([UInt8](repeating: 1, count: 200_000), on: id)
@@ -163,9 +159,8 @@ import Testing
         let block = ByteBlock(capacity: WireLimits.recordTextBytesMax)
         var writer = FrameWriter(block.start, capacity: block.capacity)
         _ = sender.fill(&writer, bulkAllowance: &allowance)
-        let sent = try #require(sender.sentBytes[.prefetch])
-        #expect((60_000...65_536).contains(sent) && allowance == 1_000_000 - Int(sent))
-        // A frame may overdraw the allowance; nothing goes while it is used up.
+        #expect((60_000...65_536).contains(1_000_000 - allowance))
+        // A frame may overdraw the allowance; no bulk is sent while it is used up.
         allowance = 1
         writer = FrameWriter(block.start, capacity: block.capacity)
         _ = sender.fill(&writer, bulkAllowance: &allowance)
@@ -178,10 +173,9 @@ import Testing
             _ = sender.fill(&writer, bulkAllowance: &none)
             #expect(none == used, "control costs nothing, bulk waits")
         }
-        #expect(sender.sentBytes[.control] == 2)
     }
 
-    @Test func `frames are no longer than 64 KiB, and a small message goes between those of a long one`() throws {
+    @Test func `frames have at most 64 KiB, and a small message interleaves with a long one`() throws {
         var streams = StreamMultiplexer(isDialer: true)
         let (bulk, small) = (try streams.open(service: "b"), try streams.open(service: "s"))
         _ = streams.send([UInt8](repeating: 1, count: 1 << 20), on: bulk)

@@ -3,11 +3,11 @@ import Testing
 
 @testable import Wire
 
-/// Finding nodes by multicast DNS, without sockets.
+/// Discovery by multicast DNS, without sockets.
 @Suite struct DiscoveryTests {
-    /// Beacons on one link that loses nothing; each hears itself too, as multicast does.
+    /// Responders on a lossless network; each also receives its own packets, as with multicast.
     private struct LinkOfBeacons {
-        var beacons: [LinkBeacon]
+        var beacons: [MDNSResponder]
         var wakes: [MonotonicInstant?]
         var found: [[PeerAddress]]
         var now = MonotonicInstant.zero
@@ -15,7 +15,7 @@ import Testing
 
         init(_ count: Int) {
             beacons = (1...count).map { number in
-                LinkBeacon(
+                MDNSResponder(
                     id: PeerID(rawValue: UInt64(number)),
                     addresses: [
                         PeerAddress(host: "10.0.0.\(number)", port: 7_946),
@@ -26,7 +26,7 @@ import Testing
             found = beacons.map { _ in [] }
         }
 
-        mutating func handle(_ event: LinkBeacon.Event, at index: Int) {
+        mutating func handle(_ event: MDNSResponder.Event, at index: Int) {
             var messages: [[UInt8]] = []
             for effect in beacons[index].handle(event, at: now) {
                 switch effect {
@@ -37,7 +37,7 @@ import Testing
             }
             sent += messages
             for message in messages {
-                for other in beacons.indices { handle(.datagram(message, port: LinkBeacon.port), at: other) }
+                for other in beacons.indices { handle(.datagram(message, port: MDNSResponder.port), at: other) }
             }
         }
 
@@ -54,7 +54,7 @@ import Testing
         }
     }
 
-    @Test func `nodes of a link find each other, and forget who says good-bye or is silent`() {
+    @Test func `nodes on a network discover each other, and forget those that stop or go silent`() {
         var link = LinkOfBeacons(3)
         for index in 0..<3 { link.handle(.start, at: index) }
         link.run(until: .zero + .seconds(3))
@@ -65,7 +65,7 @@ import Testing
         link.handle(.stop, at: 2)
         link.wakes[2] = nil
         #expect(!link.found[0].contains { $0.host == "10.0.0.3" })
-        // The second stops without a word; the first goes on asking in vain.
+        // The second stops without withdrawing; the first keeps querying.
         let silent = link.beacons.remove(at: 1)
         link.wakes.remove(at: 1)
         #expect(silent.malformed == 0)
@@ -73,19 +73,19 @@ import Testing
         #expect(link.found[0].isEmpty)
     }
 
-    @Test func `a link where all is known is quiet`() {
+    @Test func `a network on which all nodes know each other has little traffic`() {
         var link = LinkOfBeacons(4)
         for index in 0..<4 { link.handle(.start, at: index) }
         link.run(until: .zero + .seconds(600))
         let before = link.sent.count
         link.run(until: .zero + .seconds(1_200))
-        // A question a minute each, and answers when half of a lifetime is over, at most.
+        // At most one query per node and minute, and responses after half of the TTL.
         #expect(link.sent.count - before <= 4 * 10 * 2)
         #expect(link.found.allSatisfy { $0.count == 6 })
     }
 
-    @Test func `hostile answers bound what is kept and never become an address of nobody`() {
-        var beacon = LinkBeacon(
+    @Test func `hostile responses cannot exceed the limits or add an invalid address`() {
+        var beacon = MDNSResponder(
             id: PeerID(rawValue: 1), addresses: [PeerAddress(host: "10.0.0.1", port: 7_946)],
             random: SplitMix64(seed: 1))
         var found: [PeerAddress] = []
@@ -102,25 +102,25 @@ import Testing
         }
         for number in 0..<1_000 {
             let bytes = answer(number, [10, 1, UInt8(number >> 8), UInt8(number & 255)])
-            let effects = beacon.handle(.datagram(bytes, port: LinkBeacon.port), at: .zero)
+            let effects = beacon.handle(.datagram(bytes, port: MDNSResponder.port), at: .zero)
             for case .found(let now) in effects { found = now }
         }
-        #expect(found.count == LinkBeacon.foundMax)
+        #expect(found.count == MDNSResponder.foundMax)
         for bytes in [[224, 0, 0, 251], [0, 0, 0, 0], [UInt8](repeating: 0, count: 16)] {
-            let effects = beacon.handle(.datagram(answer(0, bytes), port: LinkBeacon.port), at: .zero)
+            let effects = beacon.handle(.datagram(answer(0, bytes), port: MDNSResponder.port), at: .zero)
             #expect(!effects.contains { if case .found = $0 { true } else { false } })
         }
-        // From another port it is no multicast DNS.
+        // A response from another port is not multicast DNS.
         let other = beacon.handle(.datagram(answer(0, [10, 9, 9, 9]), port: 1_234), at: .zero)
         #expect(!other.contains { if case .found = $0 { true } else { false } })
     }
 
-    @Test func `messages come back as they were`() throws {
+    @Test func `a DNS message survives its encoding`() throws {
         var message = DNSMessage(isResponse: true)
         let name = DNSName(["ABC", "_peerbuild", "_udp", "local"])
-        message.questions = [DNSMessage.Question(name: LinkBeacon.service, kind: 12)]
+        message.questions = [DNSMessage.Question(name: MDNSResponder.service, kind: 12)]
         message.records = [
-            DNSMessage.Record(name: LinkBeacon.service, lifetime: 120, content: .pointer(name)),
+            DNSMessage.Record(name: MDNSResponder.service, lifetime: 120, content: .pointer(name)),
             DNSMessage.Record(
                 name: name, lifetime: 120, content: .service(target: DNSName(["h", "local"]), port: 7_946),
                 isUnique: true),
@@ -132,7 +132,7 @@ import Testing
         #expect(name == DNSName(["abc", "_PEERBUILD", "_udp", "local"]))
     }
 
-    @Test func `a name by pointers is read, and one that leads in a circle is an error`() throws {
+    @Test func `a compressed name is decoded, and a pointer loop is an error`() throws {
         // RFC 1035, 4.1.4: F.ISI.ARPA at 12, FOO.F.ISI.ARPA by a pointer to it.
         let header: [UInt8] = [0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0]
         let first: [UInt8] = Array("\u{1}F\u{3}ISI\u{4}ARPA\u{0}".utf8) + [0, 1, 0, 1]
@@ -144,13 +144,15 @@ import Testing
             [0xC0, 12, 0, 1, 0, 1], [0xC0, 14, 0xC0, 12, 0, 1, 0, 1], [1, 65, 0xC0, 12, 0, 1, 0, 1],
         ]
         for circle in circles {
-            #expect(throws: DNSMessage.Fault.self) {
+            #expect(throws: CodecError.self) {
                 _ = try DNSMessage(decoding: [0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0] + circle)
             }
         }
     }
 
-    @Test(arguments: UInt64(0)..<100) func `any bytes give a message or an error`(_ seed: UInt64) throws {
+    @Test(arguments: UInt64(0)..<100) func `mutated DNS packets never crash the decoder or responder`(
+        _ seed: UInt64
+    ) throws {
         var random = SplitMix64(seed: seed)
         var link = LinkOfBeacons(2)
         for index in 0..<2 { link.handle(.start, at: index) }
@@ -164,11 +166,11 @@ import Testing
             bytes.removeLast(Int(random.next() >> 33) % bytes.count)
             guard let message = try? DNSMessage(decoding: bytes) else { continue }
             #expect(message.records.count <= DNSMessage.entriesMax)
-            _ = link.beacons[0].handle(.datagram(bytes, port: LinkBeacon.port), at: link.now)
+            _ = link.beacons[0].handle(.datagram(bytes, port: MDNSResponder.port), at: link.now)
         }
     }
 
-    @Test func `addresses are read and written`() {
+    @Test func `IP addresses round-trip between bytes and text`() {
         #expect(IPAddressText.bytes(of: "10.0.0.255") == [10, 0, 0, 255])
         #expect(IPAddressText.bytes(of: "fd00::1") == [0xFD] + [UInt8](repeating: 0, count: 14) + [1])
         #expect(IPAddressText.bytes(of: "::1") == [UInt8](repeating: 0, count: 15) + [1])

@@ -5,25 +5,26 @@ import Testing
 
 @testable import Wire
 
-/// Bounds of the envelope and of replay windows, to the bit.
-@Suite struct `Bounds of the envelope` {
-    private static func seal(_ ring: ClusterKeyRing, node: UInt64 = 1, boot: UInt64 = 10) throws -> DatagramSeal {
-        try DatagramSeal(keys: ring, clusterName: "c", node: node, bootID: boot)
+/// The exact limits of the envelope and of replay windows.
+@Suite struct `Datagram envelope limits` {
+    private static func seal(_ ring: ClusterKeyRing, node: UInt64 = 1, boot: UInt64 = 10) throws -> DatagramCipher {
+        try DatagramCipher(keys: ring, clusterName: "c", node: node, bootID: boot)
     }
 
-    private static func open(_ seal: inout DatagramSeal, _ packet: [UInt8], now: UInt64 = 0) -> DatagramSeal.Result {
+    private static func open(_ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0) -> DatagramCipher.Result
+    {
         var bytes = packet
         return seal.open(&bytes, now: now)
     }
 
     private static func fields(
-        _ seal: inout DatagramSeal, _ packet: [UInt8], now: UInt64 = 0
-    ) -> DatagramSeal.Opened? {
+        _ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0
+    ) -> DatagramCipher.Opened? {
         guard case .opened(let opened) = open(&seal, packet, now: now) else { return nil }
         return opened
     }
 
-    @Test func `eight keys that are gone are told from strangers, the ninth last is one`() throws {
+    @Test func `the last eight expired keys are distinguished from foreign keys`() throws {
         let rings = try (0..<10).map { _ in ClusterKeyRing(primary: try .generate()) }
         let packets = try rings.map { ring in
             var sender = try Self.seal(ring, node: 2)
@@ -39,7 +40,7 @@ import Testing
             #expect(found == .dropped(.retiredKey))
         }
         do { let found = Self.fields(&receiver, packets[9]); #expect(found != nil) }
-        // Two keys that take turns do not push out the others.
+        // Two alternating keys do not evict the others.
         for _ in 0..<8 {
             try receiver.replaceKeys(rings[8])
             try receiver.replaceKeys(rings[9])
@@ -48,7 +49,7 @@ import Testing
         do { let found = Self.fields(&receiver, packets[9]); #expect(found != nil) }
     }
 
-    @Test func `other versions and flags that nobody sets are another protocol`() throws {
+    @Test func `a datagram with an unknown version or unknown flags is dropped as unknownVersion`() throws {
         let ring = ClusterKeyRing(primary: try .generate())
         var (sender, receiver) = try (Self.seal(ring), Self.seal(ring, node: 2))
         var packet = sender.seal([1, 2], for: nil)
@@ -64,11 +65,11 @@ import Testing
         }
     }
 
-    @Test func `an opened packet says whether it was bound, and under which key`() throws {
+    @Test func `a decrypted packet reports its binding and its key`() throws {
         let (old, new) = try (ClusterKey.generate(), ClusterKey.generate())
         var ring = ClusterKeyRing(primary: old)
         var sender = try Self.seal(ring)
-        let receiverID = DatagramSeal.Receiver(node: 2, bootID: 20)
+        let receiverID = DatagramCipher.Receiver(node: 2, bootID: 20)
         var receiver = try Self.seal(ring, node: 2, boot: 20)
         let bound = sender.seal([1], for: receiverID)
         let open = sender.seal([2], for: nil)
@@ -93,26 +94,26 @@ import Testing
         }
     }
 
-    @Test func `with a higher boot id packets are sealed under it and opened that are bound to it, no others`() throws {
+    @Test func `after a new boot ID packets carry it, and only bound packets for it are accepted`() throws {
         let ring = ClusterKeyRing(primary: try .generate())
         var (sender, receiver) = try (Self.seal(ring), Self.seal(ring, node: 2, boot: 20))
-        let before = sender.seal([1], for: DatagramSeal.Receiver(node: 2, bootID: 20))
-        let after = sender.seal([1], for: DatagramSeal.Receiver(node: 2, bootID: 21))
-        receiver.takeBootID(21)
+        let before = sender.seal([1], for: DatagramCipher.Receiver(node: 2, bootID: 20))
+        let after = sender.seal([1], for: DatagramCipher.Receiver(node: 2, bootID: 21))
+        receiver.advanceBootID(21)
         do { let found = Self.open(&receiver, before); #expect(found == .dropped(.forged)) }
         do { let found = Self.fields(&receiver, after); #expect(found?.counter == 2) }
         let answer = receiver.seal([1], for: nil)
         do { let found = Self.fields(&sender, answer); #expect(found?.bootID == 21 && found?.node == 2) }
     }
 
-    @Test func `padding ends in its mark and zeros, whoever sealed it`() throws {
+    @Test func `padding must be the marker followed by zeros`() throws {
         let key = try ClusterKey.generate()
         let ring = ClusterKeyRing(primary: key)
         var (sender, receiver) = try (Self.seal(ring), Self.seal(ring, node: 2))
         let sealing = SealingKey(try key.derive("peerbuild datagram 1"))
-        /// Seals `plain` as padded, under a header that the sender made.
+        /// Encrypts `plain` with the padded flag, under a header from the sender.
         func packet(_ plain: [UInt8]) -> [UInt8] {
-            var bytes = Array(sender.seal([], for: nil)[..<DatagramSeal.headerBytes])
+            var bytes = Array(sender.seal([], for: nil)[..<DatagramCipher.headerBytes])
             bytes[0] |= 2
             let header = bytes + Array("c".utf8) + [UInt8](repeating: 0, count: 16)
             bytes += plain + [UInt8](repeating: 0, count: SealingKey.tagBytes)
@@ -126,7 +127,7 @@ import Testing
         }
     }
 
-    @Test func `padding is added to the size that is asked for, and none beyond it`() throws {
+    @Test func `a packet is padded to exactly the requested size`() throws {
         var sender = try Self.seal(ClusterKeyRing(primary: .generate()))
         for (count, padded, flags) in [(100, 145, 2), (100, 144, 0), (100, 143, 0), (0, 0, 0)] as [(Int, Int, UInt8)] {
             let packet = sender.seal([UInt8](repeating: 9, count: count), for: nil, paddedTo: padded)
@@ -134,7 +135,7 @@ import Testing
         }
     }
 
-    @Test(arguments: UInt64(0)..<20) func `a replay window admits what is new within 1,024, and nothing twice`(
+    @Test(arguments: UInt64(0)..<20) func `a replay window admits each new counter within 1,024 once`(
         _ seed: UInt64
     ) {
         var random = SplitMix64(seed: seed)
@@ -163,16 +164,16 @@ import Testing
         #expect(newest > 10_000)
     }
 
-    @Test func `the first counter of a sender may be zero, and a far jump forgets all of it`() {
+    @Test func `a sender's first counter may be zero, and a large jump clears the window`() {
         var window = ReplayWindow()
         let zero = [window.admit(0), window.admit(0)]
         #expect(zero == [true, false])
-        // 17 words on, in the same place of the window's memory.
+        // 17 words later, in the same slot of the window's memory.
         let around = [window.admit(1_088), window.admit(1_088), window.admit(64), window.admit(65)]
         #expect(around == [true, false, false, true])
         for counter in 65...1_088 as ClosedRange<UInt64> { _ = window.admit(counter) }
         for step in 1...40 as ClosedRange<UInt64> {
-            // All places have to be clear after a jump over the whole window.
+            // All slots must be clear after a jump over the whole window.
             let newest = 1_088 + step * 4_000
             let isFresh = window.admit(newest)
             #expect(isFresh)
@@ -183,14 +184,14 @@ import Testing
         }
     }
 
-    @Test func `who spoke last is remembered longest, and a new boot begins with an empty window`() {
+    @Test func `the least recently active senders are evicted, and a new boot starts an empty window`() {
         var replays = ReplayGuard(sendersMax: 8)
         func admit(_ node: UInt64, _ boot: UInt64 = 1, _ counter: UInt64 = 1) -> ReplayGuard.Verdict {
             replays.admit(node: node, bootID: boot, counter: counter)
         }
         for node in 1...8 as ClosedRange<UInt64> { _ = admit(node) }
         #expect(admit(1, 1, 2) == .fresh)
-        // The ninth takes the place of the two that are silent for longest.
+        // The ninth sender evicts the two that have been silent longest.
         #expect(admit(9) == .fresh)
         #expect(replays.sendersCount == 7)
         for node in [1, 4, 5, 6, 7, 8, 9] as [UInt64] { #expect(admit(node) == .replayed, "\(node)") }
@@ -201,8 +202,8 @@ import Testing
         #expect(admit(1, 1, 99) == .staleBoot)
     }
 
-    @Test func `256 causes are told apart; one more forgets them all`() {
-        var log = CauseLog<Int>()
+    @Test func `the rate-limited log tracks 256 causes, and one more resets all`() {
+        var log = RateLimitedLog<Int>()
         let start = ContinuousClock.now
         for cause in 0..<256 { _ = log.due(cause, at: start) }
         let known = [
@@ -217,101 +218,101 @@ import Testing
     }
 }
 
-@Suite struct `Bounds of addresses` {
+@Suite struct `Address validation limits` {
     private let now = ContinuousClock.now
     private let address = PeerAddress(host: "10.0.0.9", port: 7_946)
-    private let peer = DatagramSeal.Receiver(node: 4, bootID: 2)
+    private let peer = DatagramCipher.Receiver(node: 4, bootID: 2)
 
     private func address(_ number: Int) -> PeerAddress { PeerAddress(host: "10.0.0.8", port: UInt16(number)) }
 
-    @Test func `an address is bound for eight packets without an answer, and for ten minutes`() {
-        var heard = HeardPeers()
-        func permit(_ later: Duration = .zero) -> HeardPeers.Permit {
-            heard.permit(100, to: address, now: now + later)
+    @Test func `packets stay bound for eight unanswered sends and ten minutes`() {
+        var validator = AddressValidator()
+        func permit(_ later: Duration = .zero) -> AddressValidator.Permit {
+            validator.permit(100, to: address, now: now + later)
         }
-        heard.know(peer, at: address, now: now)
+        validator.know(peer, at: address, now: now)
         for _ in 0..<8 { #expect(permit() == .bound(peer)) }
         #expect(permit() == .open(isKnown: true))
-        heard.heard(peer, at: address, bytes: 50, isBound: false, now: now + .seconds(5))
+        validator.recordReceived(peer, at: address, bytes: 50, isBound: false, now: now + .seconds(5))
         #expect(permit(.seconds(605) - .nanoseconds(1)) == .bound(peer))
         #expect(permit(.seconds(605)) == .open(isKnown: true))
-        #expect(heard.permit(100, to: address(1), now: now) == .open(isKnown: false))
+        #expect(validator.permit(100, to: address(1), now: now) == .open(isKnown: false))
     }
 
-    @Test func `credit is what came, to the byte, and no more than one longest datagram`() {
-        var heard = HeardPeers()
-        func permit(_ bytes: Int) -> HeardPeers.Permit { heard.permit(bytes, to: address, now: now) }
-        heard.heard(peer, at: address, bytes: 60, isBound: false, now: now)
-        heard.heard(peer, at: address, bytes: 40, isBound: false, now: now)
+    @Test func `an address's credit equals the bytes received, up to one maximum datagram`() {
+        var validator = AddressValidator()
+        func permit(_ bytes: Int) -> AddressValidator.Permit { validator.permit(bytes, to: address, now: now) }
+        validator.recordReceived(peer, at: address, bytes: 60, isBound: false, now: now)
+        validator.recordReceived(peer, at: address, bytes: 40, isBound: false, now: now)
         #expect(permit(101) == .withheld)
         #expect(permit(100) == .bound(peer))
         #expect(permit(1) == .withheld)
-        for _ in 0..<3 { heard.heard(peer, at: address, bytes: 8_000, isBound: false, now: now) }
+        for _ in 0..<3 { validator.recordReceived(peer, at: address, bytes: 8_000, isBound: false, now: now) }
         #expect(permit(8_901) == .withheld)
         #expect(permit(8_900) == .bound(peer))
-        heard.heard(peer, at: address, bytes: 10, isBound: false, now: now)
+        validator.recordReceived(peer, at: address, bytes: 10, isBound: false, now: now)
         for _ in 0..<8 { #expect(permit(1) == .bound(peer)) }
         #expect(permit(1) == .open(isKnown: false), "who has proved nothing is a stranger")
     }
 
-    @Test func `a proof holds for the node, over its restart, and for nobody else`() {
-        var heard = HeardPeers()
-        let restarted = DatagramSeal.Receiver(node: 4, bootID: 3)
-        heard.heard(peer, at: address, bytes: 10, isBound: true, now: now)
-        heard.heard(restarted, at: address, bytes: 10, isBound: false, now: now)
-        #expect(heard.permit(9_000, to: address, now: now) == .bound(restarted))
-        let other = DatagramSeal.Receiver(node: 5, bootID: 3)
-        heard.heard(other, at: address, bytes: 10, isBound: false, now: now)
-        #expect(heard.permit(11, to: address, now: now) == .withheld)
-        heard.heard(restarted, at: address, bytes: 10, isBound: false, now: now)
-        #expect(heard.permit(9_000, to: address, now: now) == .withheld, "it has to prove it anew")
+    @Test func `validation of an address survives the node's restart but does not extend to another node`() {
+        var validator = AddressValidator()
+        let restarted = DatagramCipher.Receiver(node: 4, bootID: 3)
+        validator.recordReceived(peer, at: address, bytes: 10, isBound: true, now: now)
+        validator.recordReceived(restarted, at: address, bytes: 10, isBound: false, now: now)
+        #expect(validator.permit(9_000, to: address, now: now) == .bound(restarted))
+        let other = DatagramCipher.Receiver(node: 5, bootID: 3)
+        validator.recordReceived(other, at: address, bytes: 10, isBound: false, now: now)
+        #expect(validator.permit(11, to: address, now: now) == .withheld)
+        validator.recordReceived(restarted, at: address, bytes: 10, isBound: false, now: now)
+        #expect(validator.permit(9_000, to: address, now: now) == .withheld, "it has to prove it anew")
     }
 
-    @Test func `the member table's word counts when it is newer or about another node`() {
-        var heard = HeardPeers()
-        func receiver() -> HeardPeers.Permit { heard.permit(1, to: address, now: now) }
-        heard.heard(peer, at: address, bytes: 100, isBound: false, now: now)
-        heard.know(peer, at: address, now: now)
-        #expect(heard.permit(101, to: address, now: now) == .withheld, "the same boot is no news")
-        let newer = DatagramSeal.Receiver(node: 4, bootID: 3)
-        heard.know(newer, at: address, now: now)
-        #expect(heard.permit(101, to: address, now: now) == .bound(newer))
-        heard.know(peer, at: address, now: now)
+    @Test func `the member table overrides an address's node if it has a newer boot or another node`() {
+        var validator = AddressValidator()
+        func receiver() -> AddressValidator.Permit { validator.permit(1, to: address, now: now) }
+        validator.recordReceived(peer, at: address, bytes: 100, isBound: false, now: now)
+        validator.know(peer, at: address, now: now)
+        #expect(validator.permit(101, to: address, now: now) == .withheld, "the same boot ID changes nothing")
+        let newer = DatagramCipher.Receiver(node: 4, bootID: 3)
+        validator.know(newer, at: address, now: now)
+        #expect(validator.permit(101, to: address, now: now) == .bound(newer))
+        validator.know(peer, at: address, now: now)
         #expect(receiver() == .bound(newer))
-        let other = DatagramSeal.Receiver(node: 9, bootID: 1)
-        heard.know(other, at: address, now: now)
+        let other = DatagramCipher.Receiver(node: 9, bootID: 1)
+        validator.know(other, at: address, now: now)
         #expect(receiver() == .bound(other))
     }
 
-    @Test func `a packet of an earlier start proves nothing, and is answered in kind only`() {
-        var heard = HeardPeers()
-        let stale = DatagramSeal.Receiver(node: 4, bootID: 1)
-        let isFirst = heard.heardStale(stale, at: address, bytes: 50, now: now)
+    @Test func `a packet of an earlier boot validates nothing and earns only its own size as credit`() {
+        var validator = AddressValidator()
+        let stale = DatagramCipher.Receiver(node: 4, bootID: 1)
+        let isFirst = validator.recordStale(stale, at: address, bytes: 50, now: now)
         #expect(isFirst)
-        #expect(heard.permit(51, to: address, now: now) == .withheld)
-        #expect(heard.permit(50, to: address, now: now) == .bound(stale))
-        heard.heard(peer, at: address, bytes: 10, isBound: true, now: now)
-        let taken = heard.heardStale(stale, at: address, bytes: 50, now: now)
+        #expect(validator.permit(51, to: address, now: now) == .withheld)
+        #expect(validator.permit(50, to: address, now: now) == .bound(stale))
+        validator.recordReceived(peer, at: address, bytes: 10, isBound: true, now: now)
+        let taken = validator.recordStale(stale, at: address, bytes: 50, now: now)
         #expect(!taken)
-        #expect(heard.permit(9_000, to: address, now: now) == .bound(peer))
+        #expect(validator.permit(9_000, to: address, now: now) == .bound(peer))
     }
 
-    @Test func `4,096 addresses are kept, and new ones when old ones are stale`() {
-        var heard = HeardPeers()
-        for port in 0..<4_095 { heard.know(peer, at: address(port), now: now) }
-        heard.heard(peer, at: address(4_095), bytes: 1, isBound: true, now: now + .seconds(1))
-        #expect(heard.count == 4_096)
-        heard.know(peer, at: address(5_000), now: now + .seconds(1))
-        heard.heard(peer, at: address(5_001), bytes: 1, isBound: true, now: now + .seconds(1))
-        let isStaleKept = heard.heardStale(peer, at: address(5_002), bytes: 1, now: now + .seconds(1))
-        #expect(heard.count == 4_096 && !isStaleKept)
-        #expect(heard.permit(1, to: address(5_000), now: now) == .open(isKnown: false))
-        // Those that are known are kept up in a full table.
-        let newer = DatagramSeal.Receiver(node: 4, bootID: 9)
-        heard.know(newer, at: address(7), now: now + .seconds(1))
-        #expect(heard.permit(1, to: address(7), now: now + .seconds(2)) == .bound(newer))
-        heard.know(peer, at: address(5_000), now: now + .seconds(600))
-        #expect(heard.count == 3, "one was heard later, one was named later, one is new")
+    @Test func `at most 4,096 addresses are tracked, and stale ones make room for new ones`() {
+        var validator = AddressValidator()
+        for port in 0..<4_095 { validator.know(peer, at: address(port), now: now) }
+        validator.recordReceived(peer, at: address(4_095), bytes: 1, isBound: true, now: now + .seconds(1))
+        #expect(validator.count == 4_096)
+        validator.know(peer, at: address(5_000), now: now + .seconds(1))
+        validator.recordReceived(peer, at: address(5_001), bytes: 1, isBound: true, now: now + .seconds(1))
+        let isStaleKept = validator.recordStale(peer, at: address(5_002), bytes: 1, now: now + .seconds(1))
+        #expect(validator.count == 4_096 && !isStaleKept)
+        #expect(validator.permit(1, to: address(5_000), now: now) == .open(isKnown: false))
+        // Known addresses are still updated in a full table.
+        let newer = DatagramCipher.Receiver(node: 4, bootID: 9)
+        validator.know(newer, at: address(7), now: now + .seconds(1))
+        #expect(validator.permit(1, to: address(7), now: now + .seconds(2)) == .bound(newer))
+        validator.know(peer, at: address(5_000), now: now + .seconds(600))
+        #expect(validator.count == 3, "one was heard later, one was named later, one is new")
     }
 
     @Test func `services beyond 64 are counted together`() {

@@ -5,33 +5,33 @@ import Testing
 
 @testable import Wire
 
-/// Two ends of an envelope, with a known ring.
+/// A sender and a receiver with a known ring.
 private struct Ends {
-    static let receiver = DatagramSeal.Receiver(node: 2, bootID: 20)
-    var sender: DatagramSeal
-    var receiver: DatagramSeal
+    static let receiver = DatagramCipher.Receiver(node: 2, bootID: 20)
+    var sender: DatagramCipher
+    var receiver: DatagramCipher
 
     init(_ ring: ClusterKeyRing, receiverRing: ClusterKeyRing? = nil) throws {
-        sender = try DatagramSeal(keys: ring, clusterName: "c", node: 1, bootID: 10)
-        receiver = try DatagramSeal(
+        sender = try DatagramCipher(keys: ring, clusterName: "c", node: 1, bootID: 10)
+        receiver = try DatagramCipher(
             keys: receiverRing ?? ring, clusterName: "c", node: Self.receiver.node, bootID: Self.receiver.bootID)
     }
 }
 
-@Suite struct `The envelope` {
-    private static func opened(_ seal: inout DatagramSeal, _ packet: [UInt8], now: UInt64 = 0) -> [UInt8]? {
+@Suite struct `Datagram envelope` {
+    private static func opened(_ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0) -> [UInt8]? {
         var bytes = packet
         guard case .opened = seal.open(&bytes, now: now) else { return nil }
         return bytes
     }
 
-    private static func cause(_ seal: inout DatagramSeal, _ packet: [UInt8], now: UInt64 = 0) -> DatagramDrop? {
+    private static func cause(_ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0) -> DatagramDrop? {
         var bytes = packet
         guard case .dropped(let cause) = seal.open(&bytes, now: now) else { return nil }
         return cause
     }
 
-    @Test(arguments: [0, 1, 13, 468, 1_156, 8_900]) func `adds 44 bytes and gives back what went in`(
+    @Test(arguments: [0, 1, 13, 468, 1_156, 8_900]) func `the envelope adds 44 bytes and returns the plaintext`(
         _ count: Int
     ) throws {
         var ends = try Ends(ClusterKeyRing(primary: .generate()))
@@ -41,7 +41,7 @@ private struct Ends {
         do { let found = Self.opened(&ends.receiver, packet); #expect(found == bytes) }
     }
 
-    @Test func `pads first words, whatever they end in`() throws {
+    @Test func `padding is removed correctly whatever the plaintext ends with`() throws {
         var ends = try Ends(ClusterKeyRing(primary: .generate()))
         for bytes in [[], [0x80], [0, 0], [1, 0x80, 0]] as [[UInt8]] {
             let packet = ends.sender.seal(bytes, for: nil, paddedTo: 1_200)
@@ -52,10 +52,10 @@ private struct Ends {
         #expect(full.count == 1_200)
     }
 
-    @Test func `never uses a nonce twice, also when keys change`() throws {
+    @Test func `a nonce is never reused, even when keys change`() throws {
         let old = try ClusterKey.generate()
         var ring = ClusterKeyRing(primary: old)
-        var seal = try DatagramSeal(keys: ring, clusterName: "c", node: 1, bootID: 10)
+        var seal = try DatagramCipher(keys: ring, clusterName: "c", node: 1, bootID: 10)
         var nonces: Set<[UInt8]> = []
         for number in 0..<3_000 {
             if number == 1_000 {
@@ -70,20 +70,20 @@ private struct Ends {
         #expect(nonces.count == 3_000)
     }
 
-    @Test func `opens a bound packet at its receiver only, and not after its restart`() throws {
+    @Test func `a bound packet decrypts only at its receiver, and not after a restart`() throws {
         let ring = ClusterKeyRing(primary: try .generate())
         var ends = try Ends(ring)
         let packet = ends.sender.seal([7], for: Ends.receiver)
-        var third = try DatagramSeal(keys: ring, clusterName: "c", node: 3, bootID: 20)
-        var restarted = try DatagramSeal(keys: ring, clusterName: "c", node: 2, bootID: 21)
-        var other = try DatagramSeal(keys: ring, clusterName: "d", node: 2, bootID: 20)
+        var third = try DatagramCipher(keys: ring, clusterName: "c", node: 3, bootID: 20)
+        var restarted = try DatagramCipher(keys: ring, clusterName: "c", node: 2, bootID: 21)
+        var other = try DatagramCipher(keys: ring, clusterName: "d", node: 2, bootID: 20)
         do { let found = Self.cause(&third, packet); #expect(found == .forged) }
         do { let found = Self.cause(&restarted, packet); #expect(found == .forged) }
         do { let found = Self.cause(&other, packet); #expect(found == .foreign) }
         do { let found = Self.opened(&ends.receiver, packet); #expect(found == [7]) }
     }
 
-    @Test func `names the cause of each drop`() throws {
+    @Test func `each dropped packet has the right cause`() throws {
         var ends = try Ends(ClusterKeyRing(primary: .generate()))
         let packet = ends.sender.seal([1, 2, 3], for: nil)
         do { let found = Self.cause(&ends.receiver, Array(packet[..<43])); #expect(found == .truncated) }
@@ -108,7 +108,7 @@ private struct Ends {
         do { let found = Self.cause(&strange.receiver, packet); #expect(found == .foreign) }
     }
 
-    @Test func `a retired key opens until its grace is over and never after`() throws {
+    @Test func `a retired key decrypts until its grace period ends`() throws {
         let (old, new) = try (ClusterKey.generate(), ClusterKey.generate())
         var ring = ClusterKeyRing(primary: old)
         var ends = try Ends(ring)
@@ -123,12 +123,12 @@ private struct Ends {
         #expect(ring.keys.count == 1)
         try ends.receiver.replaceKeys(ring)
         do { let found = Self.cause(&ends.receiver, packets[2], now: 1_100); #expect(found == .retiredKey) }
-        // What seals is the new key.
-        var away = try DatagramSeal(keys: ClusterKeyRing(primary: old), clusterName: "c", node: 9, bootID: 1)
+        // Outgoing packets use the new key, so a node with only the old key cannot decrypt them.
+        var away = try DatagramCipher(keys: ClusterKeyRing(primary: old), clusterName: "c", node: 9, bootID: 1)
         do { let found = Self.cause(&away, ends.receiver.seal([1], for: nil)); #expect(found == .foreign) }
     }
 
-    @Test func `a replay window is 1,024 wide, to the packet`() {
+    @Test func `a replay window covers exactly 1,024 counters`() {
         var replays = ReplayGuard()
         func admit(_ counter: UInt64) -> ReplayGuard.Verdict { replays.admit(node: 1, bootID: 1, counter: counter) }
         #expect(admit(2_000) == .fresh)
@@ -141,7 +141,7 @@ private struct Ends {
         #expect(admit(.max) == .replayed)
     }
 
-    @Test func `replay memory is bounded however many nodes speak`() {
+    @Test func `replay memory is bounded however many nodes send`() {
         var replays = ReplayGuard()
         for node in 0..<UInt64(20_000) { _ = replays.admit(node: node, bootID: 1, counter: 1) }
         #expect(replays.sendersCount <= WireLimits.replaySendersMax)
@@ -150,48 +150,50 @@ private struct Ends {
         #expect(again == .replayed)
     }
 
-    @Test func `an address that has proved nothing gets no more bytes than it sent`() {
-        var heard = HeardPeers()
+    @Test func `an unvalidated address gets no more bytes than it sent`() {
+        var validator = AddressValidator()
         let now = ContinuousClock.now
         let address = PeerAddress(host: "10.0.0.9", port: 7_946)
-        let peer = DatagramSeal.Receiver(node: 4, bootID: 1)
+        let peer = DatagramCipher.Receiver(node: 4, bootID: 1)
         func maySend(_ bytes: Int) -> Bool {
-            heard.permit(bytes, to: address, now: now) != .withheld
+            validator.permit(bytes, to: address, now: now) != .withheld
         }
         #expect(maySend(1_200), "this node speaks first")
-        heard.heard(peer, at: address, bytes: 300, isBound: false, now: now)
+        validator.recordReceived(peer, at: address, bytes: 300, isBound: false, now: now)
         #expect(maySend(200))
         #expect(!maySend(101))
         #expect(maySend(100))
         #expect(!maySend(1))
-        heard.heard(peer, at: address, bytes: 44, isBound: true, now: now)
+        validator.recordReceived(peer, at: address, bytes: 44, isBound: true, now: now)
         #expect(maySend(1_200))
-        // Somebody else at that address has to prove itself again.
-        heard.heard(DatagramSeal.Receiver(node: 5, bootID: 1), at: address, bytes: 50, isBound: false, now: now)
+        // Another node at that address must validate it again.
+        validator.recordReceived(
+            DatagramCipher.Receiver(node: 5, bootID: 1), at: address, bytes: 50, isBound: false, now: now)
         #expect(!maySend(51))
         for port in 0..<UInt16(10_000) {
-            heard.heard(peer, at: PeerAddress(host: "10.0.0.8", port: port), bytes: 1, isBound: false, now: now)
+            validator.recordReceived(
+                peer, at: PeerAddress(host: "10.0.0.8", port: port), bytes: 1, isBound: false, now: now)
         }
-        #expect(heard.count <= HeardPeers.addressesMax)
+        #expect(validator.count <= AddressValidator.addressesMax)
     }
 
-    @Test func `packets are bound to who is known until nothing comes back`() {
-        var heard = HeardPeers()
+    @Test func `packets are bound to the known node until it stops answering`() {
+        var validator = AddressValidator()
         let now = ContinuousClock.now
         let address = PeerAddress(host: "10.0.0.9", port: 7_946)
-        let peer = DatagramSeal.Receiver(node: 4, bootID: 1)
-        func receiver(_ later: Duration = .zero) -> DatagramSeal.Receiver? {
-            guard case .bound(let receiver) = heard.permit(100, to: address, now: now + later) else { return nil }
+        let peer = DatagramCipher.Receiver(node: 4, bootID: 1)
+        func receiver(_ later: Duration = .zero) -> DatagramCipher.Receiver? {
+            guard case .bound(let receiver) = validator.permit(100, to: address, now: now + later) else { return nil }
             return receiver
         }
         #expect(receiver() == nil)
-        heard.know(peer, at: address, now: now)
-        for _ in 0..<HeardPeers.unansweredMax { #expect(receiver() == peer) }
+        validator.know(peer, at: address, now: now)
+        for _ in 0..<AddressValidator.unansweredMax { #expect(receiver() == peer) }
         #expect(receiver() == nil, "it may have started anew")
-        let restarted = DatagramSeal.Receiver(node: 4, bootID: 2)
-        heard.heard(restarted, at: address, bytes: 80, isBound: true, now: now)
-        heard.know(peer, at: address, now: now)
+        let restarted = DatagramCipher.Receiver(node: 4, bootID: 2)
+        validator.recordReceived(restarted, at: address, bytes: 80, isBound: true, now: now)
+        validator.know(peer, at: address, now: now)
         #expect(receiver() == restarted, "an older word changes nothing")
-        #expect(receiver(HeardPeers.freshFor) == nil)
+        #expect(receiver(AddressValidator.entryTTL) == nil)
     }
 }

@@ -4,7 +4,7 @@ import Testing
 @testable import Wire
 
 extension PeerLinks {
-    /// Sends a message that is longer than any may be, as a hostile holder of the key would.
+    /// Sends an oversized message, as a hostile holder of the key could.
     fileprivate func sendTooLong() {
         let message = [UInt8](repeating: 0, count: PeerStreamLimits.messageBytesMax + 1)
         for entry in streams.values where entry.link.failure == nil {
@@ -13,15 +13,15 @@ extension PeerLinks {
         }
     }
 
-    /// As if `count` warnings of this cause, and no other, had come so long ago.
+    /// Resets the rate limit as if only `count` warnings of this cause had occurred, `ago` in the past.
     fileprivate func haveWarned(of cause: Warning, count: Int, ago: Duration) {
-        journal.warnings = CauseLog()
-        for _ in 0..<count { _ = journal.warnings.due(cause, at: now - ago) }
+        telemetry.warnings = RateLimitedLog()
+        for _ in 0..<count { _ = telemetry.warnings.due(cause, at: now - ago) }
     }
 }
 
 @Suite struct `Log lines about links` {
-    @Test func `a peer that breaks the protocol on link after link is one line a minute, with how many went unsaid`()
+    @Test func `repeated protocol violations are logged once a minute, with the suppressed count`()
         async throws
     {
         try await withPair { left, right in
@@ -37,14 +37,14 @@ extension PeerLinks {
             for _ in 0..<3 { try await violate() }
             #expect(right.log.count(containing: "warning peer link closed: the peer broke the protocol") == 1)
             #expect(right.log.count(containing: "since the last such line") == 0)
-            await right.links.haveWarned(of: .violatedLinks, count: 3, ago: CauseLog<Warning>.interval)
+            await right.links.haveWarned(of: .violatedLinks, count: 3, ago: RateLimitedLog<Warning>.interval)
             try await violate()
             #expect(right.log.count(containing: "peer link closed") == 2)
             #expect(right.log.count(containing: "; 2 more since the last such line") == 1)
         }
     }
 
-    @Test func `links that were damaged and links that were abused are causes of their own`() async throws {
+    @Test func `corrupt records and protocol violations have separate log rate limits`() async throws {
         try await withPair { left, right in
             await right.links.haveWarned(of: .damagedLinks, count: 1, ago: .zero)
             let stream = try await left.links.open("echo", to: right.address, expecting: nil)

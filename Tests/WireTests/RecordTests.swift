@@ -6,7 +6,7 @@ import Testing
 @testable import Wire
 
 @Suite struct `Records of a link` {
-    /// Seals or opens one record by hand.
+    /// Encrypts one record.
     private static func sealed(_ text: [UInt8], _ cipher: inout RecordCipher) throws -> ByteBlock {
         let block = ByteBlock(capacity: text.count + RecordCipher.overhead)
         for (index, byte) in text.enumerated() { block.start[RecordCipher.lengthBytes + index] = byte }
@@ -15,7 +15,7 @@ import Testing
     }
 
     @Test(arguments: RecordAlgorithm.available)
-    func `keys change by bytes and by records, and both directions keep up`(_ algorithm: RecordAlgorithm) throws {
+    func `sender and receiver rekey in step, by byte count and by record count`(_ algorithm: RecordAlgorithm) throws {
         let key = try RecordKey(try .random(count: 32), algorithm: algorithm)
         for (bytes, records) in [(1_000, UInt64(1_000)), (1 << 30, UInt64(3))] {
             var sealing = RecordCipher(key: key, rekeyBytes: bytes, rekeyRecords: records)
@@ -37,11 +37,11 @@ import Testing
         }
     }
 
-    /// What a relay in between can do with records.
+    /// The ways in which an attacker on the path can tamper with records.
     enum Mischief: CaseIterable { case flip, repeated, leaveOut, swap, cut, splice }
 
     @Test(arguments: Mischief.allCases, UInt64(0)..<20)
-    func `a record that is not the next one ends the link`(_ mischief: Mischief, _ seed: UInt64) throws {
+    func `a corrupt or out-of-sequence record closes the link`(_ mischief: Mischief, _ seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         var (dialer, listener) = try machines()
         _ = try exchange(&dialer, &listener)
@@ -60,21 +60,21 @@ import Testing
         case .cut: records[index].removeLast(Int.random(in: 1...40, using: &random))
         case .splice: records[index] = records[index + 1]
         }
-        var fault: (any Error)?
+        var failure: (any Error)?
         var events: [LinkMachine.Event] = []
         do {
             for record in records { events += try listener.receive(record) }
         } catch {
-            fault = error
+            failure = error
         }
-        // A record that was cut is read with what follows it, and may announce any length.
-        let isNoticed = mischief == .cut ? fault is LinkFault : fault as? LinkFault == .damaged
-        #expect(isNoticed, "\(String(describing: fault))")
+        // A truncated record is read together with the following bytes, and may announce any length.
+        let isNoticed = mischief == .cut ? failure is LinkProtocolError : failure as? LinkProtocolError == .damaged
+        #expect(isNoticed, "\(String(describing: failure))")
         #expect(!events.contains(.stream(.readable(stream: id))) || mischief == .repeated)
     }
 
     @Test(arguments: [0, 1, 16, WireLimits.recordTextBytesMax + 17, 1 << 24, 1 << 31, (1 << 32) - 1])
-    func `a length that no record has is refused before anything is kept`(_ length: Int) throws {
+    func `an invalid record length is refused before anything is buffered`(_ length: Int) throws {
         var (dialer, listener) = try machines()
         _ = try exchange(&dialer, &listener)
         let bytes = (0..<4).map { UInt8(length >> ((3 - $0) * 8) & 255) }
@@ -85,24 +85,24 @@ import Testing
         }
     }
 
-    @Test func `an idle machine holds no block`() throws {
+    @Test func `the inbound buffer reuses the same block once it is empty`() throws {
         let pool = BlockPool(blockBytes: WireLimits.blockBytes, keptMax: 1)
         var inbound = InboundBytes(pool: pool)
-        let first = inbound.room()
+        let first = inbound.readBuffer()
         inbound.filled(0)
-        let second = inbound.room()
+        let second = inbound.readBuffer()
         #expect(first.start == second.start && first.count == WireLimits.blockBytes)
         inbound.filled(10)
         #expect(inbound.count == 10)
         let taken = inbound.take(10)
         #expect(taken.count == 10 && inbound.count == 0)
-        let third = inbound.room()
+        let third = inbound.readBuffer()
         #expect(third.start == first.start && third.count == WireLimits.blockBytes)
     }
 }
 
 @Suite struct `The handshake` {
-    @Test func `takes the best cipher of both`() throws {
+    @Test func `the handshake selects the best common cipher`() throws {
         for (dialers, listeners) in [
             (RecordAlgorithm.available, RecordAlgorithm.available), ([.chacha20Poly1305], RecordAlgorithm.available),
             (RecordAlgorithm.available, [.chacha20Poly1305]),
@@ -116,7 +116,7 @@ import Testing
         }
     }
 
-    @Test func `fails when somebody changes a message, whichever byte`() throws {
+    @Test func `the handshake fails if any byte of any message is changed`() throws {
         let keys = ClusterKeyRing(primary: try .generate())
         let lengths = try {
             var (dialer, listener) = try machines(keys: keys)
@@ -129,7 +129,7 @@ import Testing
         for (message, length) in lengths.enumerated() {
             for byte in stride(from: 0, to: length, by: 3) {
                 var (dialer, listener) = try machines(keys: keys)
-                #expect(throws: Handshake.Fault.self, "message \(message), byte \(byte)") {
+                #expect(throws: Handshake.Failure.self, "message \(message), byte \(byte)") {
                     var hello = try dialer.takeOutput().bytes
                     if message == 0 { hello[byte] ^= 1 }
                     _ = try listener.receive(hello)
@@ -144,7 +144,7 @@ import Testing
         }
     }
 
-    @Test func `a hello that does not prove the key is not answered, whichever of its bytes is wrong`() throws {
+    @Test func `a hello with any wrong byte gets no reply`() throws {
         let keys = ClusterKeyRing(primary: try .generate())
         var (dialer, listener) = try machines(keys: keys)
         let hello = try dialer.takeOutput().bytes
@@ -152,14 +152,14 @@ import Testing
             var copy = listener
             var wrong = hello
             wrong[byte] ^= 1
-            #expect(throws: Handshake.Fault.self, "byte \(byte)") { _ = try copy.receive(wrong) }
+            #expect(throws: Handshake.Failure.self, "byte \(byte)") { _ = try copy.receive(wrong) }
             #expect(try copy.takeOutput().bytes.isEmpty)
         }
         _ = try listener.receive(hello)
         #expect(try !listener.takeOutput().bytes.isEmpty)
     }
 
-    @Test func `opens under any key of the ring, and not under a retired one`() throws {
+    @Test func `the handshake succeeds with any key that the listener has, and with no other`() throws {
         let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
         let cases: [(ClusterKeyRing, ClusterKeyRing, Bool)] = [
             (ClusterKeyRing(primary: old), ClusterKeyRing(primary: new, others: [old]), true),
@@ -168,22 +168,22 @@ import Testing
         ]
         for (dialers, listeners, works) in cases {
             var (dialer, listener) = try machines { $1.keys = $0 == .dialer ? dialers : listeners }
-            let fault = try? exchange(&dialer, &listener)
-            #expect((fault != nil) == works)
+            let failure = try? exchange(&dialer, &listener)
+            #expect((failure != nil) == works)
             #expect(listener.isEstablished == works)
             if works { #expect(listener.clusterKeyID == dialers.primary.id) }
         }
     }
 
-    @Test func `says so when the other version calls, and when ciphers differ`() throws {
+    @Test func `the handshake reports another format and a lack of common ciphers`() throws {
         var (dialer, listener) = try machines()
         var hello = try dialer.takeOutput().bytes
         hello[3] = UInt8(ascii: "9")
-        #expect(throws: Handshake.Fault.otherVersion) { _ = try listener.receive(hello) }
+        #expect(throws: Handshake.Failure.otherVersion) { _ = try listener.receive(hello) }
         guard RecordAlgorithm.available.count > 1 else { return }
         var (chacha, aes) = try machines {
             $1.ciphers = $0 == .dialer ? [.chacha20Poly1305] : [.aes256GCM]
         }
-        #expect(throws: Handshake.Fault.noCipher) { _ = try exchange(&chacha, &aes) }
+        #expect(throws: Handshake.Failure.noCipher) { _ = try exchange(&chacha, &aes) }
     }
 }

@@ -3,12 +3,12 @@ import Testing
 
 @testable import Wire
 
-/// How many streams there are, how they end, and what a link holds: to the last one that is taken.
-@Suite struct `The life of streams` {
+/// The exact limits of stream counts, stream endings and link buffers.
+@Suite struct `Stream lifecycle` {
     private static let cost = 32
 
-    @Test func `the least urgent has one turn after each sixteen, again and again`() {
-        var turns = TurnQueues()
+    @Test func `the lowest priority gets one frame after every sixteen, repeatedly`() {
+        var turns = StreamScheduler()
         var order: [UInt32] = []
         turns.append(1, .control)
         turns.append(2, .prefetch)
@@ -18,8 +18,8 @@ import Testing
             turns.append(stream, priority)
         }
         #expect(order.indices.filter { order[$0] == 2 } == [16, 33, 50, 67])
-        // Alone, or without leave, nobody is passed over.
-        var alone = TurnQueues()
+        // A stream that is alone or not eligible is not counted as passed over.
+        var alone = StreamScheduler()
         alone.append(2, .pull)
         #expect(!alone.isWaiting(allowsBulk: false) && alone.isWaiting(allowsBulk: true))
         let kept = alone.next(allowsBulk: false)
@@ -28,19 +28,19 @@ import Testing
         #expect(given?.stream == 2)
     }
 
-    @Test func `a side opens 1,024 streams at once, and no more numbers than there are`() throws {
+    @Test func `a side may open 1,024 streams at once, until the stream IDs run out`() throws {
         var streams = StreamMultiplexer(isDialer: true)
         for _ in 0..<1_024 { _ = try streams.open(service: "x") }
-        #expect(throws: StreamMultiplexer.OpenFault.self) { try streams.open(service: "x") }
+        #expect(throws: StreamMultiplexer.OpenError.self) { try streams.open(service: "x") }
         streams.reset(1)
         #expect(try streams.open(service: "x") == 2_049)
         var old = StreamMultiplexer(isDialer: true)
         old.nextOwn = .max - 4
         #expect(try old.open(service: "x") == .max - 4)
-        #expect(throws: StreamMultiplexer.OpenFault.self) { try old.open(service: "x") }
+        #expect(throws: StreamMultiplexer.OpenError.self) { try old.open(service: "x") }
     }
 
-    @Test func `a peer's streams are counted apart from the own`() throws {
+    @Test func `a peer's streams are counted separately from local ones`() throws {
         var streams = StreamMultiplexer(isDialer: false)
         for _ in 0..<1_024 { _ = try streams.open(service: "x") }
         var opened = 0
@@ -48,7 +48,7 @@ import Testing
             opened += try streams.receive(RecordText.open(number * 2 + 1)).count
         }
         #expect(opened == 2_048)
-        // Resets that were sent are owed no more: a peer that waits for them is not cut off.
+        // Resets that were sent no longer count as pending, so a peer that waits for them is not disconnected.
         var id: UInt32 = 4_097
         for _ in 0..<3 {
             for _ in 0..<4_096 {
@@ -56,7 +56,7 @@ import Testing
                 #expect(events.isEmpty)
                 id += 2
             }
-            #expect(throws: LinkFault.self) {
+            #expect(throws: LinkProtocolError.self) {
                 var copy = streams
                 _ = try copy.receive(RecordText.open(id))
             }
@@ -64,7 +64,7 @@ import Testing
         }
     }
 
-    @Test func `names of services have 1 to 64 bytes, numbers of streams go up`() throws {
+    @Test func `service names have 1 to 64 bytes, and stream IDs must increase`() throws {
         var streams = StreamMultiplexer(isDialer: false)
         let longest = String(repeating: "s", count: 64)
         let events = try streams.receive(RecordText.open(5, longest))
@@ -74,11 +74,11 @@ import Testing
             RecordText.open(8), RecordText.open(0),
         ] {
             var copy = streams
-            #expect(throws: LinkFault.self) { try copy.receive(record) }
+            #expect(throws: LinkProtocolError.self) { try copy.receive(record) }
         }
     }
 
-    @Test func `frames of streams that nobody opened end the link, those of streams that are gone do not`() throws {
+    @Test func `frames of a stream that was never opened close the link, those of a closed one do not`() throws {
         var streams = try StreamMultiplexer.opened(1, 3)
         let own = try streams.open(service: "x")
         #expect(own == 2)
@@ -90,29 +90,33 @@ import Testing
             }
             for id in [0, 4, 5] as [UInt32] {
                 var copy = streams
-                #expect(throws: LinkFault.self, "\(type) \(id)") { try copy.receive(RecordText.of(type, stream: id)) }
+                #expect(throws: LinkProtocolError.self, "\(type) \(id)") {
+                    try copy.receive(RecordText.of(type, stream: id))
+                }
             }
         }
         for id in [0, 4, 5] as [UInt32] {
             var copy = streams
-            #expect(throws: LinkFault.self) {
+            #expect(throws: LinkProtocolError.self) {
                 try copy.receive(RecordText.of(.credit, stream: id, data: [0, 0, 0, 1]))
             }
         }
-        #expect(throws: LinkFault.self) { try streams.receive(RecordText.of(.ping, stream: 0, data: [1, 2, 3])) }
+        #expect(throws: LinkProtocolError.self) {
+            try streams.receive(RecordText.of(.ping, stream: 0, data: [1, 2, 3]))
+        }
     }
 
-    @Test func `nothing comes after a stream's end, which comes after whole messages`() throws {
+    @Test func `a finish frame must follow a complete message, and no data may follow it`() throws {
         let finish = RecordText.of(.finish, stream: 1)
         var streams = try StreamMultiplexer.opened(1)
         _ = try streams.receive(finish)
         for record in [finish, messageText(1)] {
             var copy = streams
-            #expect(throws: LinkFault.self) { try copy.receive(record) }
+            #expect(throws: LinkProtocolError.self) { try copy.receive(record) }
         }
         var inside = try StreamMultiplexer.opened(1)
         _ = try inside.receive(RecordText.of(.data, stream: 1, data: [0, 0, 0, 9, 1]))
-        #expect(throws: LinkFault.self) { try inside.receive(finish) }
+        #expect(throws: LinkProtocolError.self) { try inside.receive(finish) }
         let isSent = streams.send([1], on: 1)
         streams.finish(1)
         let isSentLate = streams.send([1], on: 1)
@@ -123,7 +127,7 @@ import Testing
         #expect(streams.streamCount == 0)
     }
 
-    @Test func `a stream that is let go sends what it has, takes nothing more, and is reset if its peer goes on`()
+    @Test func `a released stream sends its queue, drops input, and is reset if the peer continues`()
         throws
     {
         for isPeerFinished in [true, false] {
@@ -147,11 +151,11 @@ import Testing
         done.finish(1)
         _ = try done.dueFrames()
         done.abandon(1)
-        #expect(try done.dueFrames().map(\.type) == [.reset], "its peer goes on")
+        #expect(try done.dueFrames().map(\.type) == [.reset], "its peer is still sending")
         #expect(done.streamCount == 0)
     }
 
-    @Test func `after a reset what was whole before the peer's end is read, else nothing`() throws {
+    @Test func `after a reset, messages can be read only if the peer had finished the stream`() throws {
         let reset = RecordText.of(.reset, stream: 1)
         for isPeerFinished in [true, false] {
             var streams = try StreamMultiplexer.opened(1)
@@ -174,10 +178,10 @@ import Testing
         }
     }
 
-    @Test func `a message has 1 MiB at most, announced or whole`() throws {
+    @Test func `a message has at most 1 MiB, whether announced or complete`() throws {
         var whole = try StreamMultiplexer.opened(1)
         _ = try whole.receive(messageText(1 << 20))
-        #expect(throws: LinkFault.self) { try whole.receive(messageText((1 << 20) + 1)) }
+        #expect(throws: LinkProtocolError.self) { try whole.receive(messageText((1 << 20) + 1)) }
         for (rest, isFine) in [((1 << 20) - 1, true), (1 << 20, false)] {
             var streams = try StreamMultiplexer.opened(1)
             let record = RecordText.of(
@@ -185,12 +189,12 @@ import Testing
             if isFine {
                 _ = try streams.receive(record)
             } else {
-                #expect(throws: LinkFault.self) { try streams.receive(record) }
+                #expect(throws: LinkProtocolError.self) { try streams.receive(record) }
             }
         }
     }
 
-    @Test func `a link holds 64 MiB to the byte, costs of frames and promised bytes included`() throws {
+    @Test func `a link buffers exactly 64 MiB, including frame costs and announced bytes`() throws {
         for (last, isFine) in [(0, true), (1, false)] {
             var streams = StreamMultiplexer(isDialer: false)
             func announce(_ id: UInt32, _ held: Int) throws {
@@ -204,14 +208,14 @@ import Testing
                 try announce(127, 1 << 20)
                 #expect(streams.held == 64 << 20)
                 _ = try streams.receive(RecordText.open(129))
-                #expect(throws: LinkFault.self) { try streams.receive(messageText(0, on: 129)) }
+                #expect(throws: LinkProtocolError.self) { try streams.receive(messageText(0, on: 129)) }
             } else {
-                #expect(throws: LinkFault.self) { try announce(127, (1 << 20) + last) }
+                #expect(throws: LinkProtocolError.self) { try announce(127, (1 << 20) + last) }
             }
         }
     }
 
-    @Test func `each ping has one pong, the newest if they come faster`() throws {
+    @Test func `each ping gets one pong, and only the newest if several are pending`() throws {
         var streams = try StreamMultiplexer.opened()
         for payload in [1, 2] as [UInt8] {
             let events = try streams.receive(

@@ -1,10 +1,11 @@
 import ClusterModel
 import Sodium
 import Testing
-import Wire
+
+@testable import Wire
 
 @Suite(.serialized) struct `Streams between nodes` {
-    @Test(arguments: ["127.0.0.1", "::1"]) func `messages come back`(_ host: String) async throws {
+    @Test(arguments: ["127.0.0.1", "::1"]) func `an echo stream returns its messages`(_ host: String) async throws {
         try await withPair(host: host) { left, right in
             let stream = try await left.links.open("echo", to: right.address, expecting: right.links.peerID)
             let messages: [[UInt8]] = [
@@ -24,7 +25,7 @@ import Wire
         }
     }
 
-    @Test func `small requests keep answering beside 64 MiB of bulk`() async throws {
+    @Test func `small requests are answered during a 64 MiB bulk transfer`() async throws {
         try await withPair { left, right in
             let bulk = try await left.links.open("sink", to: right.address, expecting: nil)
             let small = try await left.links.open("echo", to: right.address, expecting: nil)
@@ -60,7 +61,7 @@ import Wire
                         await sent.advance()
                     }
                 }
-                // The peer takes one message and then waits: its window fills, and no more goes out.
+                // The peer never reads, so the window fills and sending stops.
                 await eventually("one is on its way") { await sent.count >= 1 }
                 let end = ContinuousClock.now + .milliseconds(400)
                 await eventually("a moment has passed") { ContinuousClock.now > end }
@@ -70,7 +71,7 @@ import Wire
         }
     }
 
-    @Test func `a cut link throws on both sides`() async throws {
+    @Test func `a broken link fails a pending receive and a later send`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("mute", to: right.address, expecting: nil)
             try await stream.send([1])
@@ -83,7 +84,7 @@ import Wire
         }
     }
 
-    @Test func `a thousand streams leave nothing behind`() async throws {
+    @Test func `a thousand finished streams leak no state`() async throws {
         try await withPair { left, right in
             _ = try await left.links.open("echo", to: right.address, expecting: nil)
             let handles = (left.links.handleCount, right.links.handleCount)
@@ -112,7 +113,7 @@ import Wire
         }
     }
 
-    @Test func `more streams than the bound are refused`() async throws {
+    @Test func `streams above the limit are refused`() async throws {
         try await withPair { left, right in
             var streams: [any PeerStream] = []
             for _ in 0..<WireLimits.streamsMax {
@@ -129,7 +130,7 @@ import Wire
         }
     }
 
-    @Test func `a handler's reset, an unknown peer and a closed port say what they are`() async throws {
+    @Test func `a reset, an unexpected peer and a closed port each give their own error`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("unknown", to: right.address, expecting: nil)
             await #expect(throws: WireError.streamReset(service: "unknown", peer: right.links.peerID)) {
@@ -150,7 +151,7 @@ import Wire
             } throws: {
                 ($0 as? any PeerStreamFailure)?.isLinkLost == true
             }
-            // What the peer had said before counts.
+            // The peer's earlier reset takes precedence.
             await #expect(throws: WireError.streamReset(service: "unknown", peer: right.links.peerID)) {
                 _ = try await stream.receive()
             }
@@ -162,7 +163,7 @@ import Wire
         }
     }
 
-    @Test func `cancellation ends a wait`() async throws {
+    @Test func `cancellation ends a pending receive`() async throws {
         try await withPair { left, right in
             let stream = try await left.links.open("mute", to: right.address, expecting: nil)
             await withTaskGroup(of: Bool.self) { group in
@@ -180,7 +181,7 @@ import Wire
         }
     }
 
-    @Test func `both dial at once and all streams work`() async throws {
+    @Test func `streams work when both nodes dial at once`() async throws {
         try await withPair { left, right in
             for _ in 0..<5 {
                 async let one = left.links.open("echo", to: right.address, expecting: right.links.peerID)
@@ -195,8 +196,8 @@ import Wire
     }
 
     @Test func `an idle link is closed on both sides and dialed again when needed`() async throws {
-        var times = LinkTimes()
-        times.idle = .milliseconds(100)
+        var times = LinkTimeouts()
+        times.idleTimeout = .milliseconds(100)
         try await withPair(times: times) { left, right in
             do {
                 let stream = try await left.links.open("echo", to: right.address, expecting: nil)
@@ -217,9 +218,9 @@ import Wire
     }
 
     @Test func `pings keep a quiet stream's link alive`() async throws {
-        var times = LinkTimes()
-        times.ping = .milliseconds(50)
-        times.silence = .seconds(2)
+        var times = LinkTimeouts()
+        times.pingInterval = .milliseconds(50)
+        times.pingTimeout = .seconds(2)
         try await withPair(times: times) { left, right in
             let stream = try await left.links.open("echo", to: right.address, expecting: nil)
             let end = ContinuousClock.now + .seconds(3)
@@ -246,7 +247,7 @@ import Wire
     }
 }
 
-/// How far a sender came.
+/// Tracks a sender's progress.
 actor SendProgress {
     private(set) var count = 0
     func advance() { count += 1 }

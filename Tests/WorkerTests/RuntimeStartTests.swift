@@ -3,10 +3,11 @@ import Foundation
 import Processes
 import Testing
 
+@testable import Isolation
 @testable import Worker
 
 @Suite struct RuntimeStartTests {
-    /// Where control groups of version 2 are, also on a machine whose steps use version 1.
+    /// The cgroup v2 mount point, also on a host whose steps use v1.
     private static let unified = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].first {
         access($0 + "/cgroup.controllers", F_OK) == 0
     }
@@ -14,29 +15,24 @@ import Testing
     private func exitCode(
         _ command: [String], in group: FileDescriptor? = nil, from executable: FileDescriptor? = nil
     ) throws -> Int32 {
-        let null = try FileDescriptor.open("/dev/null", O_RDWR)
-        var request = ChildProcess.Request(
-            command: command, directory: "/", standardInput: null, standardOutput: null, standardError: null,
-            group: group)
-        request.executable = executable
-        return try ChildProcess.start(request).wait()
+        try ChildProcess(command, cgroup: group, executable: executable).wait()
     }
 
-    @Test(.enabled(if: unified != nil)) func `processes are born in groups that share one device program`() throws {
+    @Test(.enabled(if: unified != nil)) func `a process starts in its cgroup with the device filter applied`() throws {
         for _ in 0..<2 {
             let name = "peerbuild-\(UUID().uuidString)"
             let path = "\(Self.unified ?? "")/\(name)"
             try #require(mkdir(path, 0o755) == 0)
             defer { rmdir(path) }
             let group = try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY)
-            #expect(StepPlace.restrict(group, [DeviceRule(type: .character, major: 1, minor: 5)]))
+            try DeviceRule.enforce([DeviceRule(type: .character, major: 1, minor: 5)], in: group)
             let script = "grep -q \(name) /proc/self/cgroup && true </dev/zero && ! true </dev/urandom && exit 7"
             #expect(try exitCode(["/bin/sh", "-c", script], in: group) == 7)
             #expect(throws: SystemError.self) { try exitCode(["/no/program"], in: group) }
         }
     }
 
-    @Test func `the copy of crun cannot be changed, and follows its file`() throws {
+    @Test func `the sealed copy of crun is immutable and is refreshed when the file changes`() throws {
         let directory = NSTemporaryDirectory() + "peerbuild-\(UUID().uuidString)"
         mkdir(directory, 0o700)
         defer { FileTree.remove(directory) }

@@ -1,18 +1,18 @@
 internal import ClusterModel
 internal import Foundation
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Ports
 internal import Snapshots
 internal import Synchronization
 internal import Transfer
 internal import Worker
 
-/// A root directory with a busybox file system and everything that runs steps over it.
+/// A temporary root directory with a busybox snapshot and an executor.
 final class StepFixture: Sendable {
     let root: String
     let snapshots: SnapshotStore
-    let executor: StepExecutor
+    let executor: ContainerExecutor
     let base: LayerChain
 
     private static let applets = [
@@ -41,11 +41,11 @@ final class StepFixture: Sendable {
             to: URL(filePath: "\(work.path)/etc/group"))
         guard let layer = try snapshots.commit(work) else { throw OperationError.invalid("an empty base") }
         base = LayerChain([layer])
-        var configuration = StepExecutorConfiguration(
+        var configuration = ContainerExecutorConfiguration(
             root: root, forbidsNewPrivileges: forbidsNewPrivileges,
-            devices: DeviceSettings(directories: [root + "/cdi"]))
+            devices: CDISettings(directories: [root + "/cdi"]))
         configuration.limits = limits
-        executor = try StepExecutor(configuration: configuration, snapshots: snapshots)
+        executor = try ContainerExecutor(configuration: configuration, snapshots: snapshots)
     }
 
     func close() {
@@ -53,7 +53,7 @@ final class StepFixture: Sendable {
         try? FileManager.default.removeItem(atPath: root)
     }
 
-    /// A fixture that is taken down afterwards.
+    /// Runs `body` with a fixture and removes it afterwards.
     static func with<Value>(
         forbidsNewPrivileges: Bool = false, limits: StepLimits = StepLimits(),
         _ body: (StepFixture) async throws -> Value
@@ -93,22 +93,23 @@ final class StepFixture: Sendable {
         return mount
     }
 
-    /// What a run printed and made.
+    /// The output and results of a step.
     struct Run {
         var output: String
         var results: [LayerChain?]
     }
 
     func run(
-        _ script: String, inputs: [LayerChain] = [], entitlements: Set<String> = [],
+        _ script: String, inputs: [LayerChain] = [], entitlements: Set<Entitlement> = [],
         session: (any StepSession)? = nil,
         resources: Pb_LinuxResources? = nil, buildWithoutCache: String? = nil,
         _ change: (inout Pb_ExecOp) -> Void = { _ in }
     ) async throws -> Run {
         let output = OutputCollector()
         var context = OperationContext(
-            session: session, entitlements: entitlements, log: { stream, bytes in output.add(stream, bytes) })
-        context.buildID = buildWithoutCache ?? ""
+            session: session,
+            build: BuildIdentity(id: BuildID(buildWithoutCache ?? "build"), entitlements: entitlements),
+            log: { stream, bytes in output.add(stream, bytes) })
         context.ignoresCache = buildWithoutCache != nil
         let results = try await executor.execute(
             Self.step(script, change), platform: nil, resources: resources, inputs: [base] + inputs,
@@ -116,7 +117,7 @@ final class StepFixture: Sendable {
         return Run(output: output.text, results: results)
     }
 
-    /// Paths of the layer that a step added, below the base.
+    /// Returns the paths in the layers that a step added to the base.
     func changes(_ run: Run) throws -> [String] {
         guard let chain = run.results.first ?? nil else { return [] }
         return try chain.layers.dropFirst().flatMap { layer in
@@ -136,7 +137,7 @@ final class StepFixture: Sendable {
         return LayerChain(try snapshots.commit(work).map { [$0] } ?? [])
     }
 
-    /// The content of a file of a result; nil when it is not there.
+    /// Returns the contents of a file in a result, or nil if it does not exist.
     func read(_ path: String, in chain: LayerChain?) throws -> String? {
         let view = try snapshots.view(of: chain ?? .scratch)
         defer { view.release() }
@@ -144,7 +145,7 @@ final class StepFixture: Sendable {
     }
 }
 
-/// Takes what a step prints.
+/// Collects the output of a step.
 final class OutputCollector: Sendable {
     private let bytes = Mutex<[UInt8]>([])
 
@@ -165,7 +166,7 @@ final class SecretSession: StepSession {
     func hasSSHAgent(_ id: String) async throws -> Bool { false }
 }
 
-/// A message with fields set.
+/// Returns a copy of `message` with `change` applied.
 func made<Message>(_ message: Message, _ change: (inout Message) -> Void) -> Message {
     var message = message
     change(&message)

@@ -1,23 +1,23 @@
 package import ClusterModel
 
-/// The owner's side of a cache-map digest: the cache keys that it publishes, as hashes in pages, with a log of changes.
+/// A node's own cache-map digest: its published cache keys as hashes in pages, with a log of changes.
 ///
-/// `add` after the result is durable and `remove` at least one protocol period before it is deleted; `flush` and publish
-/// what it returns. Others ask with `DigestRequest`; `answer` gives the deltas that they miss, or the pages that changed,
-/// or all pages. Two keys may share a short hash: the owner counts, so removal is exact.
+/// Call `add` after a result is durable, and `remove` at least one protocol period before it is deleted. Then call
+/// `flush` and publish the deltas that it returns. For a peer's `DigestRequest`, `answer` returns the missing deltas,
+/// the changed pages, or all pages. Two keys may share a short hash; the owner counts them, so removal is exact.
 package struct CacheMapDigest: Sendable {
     package struct Settings: Hashable, Sendable {
-        /// Bytes of one page or delta: what fits a user record of gossip.
+        /// The size of one page or delta, which must fit a gossip user record.
         package var pageBytes = 1_000
-        /// Bytes of all pages: above it only the most valuable keys are published.
+        /// The maximum size of all pages.
+        ///
+        /// Beyond it, only the most valuable keys are published.
         package var budget = 64_000
         package var encoding = DigestPage.Encoding.smaller
-        /// For measurements: this rate at every cluster size.
+        /// A false hit rate that applies at every cluster size, for measurements.
         package var fixedRate: FalseHitRate?
 
         package init() {}
-
-        package static let pageBytesMin = 200
     }
 
     struct Entry: Sendable {
@@ -25,21 +25,27 @@ package struct CacheMapDigest: Sendable {
         var isPublished: Bool
     }
 
-    /// Deltas that are kept to answer a gap, and for how long; beyond them pages are sent.
+    /// The number of deltas that are kept to fill gaps, for at most `logMaxAge`.
+    ///
+    /// Larger gaps are filled with pages.
     package static let logMax = 1_024
-    package static let logLifetime: Duration = .seconds(600)
-    /// Deltas in one answer; where they would be longer than the pages, pages are sent.
+    package static let logMaxAge: Duration = .seconds(600)
+    /// The maximum size of the deltas in one response.
+    ///
+    /// Pages are also sent whenever they are smaller.
     static let logBytesMax = 500_000
-    /// Removals that go out as deltas however many keys are left.
+    /// Up to this many removals are always sent as deltas, however few keys remain.
     static let removesMin = 256
-    /// When the budget is exceeded so much of it stays published, and below the other share more is published again.
+    /// The share of the budget that stays published after an overflow.
+    ///
+    /// More keys are published again below `refillPercent`.
     private static let keptPercent = 90
     private static let refillPercent = 70
-    /// How far above the least that is published a held key has to rise by its use to be published too.
+    /// The margin by which a use must raise an unpublished key above the lowest published rank to publish it.
     ///
-    /// Worth twice as much, or used a half-life later: keys that are used in turn, more than the budget pays for, do not
-    /// take each other's place at every use.
-    private static let gainMin = 1.0
+    /// It equals twice the cost, or a use one half-life later. It keeps a working set that exceeds the budget from
+    /// replacing keys on every use.
+    private static let rankGainMin = 1.0
 
     package private(set) var epoch: UInt32
     package private(set) var sequence: UInt32 = 0
@@ -47,23 +53,23 @@ package struct CacheMapDigest: Sendable {
     package private(set) var rate: FalseHitRate
     package let settings: Settings
     private let hashKey: MapHashKey
-    /// By full hash.
+    /// The held keys by full hash.
     private(set) var entries: [UInt64: Entry] = [:]
-    /// Published keys by short hash; nearly always one.
+    /// The number of published keys per short hash, which is almost always one.
     private var published: [UInt32: UInt16] = [:]
-    /// Short hashes that changed since the last flush, and whether they were announced then.
+    /// The short hashes that changed since the last flush, and whether each was announced at that flush.
     private(set) var changed: [UInt32: Bool] = [:]
     private var announcedCount = 0
-    /// Lowest rank that is published while not all is.
-    private var floor: Double?
+    /// The lowest published rank; nil if all keys are published.
+    private var rankMin: Double?
     private(set) var partition: DigestPartition
     var log: [(at: MonotonicInstant, delta: MapDelta)] = []
     var rendered: (sequence: UInt32, pages: [DigestPage])?
 
-    /// Makes the digest of what is held now.
+    /// Creates the digest of the currently held keys.
     ///
-    /// `epoch` is higher than in earlier runs of this node: Unix seconds at the start, say. When the `last` run of this
-    /// node published exactly the same, its history goes on instead and nobody has to fetch anything.
+    /// `epoch` must be higher than in earlier runs of this node, such as the start time in Unix seconds. If the `last`
+    /// run published exactly the same keys, its epoch continues instead, and no peer has to fetch anything.
     package init(
         epoch: UInt32, hashKey: MapHashKey, clusterSize: Int, entries held: some Sequence<MapEntry>,
         settings: Settings = Settings(), last: SavedPosition? = nil
@@ -86,25 +92,25 @@ package struct CacheMapDigest: Sendable {
                 self.epoch = max(self.epoch, last.position.epoch + 1)
             }
         }
-        settle()
+        resetAnnounced()
     }
 
-    // MARK: View
+    // MARK: State
 
-    /// Keys that are held.
+    /// The number of held keys.
     package var count: Int { entries.count }
-    /// Keys that are held, without those that the next flush announces: what the position stands for.
+    /// The number of held keys as of `position`, which excludes those that the next flush announces.
     package var announcedKeyCount: Int {
         entries.count - changed.count { short, wasAnnounced in !wasAnnounced && published[short] != nil }
     }
-    /// Keys that are published.
+    /// The number of published keys.
     package var publishedCount: Int { published.values.reduce(0) { $0 + Int($1) } }
-    package var isPartial: Bool { floor != nil }
-    /// As of the last flush.
+    package var isPartial: Bool { rankMin != nil }
+    /// The position as of the last flush.
     package var position: MapPosition { MapPosition(epoch: epoch, sequence: sequence, root: root) }
     package var saved: SavedPosition { SavedPosition(position: position, rate: rate) }
     package var hasChanges: Bool { !changed.isEmpty }
-    /// About as many bytes as a delta of the changes would take.
+    /// The approximate size of a delta with the pending changes.
     package var changedBytes: Int { changed.count * 4 }
 
     // MARK: Changes
@@ -118,20 +124,20 @@ package struct CacheMapDigest: Sendable {
         } else {
             entries[hash] = Entry(rank: rank, isPublished: false)
         }
-        if let floor, rank < floor { return }
+        if let rankMin, rank < rankMin { return }
         publish(hash)
         if published.count > keysMax { publishLess() }
     }
 
-    /// A key that is held was used: it is worth more from now on; a key that is not held stays so.
+    /// Raises the rank of a held key after a use; other keys are ignored.
     ///
-    /// One that is not published is published when it gains enough by it, else with the next choice of the best.
+    /// An unpublished key is published at once if its rank rises enough, and otherwise competes in the next selection.
     package mutating func use(_ entry: MapEntry) {
         let hash = hashKey.hash(entry.key)
         let rank = entry.rank
         guard let known = entries[hash], rank > known.rank else { return }
         entries[hash]?.rank = rank
-        guard !known.isPublished, let floor, rank >= floor + Self.gainMin else { return }
+        guard !known.isPublished, let rankMin, rank >= rankMin + Self.rankGainMin else { return }
         publish(hash)
         if published.count > keysMax { publishLess() }
     }
@@ -141,16 +147,16 @@ package struct CacheMapDigest: Sendable {
         guard let entry = entries[hash] else { return }
         if entry.isPublished { retract(hash) }
         entries[hash] = nil
-        if floor != nil, published.count * 100 < keysMax * Self.refillPercent { publishMore() }
+        if rankMin != nil, published.count * 100 < keysMax * Self.refillPercent { publishMore() }
     }
 
-    /// Whether the node said that it holds `key`, or will with the next flush.
+    /// Whether `key` has been announced, or will be with the next flush.
     package func isPublished(_ key: CacheKey) -> Bool { entries[hashKey.hash(key)]?.isPublished ?? false }
 
-    /// The deltas for what changed since the last flush, in order; each fits a user record.
+    /// Returns the deltas since the last flush, in order; each fits a user record.
     ///
-    /// None, and a new epoch, if most of the digest is gone: pages are shorter then. The same if the epoch has no
-    /// sequences left.
+    /// Returns none and starts a new epoch if most keys were removed, because pages are smaller then, or if the epoch
+    /// has run out of sequence numbers.
     package mutating func flush(at now: MonotonicInstant) -> [MapDelta] {
         var adds: [UInt32] = []
         var removes: [UInt32] = []
@@ -163,7 +169,7 @@ package struct CacheMapDigest: Sendable {
         guard !adds.isEmpty || !removes.isEmpty else { return [] }
         adds.sort()
         removes.sort()
-        // Each delta has a change, so there are no more of them than changes.
+        // Each delta contains a change, so the number of changes bounds the number of deltas.
         let isOver = adds.count + removes.count >= Int(MapPosition.sequencesEnd - sequence)
         if isOver || removes.count > Self.removesMin && removes.count * 2 > announcedCount {
             for short in adds + removes { root ^= MapPosition.mix(short) }
@@ -187,13 +193,13 @@ package struct CacheMapDigest: Sendable {
         var (adds, removes) = (adds, removes)
         var deltas: [MapDelta] = []
         while !adds.isEmpty || !removes.isEmpty {
-            let room = settings.pageBytes - DigestMessage.tagBytes - MapDelta.headerBytes
-            let come = MapDelta.fitting(adds, bytes: room - 1)
-            let go = MapDelta.fitting(removes, bytes: room - come.bytes)
-            precondition(come.count + go.count > 0, "a page of \(settings.pageBytes) bytes takes no hash")
-            let (some, gone) = (Array(adds.prefix(come.count)), Array(removes.prefix(go.count)))
-            adds = adds.dropFirst(come.count)
-            removes = removes.dropFirst(go.count)
+            let capacity = settings.pageBytes - DigestMessage.tagBytes - MapDelta.headerBytes
+            let added = MapDelta.fitting(adds, bytes: capacity - 1)
+            let removed = MapDelta.fitting(removes, bytes: capacity - added.bytes)
+            precondition(added.count + removed.count > 0, "a page of \(settings.pageBytes) bytes takes no hash")
+            let (some, gone) = (Array(adds.prefix(added.count)), Array(removes.prefix(removed.count)))
+            adds = adds.dropFirst(added.count)
+            removes = removes.dropFirst(removed.count)
             for short in some + gone { root ^= MapPosition.mix(short) }
             sequence += 1
             precondition(sequence < MapPosition.sequencesEnd, "epoch \(epoch) has no sequence \(sequence)")
@@ -205,13 +211,13 @@ package struct CacheMapDigest: Sendable {
         return deltas
     }
 
-    /// Makes pages for another rate of false hits; a new epoch begins.
+    /// Changes the false hit rate, which starts a new epoch.
     ///
-    /// Flush before.
+    /// Call `flush` first.
     package mutating func setRate(_ rate: FalseHitRate) {
         guard rate != self.rate else { return }
         self.rate = rate
-        if published.count > keysMax { publishLess() } else if floor != nil { publishMore() }
+        if published.count > keysMax { publishLess() } else if rankMin != nil { publishMore() }
         for (short, wasAnnounced) in changed where wasAnnounced != (published[short] != nil) {
             root ^= MapPosition.mix(short)
         }
@@ -222,11 +228,11 @@ package struct CacheMapDigest: Sendable {
         epoch += 1
         sequence = 0
         log = []
-        settle()
+        resetAnnounced()
     }
 
-    /// Everything that is published counts as announced.
-    private mutating func settle() {
+    /// Marks all published keys as announced.
+    private mutating func resetAnnounced() {
         changed.removeAll()
         announcedCount = published.count
         rendered = nil
@@ -238,7 +244,7 @@ package struct CacheMapDigest: Sendable {
 
     // MARK: Budget
 
-    /// Keys that the budget pays for: a page's frame adds some 2 %.
+    /// The number of keys that fit the budget; page headers add about 2 %.
     private var keysMax: Int {
         let perPage = DigestPage.capacity(bytes: settings.pageBytes, rate: rate, encoding: settings.encoding)
         return max(1, settings.budget * perPage / settings.pageBytes)
@@ -267,16 +273,88 @@ package struct CacheMapDigest: Sendable {
         publishBest(entries.count <= keysMax ? entries.count : keysMax * Self.keptPercent / 100)
     }
 
-    /// Publishes the `count` entries of highest rank and no other; equal ranks by hash, so that a restart agrees.
+    /// Publishes exactly the `count` highest-ranked entries.
+    ///
+    /// Ties are broken by hash, so a restart selects the same ones.
     private mutating func publishBest(_ count: Int) {
         guard entries.count > count else {
             for (hash, entry) in entries where !entry.isPublished { publish(hash) }
-            floor = nil
+            rankMin = nil
             return
         }
         let order = entries.map { ($0.value.rank, $0.key) }.sorted { $0 > $1 }
         for (_, hash) in order.prefix(count) where entries[hash]?.isPublished == false { publish(hash) }
         for (_, hash) in order.dropFirst(count) where entries[hash]?.isPublished == true { retract(hash) }
-        floor = order[max(0, count - 1)].0
+        rankMin = order[max(0, count - 1)].0
+    }
+
+    // MARK: Responses
+
+    /// Returns all pages as of the last flush.
+    package mutating func pages() -> [DigestPage] {
+        if let rendered, rendered.sequence == sequence { return rendered.pages }
+        precondition(changed.isEmpty, "pages are made after a flush")
+        let hashes = entries.compactMap { $0.value.isPublished ? $0.key : nil }.sorted()
+        var pages: [DigestPage] = []
+        var start = 0
+        for part in partition.parts {
+            var end = start
+            while end < hashes.count, hashes[end] <= part.prefix.last { end += 1 }
+            render(part.prefix, hashes[start..<end], version: part.version, into: &pages)
+            start = end
+        }
+        rendered = (sequence, pages)
+        return pages
+    }
+
+    /// Encodes a page, and splits it in two if it exceeds the page size.
+    private func render(
+        _ prefix: DigestPrefix, _ hashes: ArraySlice<UInt64>, version: UInt32, into pages: inout [DigestPage]
+    ) {
+        let page = DigestPage(
+            of: hashes, prefix: prefix, version: version, rate: rate, encoding: settings.encoding)
+        guard page.encoded().count > settings.pageBytes, prefix.depth < DigestPrefix.depthMax else {
+            pages.append(page)
+            return
+        }
+        let (low, high) = prefix.halves
+        let middle = hashes.firstIndex { $0 >= high.bits } ?? hashes.endIndex
+        render(low, hashes[..<middle], version: version, into: &pages)
+        render(high, hashes[middle...], version: version, into: &pages)
+    }
+
+    /// Returns the messages that bring the requester up to date, in order; each fits one stream message.
+    ///
+    /// Call `flush` first.
+    package mutating func answer(_ request: DigestRequest, at now: MonotonicInstant) -> [DigestPages] {
+        guard request.epoch == epoch, request.sequence <= sequence else { return answer(pages(), isWhole: true) }
+        log.removeFirst(log.prefix { now - $0.at > Self.logMaxAge }.count)
+        let missing = log.map(\.delta).filter { $0.sequence > request.sequence }
+        let fresh = partition.parts.count { $0.version > request.sequence }
+        let deltaBytes = missing.reduce(0) { $0 + $1.byteCount }
+        let isLogged = missing.count == Int(sequence - request.sequence)
+        if isLogged, deltaBytes <= min(Self.logBytesMax, max(1, fresh) * settings.pageBytes) {
+            return [part([], deltas: missing, isWhole: false, isFirst: true, isLast: true)]
+        }
+        return answer(pages().filter { $0.version > request.sequence }, isWhole: false)
+    }
+
+    private func answer(_ pages: [DigestPage], isWhole: Bool) -> [DigestPages] {
+        var answers: [DigestPages] = []
+        var rest = pages[...]
+        repeat {
+            let some = Array(rest.prefix(DigestPages.pagesMax))
+            rest = rest.dropFirst(some.count)
+            answers.append(part(some, deltas: [], isWhole: isWhole, isFirst: answers.isEmpty, isLast: rest.isEmpty))
+        } while !rest.isEmpty
+        return answers
+    }
+
+    private func part(
+        _ pages: [DigestPage], deltas: [MapDelta], isWhole: Bool, isFirst: Bool, isLast: Bool
+    ) -> DigestPages {
+        DigestPages(
+            position: position, rate: rate, isWhole: isWhole, isFirst: isFirst, isLast: isLast, isPartial: isPartial,
+            pages: pages, deltas: deltas)
     }
 }

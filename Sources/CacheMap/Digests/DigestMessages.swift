@@ -1,8 +1,8 @@
 package import ClusterModel
 
-/// "Send me your digest": what the asker has of it.
+/// A request for a node's digest, with the position that the requester already has.
 package struct DigestRequest: Hashable, Sendable {
-    /// 0 when the asker has nothing; owners' epochs begin at 1.
+    /// 0 when the requester has nothing; owners' epochs begin at 1.
     package let epoch: UInt32
     package let sequence: UInt32
 
@@ -14,13 +14,14 @@ package struct DigestRequest: Hashable, Sendable {
     package static let everything = DigestRequest(epoch: 0, sequence: 0)
 }
 
-/// A part of the answer to a `DigestRequest`: deltas that follow the asker's sequence, or pages.
+/// One part of the response to a `DigestRequest`: the deltas after the requester's sequence, or pages.
 package struct DigestPages: Hashable, Sendable {
-    /// The owner's position that the asker has after the last part.
+    /// The owner's position, which the requester reaches after the last part.
     package let position: MapPosition
-    /// What the pages promise.
+    /// The false hit rate of the pages.
     package let rate: FalseHitRate
-    /// The pages replace everything that the asker has; otherwise only what they overlap.
+    /// Whether the pages replace the requester's whole replica; otherwise they only replace the pages that they
+    /// overlap.
     package let isWhole: Bool
     package let isFirst: Bool
     package let isLast: Bool
@@ -28,14 +29,14 @@ package struct DigestPages: Hashable, Sendable {
     let pages: [DigestPage]
     let deltas: [MapDelta]
 
-    /// Below a stream message's 1 MiB.
+    /// Less than the 1 MiB limit of a stream message.
     package static let encodedBytesMax = 1_000_000
-    /// Pages in one part.
+    /// The maximum number of pages in one part.
     static let pagesMax = 700
     static let deltasMax = CacheMapDigest.logMax
 }
 
-/// Where one node's digest stands, by the word of another node.
+/// The position of one node's digest, as reported by another node.
 package struct MapSummary: Hashable, Sendable {
     package let owner: PeerID
     package let position: MapPosition
@@ -59,40 +60,40 @@ package struct MapSummary: Hashable, Sendable {
     }
 }
 
-/// A message about digests.
+/// A message of the cache-map protocol.
 ///
-/// The first byte says which.
+/// The first byte is its tag.
 package enum DigestMessage: Hashable, Sendable {
-    /// By gossip: one user record.
+    /// Sent by gossip as one user record.
     case delta(MapDelta)
-    /// By stream.
+    /// Sent by stream.
     case request(DigestRequest)
-    /// By stream.
+    /// Sent by stream.
     case pages(DigestPages)
-    /// By gossip: a new epoch began, fetch it.
+    /// Sent by gossip: the digest has moved to a new position, which peers must fetch.
     case moved(MapPosition)
-    /// By datagram: the roots of the sender's digests in `bucketCount` parts by owner.
+    /// Sent by datagram: the roots of the digests that the sender knows, in `bucketCount` buckets by owner.
     case buckets([UInt32])
-    /// By datagram: the sender's word on the buckets that differ. By stream: on all.
+    /// The positions that the sender knows: by datagram for the buckets that differ, by stream for all.
     case summaries([MapSummary])
-    /// By stream: asks for all summaries.
+    /// Sent by stream: requests all summaries.
     case summaryRequest
-    /// By datagram.
-    case have(HoldingQuery)
-    /// By datagram.
-    case haveAnswer(HaveAnswer)
+    /// Sent by datagram.
+    case have(HaveQuery)
+    /// Sent by datagram.
+    case haveResponse(HaveResponse)
 
     private enum Tag: UInt8 {
         case delta = 1
-        case request, pages, moved, buckets, summaries, summaryRequest, have, haveAnswer
+        case request, pages, moved, buckets, summaries, summaryRequest, have, haveResponse
     }
 
     package static let tagBytes = 1
     package static let bucketCount = 32
-    /// All members of the largest cluster.
+    /// Enough for all members of the largest cluster.
     package static let summariesMax = 16_384
 
-    /// Summaries that fit a datagram of `bytes`.
+    /// Returns the number of summaries that fit a datagram of `bytes`.
     package static func summaries(fitting bytes: Int) -> Int { max(0, (bytes - tagBytes - 3) / MapSummary.byteCount) }
 
     package func encoded() -> [UInt8] {
@@ -111,7 +112,7 @@ package enum DigestMessage: Hashable, Sendable {
             for summary in summaries { summary.encode(into: &writer) }
         case .summaryRequest: break
         case .have(let request): writer.append(contentsOf: request.encoded())
-        case .haveAnswer(let answer): writer.append(contentsOf: answer.encoded())
+        case .haveResponse(let answer): writer.append(contentsOf: answer.encoded())
         }
         return writer.bytes
     }
@@ -126,7 +127,7 @@ package enum DigestMessage: Hashable, Sendable {
         case .summaries: .summaries
         case .summaryRequest: .summaryRequest
         case .have: .have
-        case .haveAnswer: .haveAnswer
+        case .haveResponse: .haveResponse
         }
     }
 
@@ -154,8 +155,8 @@ package enum DigestMessage: Hashable, Sendable {
             for _ in 0..<count { summaries.append(try MapSummary(from: &reader)) }
             self = .summaries(summaries)
         case .summaryRequest: self = .summaryRequest
-        case .have: self = .have(try HoldingQuery(decoding: try reader.read(count: reader.remaining)))
-        case .haveAnswer: self = .haveAnswer(try HaveAnswer(decoding: try reader.read(count: reader.remaining)))
+        case .have: self = .have(try HaveQuery(decoding: try reader.read(count: reader.remaining)))
+        case .haveResponse: self = .haveResponse(try HaveResponse(decoding: try reader.read(count: reader.remaining)))
         }
         try reader.finish()
     }

@@ -1,16 +1,16 @@
 internal import ClusterModel
 
-/// How an owner's hash space is split into pages: disjoint parts that cover it, in order.
+/// The division of an owner's hash space into pages: ordered, disjoint parts that cover it.
 struct DigestPartition: Sendable {
     struct Part: Hashable, Sendable {
         var prefix: DigestPrefix
         /// The owner's sequence at the last change.
         var version: UInt32
-        /// Short hashes in the part.
+        /// The number of short hashes in the part.
         var count: Int
     }
 
-    /// Two neighbours become one page when they fill this share of it.
+    /// Two sibling parts are merged when together they fill at most this percentage of a page.
     private static let mergePercent = 60
 
     private(set) var parts: [Part]
@@ -23,7 +23,9 @@ struct DigestPartition: Sendable {
         split(.whole, hashes[...], version: version, into: &parts)
     }
 
-    /// Counts changes in the parts they fall into, then splits and merges; `all` gives all hashes, ascending.
+    /// Counts changes in their parts, then splits and merges parts.
+    ///
+    /// `all` returns all hashes in ascending order.
     mutating func change(adds: [UInt32], removes: [UInt32], version: UInt32, all: () -> [UInt32]) {
         for (list, step) in [(adds, 1), (removes, -1)] {
             for hash in list {
@@ -42,13 +44,7 @@ struct DigestPartition: Sendable {
     }
 
     private func place(of short: UInt32) -> Int {
-        let hash = UInt64(short) << 32
-        var (low, high) = (0, parts.count - 1)
-        while low < high {
-            let middle = (low + high + 1) / 2
-            if parts[middle].prefix.bits <= hash { low = middle } else { high = middle - 1 }
-        }
-        return low
+        parts.partitioningIndex { $0.prefix.bits > UInt64(short) << 32 } - 1
     }
 
     private mutating func splitFull(_ all: [UInt32], version: UInt32) {
@@ -97,13 +93,46 @@ struct DigestPartition: Sendable {
         return all[start..<firstIndex(all[...], atLeast: prefix.last + 1)]
     }
 
-    /// Index of the first short hash that does not begin below `bits`.
+    /// Returns the index of the first short hash at or above `bits`.
     private static func firstIndex(_ hashes: ArraySlice<UInt32>, atLeast bits: UInt64) -> Int {
-        var (low, high) = (hashes.startIndex, hashes.endIndex)
-        while low < high {
-            let middle = (low + high) / 2
-            if UInt64(hashes[middle]) << 32 < bits { low = middle + 1 } else { high = middle }
-        }
-        return low
+        hashes.partitioningIndex { UInt64($0) << 32 >= bits }
     }
+}
+
+/// A part of the hash space: the hashes whose top `depth` bits are `bits`.
+struct DigestPrefix: Hashable, Sendable {
+    /// The prefix in the top bits, zero below.
+    let bits: UInt64
+    let depth: UInt8
+
+    /// 2^24 pages hold more keys than any node has.
+    static let depthMax: UInt8 = 24
+    static let whole = DigestPrefix(bits: 0, depth: 0)
+
+    func contains(_ hash: UInt64) -> Bool { (hash ^ bits) & mask == 0 }
+
+    func overlaps(_ other: DigestPrefix) -> Bool { (bits ^ other.bits) & mask & other.mask == 0 }
+
+    /// The halves with the next bit 0 and 1.
+    var halves: (DigestPrefix, DigestPrefix) {
+        let bit: UInt64 = 1 << (63 - UInt64(depth))
+        return (DigestPrefix(bits: bits, depth: depth + 1), DigestPrefix(bits: bits | bit, depth: depth + 1))
+    }
+
+    /// The prefix that is one bit shorter; nil for the whole hash space.
+    var parent: DigestPrefix? {
+        guard depth > 0 else { return nil }
+        return DigestPrefix(bits: bits & ~(1 << (64 - UInt64(depth))), depth: depth - 1)
+    }
+
+    /// The last hash of the part.
+    var last: UInt64 { bits | ~mask }
+
+    /// The encoded size of the prefix.
+    var byteCount: Int { (Int(depth) + 7) / 8 }
+
+    /// Whether all bits after the prefix are zero.
+    var isCanonical: Bool { bits & ~mask == 0 }
+
+    private var mask: UInt64 { depth == 0 ? 0 : ~0 << (64 - UInt64(depth)) }
 }

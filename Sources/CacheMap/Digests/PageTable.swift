@@ -1,10 +1,10 @@
-/// The pages of a digest, ready for questions.
+/// The pages of a digest, indexed for lookups.
 ///
-/// All Golomb-Rice values lie in one array, so that a question touches two cache lines or three.
+/// All Golomb-Rice values are stored in one array, so a lookup touches two or three cache lines.
 struct PageTable: Sendable {
     private struct Slot: Sendable {
         var first: UInt64
-        /// Last hash of the page's part.
+        /// The last hash of the page's prefix.
         var last: UInt64
         var depth: UInt64
         /// 0 for a page that is not Golomb-Rice coded.
@@ -17,10 +17,10 @@ struct PageTable: Sendable {
     private var slots: [Slot] = []
     private var values: [UInt32] = []
 
-    /// Of an empty digest.
+    /// Creates the table of an empty digest.
     init() { pages = [] }
 
-    /// Nil unless the pages cover the hash space without gap or overlap.
+    /// Fails unless the pages cover the hash space without gaps or overlaps.
     init?(_ unsorted: [DigestPage]) {
         pages = unsorted.sorted { ($0.prefix.bits, $0.prefix.depth) < ($1.prefix.bits, $1.prefix.depth) }
         guard Self.covers(pages) else { return nil }
@@ -38,17 +38,13 @@ struct PageTable: Sendable {
         }
     }
 
-    /// With `fresh` pages in the place of those they overlap; nil unless the result covers every hash once.
+    /// Returns a table in which `fresh` replaces the pages that it overlaps; nil unless that covers every hash once.
     func replacing(_ fresh: [DigestPage]) -> PageTable? {
         let sorted = fresh.sorted { $0.prefix.bits < $1.prefix.bits }
         let kept = pages.filter { old in
-            // The last fresh page that begins in or before the old one's part.
-            var (low, high) = (0, sorted.count)
-            while low < high {
-                let middle = (low + high) / 2
-                if sorted[middle].prefix.bits <= old.prefix.last { low = middle + 1 } else { high = middle }
-            }
-            return low == 0 || !sorted[low - 1].prefix.overlaps(old.prefix)
+            // Find the last fresh page that starts within or before the old page.
+            let end = sorted.partitioningIndex { $0.prefix.bits > old.prefix.last }
+            return end == 0 || !sorted[end - 1].prefix.overlaps(old.prefix)
         }
         if fresh.isEmpty { return self }
         return PageTable(kept + sorted)
@@ -56,7 +52,7 @@ struct PageTable: Sendable {
 
     func mayContain(_ hash: UInt64) -> Bool {
         guard !slots.isEmpty else { return false }
-        // Prefixes of hashes are spread evenly: the page is where its share of the hash space says, or near.
+        // Hashes are uniformly distributed, so interpolation finds the page or one close to it.
         var place = Int(hash.multipliedFullWidth(by: UInt64(slots.count)).high)
         while slots[place].first > hash { place -= 1 }
         while slots[place].last < hash { place += 1 }
@@ -66,7 +62,7 @@ struct PageTable: Sendable {
         return contains(wanted, slot)
     }
 
-    /// Values are spread evenly too: looks where `wanted` should stand, then in doubling steps, then halves the rest.
+    /// Searches a page by interpolation, since values are uniform, then by exponential search, then by binary search.
     private func contains(_ wanted: UInt32, _ slot: Slot) -> Bool {
         let end = slot.start + slot.count
         let guess = slot.start + Int(UInt64(wanted) * UInt64(slot.count) / slot.range)

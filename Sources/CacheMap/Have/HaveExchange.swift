@@ -1,71 +1,74 @@
 package import ClusterModel
 
-/// Asks peers for exact keys by datagram, some at once, and says when a stream has to ask instead.
+/// Queries peers for exact keys by datagram, and reports when a stream must be used instead.
 ///
-/// A pure state machine: hand in answers and the time, carry out what comes back.
+/// It is a pure state machine: pass in responses and the time, and perform the returned effects.
 package struct HaveExchange: Sendable {
     package enum Effect: Sendable, Hashable {
-        case send(HoldingQuery, to: PeerID)
-        /// The peer's exact word on one question.
-        case answered(QuestionID, HaveAnswer, by: PeerID)
-        /// No answer in time, or the question is too big for a datagram: ask by stream.
-        case unanswered(QuestionID, by: PeerID)
+        case send(HaveQuery, to: PeerID)
+        /// The peer has responded to a query.
+        case answered(QueryID, HaveResponse, by: PeerID)
+        /// The query timed out or does not fit a datagram; use a stream instead.
+        case unanswered(QueryID, by: PeerID)
     }
 
-    /// Names one question to one peer.
-    package struct QuestionID: Hashable, Sendable {
+    /// Identifies one query to one peer.
+    package struct QueryID: Hashable, Sendable {
         package let number: UInt32
     }
 
-    private struct Question: Sendable {
+    private struct Query: Sendable {
         var peer: PeerID
         var keys: [CacheKey]
         var deadline: MonotonicInstant
     }
 
-    /// Peers that are asked at once for the same keys.
-    package static let askedMax = 3
-    /// A datagram's answer is waited for this long: four round trips of a slow link, or a busy loop.
-    package static let answerLimit: Duration = .milliseconds(100)
-    /// Questions under way; beyond it streams are used.
-    package static let questionsMax = 1_024
+    /// The timeout of a query: four round trips of a slow link, or a busy event loop.
+    package static let responseTimeout: Duration = .milliseconds(100)
+    /// The maximum number of outstanding queries; further ones use streams.
+    package static let queriesMax = 1_024
 
-    private var questions: [UInt32: Question] = [:]
+    private var queries: [UInt32: Query] = [:]
     private var number: UInt32
 
-    /// `first` differs from start to start, so that a late answer to the former process is not taken for one to this.
+    /// `first` must differ between starts, so that a late response to the previous process is not mistaken for a
+    /// current one.
     package init(first: UInt32) { number = first }
 
-    /// Asks `peer`; the question's outcome comes as an effect, of this call or of a later one.
-    package mutating func ask(
+    /// Queries `peer`.
+    ///
+    /// The outcome is an effect of this call or a later one.
+    package mutating func sendQuery(
         _ keys: [CacheKey], _ peer: PeerID, datagramBytesMax: Int, at now: MonotonicInstant
-    ) -> (QuestionID, [Effect]) {
+    ) -> (QueryID, [Effect]) {
         number &+= 1
-        let id = QuestionID(number: number)
-        let request = HoldingQuery(number: number, keys: keys)
-        let fits = keys.count <= HoldingQuery.keysPerDatagramMax && request.byteCount <= datagramBytesMax
-        guard fits, questions.count < Self.questionsMax else { return (id, [.unanswered(id, by: peer)]) }
-        precondition(questions[number] == nil, "question \(number) to \(peer): another of that number is under way")
-        questions[number] = Question(peer: peer, keys: keys, deadline: now + Self.answerLimit)
+        let id = QueryID(number: number)
+        let request = HaveQuery(number: number, keys: keys)
+        let fits = keys.count <= HaveQuery.keysPerDatagramMax && request.byteCount <= datagramBytesMax
+        guard fits, queries.count < Self.queriesMax else { return (id, [.unanswered(id, by: peer)]) }
+        precondition(queries[number] == nil, "question \(number) to \(peer): another of that number is under way")
+        queries[number] = Query(peer: peer, keys: keys, deadline: now + Self.responseTimeout)
         return (id, [.send(request, to: peer)])
     }
 
-    /// An answer that came: only the one who was asked can give it, once, and about as many keys.
-    package mutating func answered(_ answer: HaveAnswer, by peer: PeerID) -> [Effect] {
-        guard let question = questions[answer.number], question.peer == peer,
-            question.keys.count == answer.sizes.count
+    /// Handles a response.
+    ///
+    /// It counts once, and only if it comes from the queried peer and has the right number of keys.
+    package mutating func answered(_ answer: HaveResponse, by peer: PeerID) -> [Effect] {
+        guard let query = queries[answer.number], query.peer == peer,
+            query.keys.count == answer.sizes.count
         else { return [] }
-        questions[answer.number] = nil
-        return [.answered(QuestionID(number: answer.number), answer, by: peer)]
+        queries[answer.number] = nil
+        return [.answered(QueryID(number: answer.number), answer, by: peer)]
     }
 
-    /// Gives up what is overdue.
+    /// Expires overdue queries.
     package mutating func expire(at now: MonotonicInstant) -> [Effect] {
-        let overdue = questions.filter { $0.value.deadline <= now }.sorted { $0.key < $1.key }
-        for (number, _) in overdue { questions[number] = nil }
-        return overdue.map { .unanswered(QuestionID(number: $0.key), by: $0.value.peer) }
+        let overdue = queries.filter { $0.value.deadline <= now }.sorted { $0.key < $1.key }
+        for (number, _) in overdue { queries[number] = nil }
+        return overdue.map { .unanswered(QueryID(number: $0.key), by: $0.value.peer) }
     }
 
-    /// When `expire` is to be called next.
-    package var nextAt: MonotonicInstant? { questions.values.map(\.deadline).min() }
+    /// The time at which `expire` must be called next.
+    package var nextAt: MonotonicInstant? { queries.values.map(\.deadline).min() }
 }

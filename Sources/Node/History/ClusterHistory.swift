@@ -1,58 +1,59 @@
+package import Cluster
 internal import ClusterModel
 internal import ContentStore
 internal import Gossip
+package import Interfaces
 package import Logging
 package import OCI
-package import Peers
-package import Ports
+internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 
-/// The history of all builds of the cluster, as this node shows it to clients.
+/// The build history of the whole cluster, as this node serves it to clients.
 ///
-/// Each node keeps the records of the builds that it led, and gives each to one other node, so that the death of a node loses
-/// none. When a node has gone for good, whoever is left with the only copy gives it to another one. Every node shows what all
-/// live nodes have.
+/// Each node stores the records of the builds that it coordinated and replicates each to one other node, so one node's
+/// failure loses none. If a node is gone permanently, the holder of the remaining replica replicates it again. Every
+/// node lists the records of all live nodes.
 package final class ClusterHistory: BuildHistory {
-    /// Gives the bytes of a manifest or configuration that the cluster has.
+    /// Reads a manifest or configuration from any node of the cluster.
     package typealias DocumentReader = @Sendable (Descriptor) async throws -> [UInt8]
 
-    /// Waits before the attempts to give a new record's copy away; after the last one `run` does it.
-    static let copyDelays: [Duration] = [.zero, .seconds(2), .seconds(20)]
-    /// How long the end of a build waits for the copy of its record, if it does.
-    static let copyPatience = Duration.seconds(2)
-    /// Between two looks at whether nodes have gone, and records become too old.
-    static let carePeriod = Duration.seconds(30)
-    /// Records in a row that nobody takes, after which a look for missing copies ends until the next turn.
+    /// The delays before the attempts to replicate a new record; after the last one, `run` takes over.
+    static let replicationBackoff: [Duration] = [.zero, .seconds(2), .seconds(20)]
+    /// The time for which `finishReplicated` waits for the replica.
+    static let replicationWaitTimeout = Duration.seconds(2)
+    /// The interval for checking replicas and expiring records.
+    static let maintenanceInterval = Duration.seconds(30)
+    /// After this many consecutive failed replications, a repair stops until the next interval.
     private static let refusalsMax = 10
-    /// Blobs of other nodes whose holder is remembered between two parts of a read.
+    /// The maximum number of remote blobs whose holder is cached between reads.
     private static let holdersMax = 256
 
     let store: HistoryStore
-    let peers: HistoryPeers
-    let own: OwnHome
-    private let list: ClusterOutlines
-    private let copyTurns = Mutex(CopyTurns())
+    let peers: HistoryClient
+    let own: LocalCoordinator
+    private let list: ClusterSummaries
+    private let replicaChecks = Mutex(ReplicaCheckSchedule())
     private let readDocument: DocumentReader
-    private let jobs: Jobs
+    private let jobs: TaskRegistry
     private let logger: Logger
     private let holders = Mutex<[Digest: (size: Int64, holder: PeerID)]>([:])
 
-    /// `readDocument` gets the manifests of exported images, wherever in the cluster they were made.
+    /// `readDocument` reads the manifests of exported images from whichever node built them.
     package init(
-        store: HistoryStore, own: OwnHome, dialer: any PeerDialer, jobs: Jobs, logger: Logger,
+        store: HistoryStore, own: LocalCoordinator, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger,
         readDocument: @escaping DocumentReader
     ) {
         self.store = store
         self.own = own
-        peers = HistoryPeers(dialer: dialer, logger: logger)
-        list = ClusterOutlines(store: store, peers: peers)
+        peers = HistoryClient(dialer: dialer, logger: logger)
+        list = ClusterSummaries(store: store, peers: peers)
         self.readDocument = readDocument
         self.jobs = jobs
         self.logger = logger
     }
 
-    /// Answers other nodes.
+    /// The server side of the `history` service.
     package var server: HistoryServer { HistoryServer(store: store, own: own) }
 
     // MARK: Builds of this node
@@ -74,34 +75,34 @@ package final class ClusterHistory: BuildHistory {
         guard try store.store(entry) else { return }
         jobs.start { [self] in
             try? await BlockingThread.runPooled { [store] in store.secure(entry) }
-            await giveAway(entry)
+            await replicateWithRetries(entry)
         }
     }
 
-    package func finishWithCopy(_ entry: HistoryEntry) async throws {
+    package func finishReplicated(_ entry: HistoryEntry) async throws {
         guard try store.store(entry) else { return }
         let tried = Promise<Void>()
         jobs.start { [self] in
-            let isCopied = await copy(entry.reference)
+            let isReplicated = await replicate(entry.reference)
             tried.fulfil(())
             try? await BlockingThread.runPooled { [store] in store.secure(entry) }
-            if !isCopied { await giveAway(entry) }
+            if !isReplicated { await replicateWithRetries(entry) }
         }
-        _ = try? await withTimeLimit(Self.copyPatience) { try await tried.value }
+        _ = try? await withTimeout(Self.replicationWaitTimeout) { try await tried.value }
     }
 
-    private func giveAway(_ entry: HistoryEntry) async {
-        for delay in Self.copyDelays {
+    private func replicateWithRetries(_ entry: HistoryEntry) async {
+        for delay in Self.replicationBackoff {
             guard (try? await Task.sleep(for: delay)) != nil else { return }
-            if await copy(entry.reference) { return }
+            if await replicate(entry.reference) { return }
         }
-        copyTurns.withLock { $0.missed() }
+        replicaChecks.withLock { $0.missed() }
     }
 
-    /// Gives a record to one other node: the same for a reference as long as it lives.
+    /// Replicates a record to one other node, chosen by rendezvous hash of its reference.
     ///
-    /// - Returns: whether that needs no further attempt.
-    private func copy(_ reference: String) async -> Bool {
+    /// - Returns: whether no further attempt is needed.
+    private func replicate(_ reference: String) async -> Bool {
         // It may have been deleted or pinned meanwhile.
         guard let entry = store.entry(of: reference), !entry.isDeleted, entry.completed != nil else { return true }
         let key = Digest.of(reference.utf8)
@@ -110,47 +111,47 @@ package final class ClusterHistory: BuildHistory {
         }
         for peer in candidates.prefix(Self.candidatesMax) {
             do {
-                try await peers.copy(entry, from: store.blobs, to: peer)
+                try await peers.replicate(entry, from: store.blobs, to: peer)
                 return true
             } catch {
                 logger.debug(
-                    "a node did not take the copy of a build record",
+                    "cannot replicate a build record",
                     metadata: ["node": "\(peers.dialer.name(of: peer))", "error": "\(error)"])
             }
         }
         return false
     }
 
-    /// Nodes that are offered a copy in one attempt.
+    /// The number of nodes that one replication attempt tries.
     private static let candidatesMax = 3
 
-    // MARK: Care
+    // MARK: Maintenance
 
-    /// Keeps a second copy of each record as nodes come and go, and drops what gets too old, until it is cancelled.
+    /// Maintains a second replica of each record and expires old records, until the task is cancelled.
     package func run() async {
-        while (try? await Task.sleep(for: Self.carePeriod)) != nil {
+        while (try? await Task.sleep(for: Self.maintenanceInterval)) != nil {
             store.expire()
             let live = Set(peers.dialer.livePeers.map(\.id))
-            guard copyTurns.withLock({ $0.isDue(live) }) else { continue }
-            if await renewCopies() { copyTurns.withLock { $0.done(live) } }
+            guard replicaChecks.withLock({ $0.isDue(live) }) else { continue }
+            if await repairReplicas() { replicaChecks.withLock { $0.done(live) } }
         }
     }
 
-    /// Takes note of deletions and pins that this node has missed, and gives away records that no other live node has.
+    /// Applies the deletions and pins that this node missed, and replicates the records that no other live node has.
     ///
-    /// - Returns: whether each of them has a copy now.
-    package func renewCopies() async -> Bool {
-        let check = CopyCheck(own: store.outlines(), others: await list.ofPeers())
+    /// - Returns: whether all of them have a replica now.
+    package func repairReplicas() async -> Bool {
+        let check = ReplicaCheck(own: store.outlines(), others: await list.ofPeers())
         for entry in await entries(of: check.outdated) {
-            // A later build of that name stays where its blobs are.
+            // This fails for a newer build with the same reference, which stays where its blobs are.
             _ = try? store.store(entry)
         }
         var (refusals, isComplete) = (0, true)
-        for reference in check.lonely {
+        for reference in check.unreplicated {
             guard refusals < Self.refusalsMax, !Task.isCancelled else { return false }
-            let isCopied = await copy(reference)
-            refusals = isCopied ? 0 : refusals + 1
-            isComplete = isComplete && isCopied
+            let isReplicated = await replicate(reference)
+            refusals = isReplicated ? 0 : refusals + 1
+            isComplete = isComplete && isReplicated
         }
         return isComplete
     }
@@ -161,9 +162,10 @@ package final class ClusterHistory: BuildHistory {
 
     package func entries(of references: [String]) async -> [HistoryEntry] {
         var entries: [HistoryEntry] = []
-        for start in stride(from: 0, to: references.count, by: HistoryRequest.referencesMax) {
-            let some = Array(references[start..<min(references.count, start + HistoryRequest.referencesMax)])
-            entries += HistoryMerge.merged(await peers.entries(of: some) + [some.compactMap(store.entry(of:))])
+        for start in stride(from: 0, to: references.count, by: HistoryClient.referencesMax) {
+            let some = Array(references[start..<min(references.count, start + HistoryClient.referencesMax)])
+            entries += HistoryMerge.merged(
+                await peers.entries(of: some).map(\.answer) + [some.compactMap(store.entry(of:))])
         }
         return entries
     }
@@ -172,13 +174,13 @@ package final class ClusterHistory: BuildHistory {
 
     package func pin(_ reference: String, _ isPinned: Bool) async throws -> Bool {
         let isKnownHere = try store.pin(reference, isPinned)
-        return await peers.change(.pin(reference: reference, isPinned)) || isKnownHere
+        return await peers.change(isPinned ? .pin(reference) : .unpin(reference)) || isKnownHere
     }
 
     package func delete(_ reference: String) async throws -> Bool {
         let now = UnixTime.now()
         let isKnownHere = try store.delete(reference, at: now)
-        return await peers.change(.delete(reference: reference, at: now)) || isKnownHere
+        return await peers.change(.delete(.with { ($0.reference, $0.time) = (reference, now) })) || isKnownHere
     }
 
     // MARK: Blobs
@@ -208,7 +210,7 @@ package final class ClusterHistory: BuildHistory {
     }
 }
 
-/// A blob on its way into the store of the history.
+/// Writes a blob into the history store.
 private struct HistoryBlobIngest: HistoryBlobWriter {
     let writer: BlobWriter
 
@@ -217,5 +219,52 @@ private struct HistoryBlobIngest: HistoryBlobWriter {
     func commit() throws -> HistoryBlob {
         let size = writer.written
         return HistoryBlob(digest: try writer.commit(), size: size)
+    }
+}
+
+/// Locates running builds: only a build's coordinator has its unfinished entry.
+extension ClusterHistory: ClusterBuilds {
+    package func include(_ builds: any RunningBuilds, at addresses: [String]) {
+        own.builds.fulfil(builds)
+        own.addresses.fulfil(addresses)
+    }
+
+    package func stopOrphans(of reference: String) async -> Bool {
+        let wereHere = own.stopOrphans(reference)
+        return await peers.change(.stopOrphans(reference)) || wereHere
+    }
+
+    package func otherCoordinators() async -> [(id: String, address: String)] {
+        own.hasClusterKey ? await peers.clientAddresses() : []
+    }
+
+    package func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
+        guard store.entry(of: reference)?.created == created, let builds = try own.builds.outcome?.get() else {
+            return try await peers.follow(reference, created: created, write)
+        }
+        try await builds.follow(reference, created: created, write)
+    }
+
+    package func cancel(_ reference: String) async {
+        try? await own.builds.outcome?.get().cancel(reference)
+        _ = await peers.change(.cancel(reference))
+    }
+}
+
+/// The history's access to the builds that this node coordinates.
+package struct LocalCoordinator: Sendable {
+    /// The running builds; pending until the client API has started.
+    let builds = Promise<any RunningBuilds>()
+    /// The addresses of the client API.
+    let addresses = Promise<[String]>()
+    let hasClusterKey: Bool
+    let stopOrphans: @Sendable (_ reference: String) -> Bool
+
+    /// Only with `hasClusterKey` are clients referred to other members, which would then receive their secrets.
+    ///
+    /// `stopOrphans` stops the local steps of a build that lost its coordinator, and returns whether there were any.
+    package init(hasClusterKey: Bool, stopOrphans: @escaping @Sendable (_ reference: String) -> Bool) {
+        self.hasClusterKey = hasClusterKey
+        self.stopOrphans = stopOrphans
     }
 }

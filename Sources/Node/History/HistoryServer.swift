@@ -1,54 +1,54 @@
+internal import Cluster
 package import ClusterModel
 internal import ContentStore
+internal import Foundation
+internal import Interfaces
 internal import OCI
-internal import Peers
-internal import Ports
+internal import SwiftProtobuf
 internal import Tasks
 
-/// Answers what other nodes ask about the history; only from what is here, so that no question goes in circles.
+/// The server side of the `history` service.
+///
+/// It answers only from the local store, so requests never loop.
 package struct HistoryServer: Sendable {
-    /// Longest time between two messages of a copy.
-    static let silenceLimit = Duration.seconds(30)
+    /// The maximum time between two messages of a call.
+    static let idleTimeout = Duration.seconds(30)
 
     let store: HistoryStore
-    let own: OwnHome
+    let own: LocalCoordinator
 
-    /// Serves one request.
-    ///
-    /// - Throws: when the peer sends what no node would, or the disk fails.
+    /// Serves one request; throws if it is invalid or the disk fails.
     package func serve(_ stream: any PeerStream) async throws {
-        switch try HistoryRequest(decoding: try await next(on: stream)) {
+        var response = HistoryResponse()
+        switch try await stream.receive(HistoryRequest.self, timeout: Self.idleTimeout).request {
         case .outlines(let known):
-            // Before the list: what changes meanwhile is sent again next time.
-            let mark = store.mark
-            var answer = ByteWriter(capacity: 8)
-            answer.append(mark)
-            try await stream.send(answer.bytes)
-            if mark != known { try await send(store.outlines(), on: stream) }
-        case .entries(let references): try await send(references.compactMap(store.entry(of:)), on: stream)
-        case .store(let entry):
-            try await take(entry, from: stream)
-            try await stream.send([1])
-        case .read(let digest, let offset, let count):
-            // A damaged blob is deleted, and then not found.
-            if offset == 0 { _ = try await store.blobs.hasIntact(digest) }
+            // Read before the list, so that a concurrent change is sent again next time.
+            response.mark = store.mark
+            try await stream.send(response)
+            return try await send(response.mark == known ? [] : store.outlines(), on: stream)
+        case .entries(let query) where query.references.count <= HistoryClient.referencesMax:
+            return try await send(query.references.compactMap(store.entry(of:)), on: stream)
+        case .follow(let build): return try await send(logOf: build.reference, created: build.time, on: stream)
+        case .store(let entry): try await storeReplica(HistoryEntry(decoding: [UInt8](entry)), from: stream)
+        case .read(let read) where read.offset >= 0 && (0...Int64(HistoryClient.chunkBytesMax)).contains(read.count):
+            let digest = try PeerMessage.digest(read.digest)
+            // This deletes a corrupt blob, so that the read fails.
+            if read.offset == 0 { _ = try await store.blobs.hasIntact(digest) }
             let reader = try store.blobs.reader(of: digest)
-            var answer = ByteWriter(capacity: count + 8)
-            answer.append(UInt64(reader.size))
-            answer.append(contentsOf: try reader.bytes(at: offset, count: count))
-            try await stream.send(answer.bytes)
-        case .delete(let reference, let time):
-            try await stream.send([try store.delete(reference, at: time) ? 1 : 0])
-        case .pin(let reference, let isPinned):
-            try await stream.send([try store.pin(reference, isPinned) ? 1 : 0])
-        case .follow(let reference, let created): try await send(logOf: reference, created: created, on: stream)
-        case .cancel(let reference):
-            try await own.builds.outcome?.get().cancel(reference)
-            try await stream.send([1])
-        case .stopOrphans(let reference): try await stream.send([own.stopOrphans(reference) ? 1 : 0])
-        case .addresses:
-            for address in try own.addresses.outcome?.get() ?? [] { try await stream.send(Array(address.utf8)) }
+            (response.size, response.data) = (
+                reader.size, Data(try reader.bytes(at: read.offset, count: Int(read.count)))
+            )
+        case .delete(let build):
+            let reference = try PeerMessage.text(build.reference, bytesMax: HistoryEntry.referenceBytesMax)
+            response.found = try store.delete(reference, at: max(0, build.time))
+        case .pin(let reference): response.found = try store.pin(reference, true)
+        case .unpin(let reference): response.found = try store.pin(reference, false)
+        case .cancel(let reference): try await own.builds.outcome?.get().cancel(reference)
+        case .stopOrphans(let reference): response.found = own.stopOrphans(reference)
+        case .addresses: response.addresses = try own.addresses.outcome?.get() ?? []
+        case .entries, .read, nil: throw PeerCallError.malformed("an invalid history request")
         }
+        try await stream.send(response)
         await stream.finish()
     }
 
@@ -58,43 +58,47 @@ package struct HistoryServer: Sendable {
             defer { group.cancelAll() }
             group.addTask {
                 try await builds.follow(reference, created: created) { log in
-                    for start in stride(from: 0, to: log.count, by: HistoryRequest.pieceBytesMax) {
-                        try await stream.send(Array(log[start...].prefix(HistoryRequest.pieceBytesMax)))
+                    for start in stride(from: 0, to: log.count, by: HistoryClient.chunkBytesMax) {
+                        try await stream.send(Array(log[start...].prefix(HistoryClient.chunkBytesMax)))
                     }
                 }
                 try await stream.send([])
                 await stream.finish()
             }
-            // The peer says nothing more: an end or a reset means that its client has left.
+            // The peer sends nothing more; an end or a reset means that its client has disconnected.
             group.addTask { _ = try await stream.receive() }
             try await group.next()
         }
+        await stream.finish()
     }
 
     private func send(_ entries: [HistoryEntry], on stream: any PeerStream) async throws {
-        for message in HistoryEntry.messages(of: entries) { try await stream.send(message) }
+        for response in HistoryEntry.responses(of: entries) { try await stream.send(response) }
+        await stream.finish()
     }
 
     private func next(on stream: any PeerStream) async throws -> [UInt8] {
-        let silent = PeerCallError.malformed("nothing for \(Self.silenceLimit)")
-        let message = try await withTimeLimit(Self.silenceLimit, orThrow: silent) { try await stream.receive() }
+        let silent = PeerCallError.idle(Self.idleTimeout)
+        let message = try await withTimeout(Self.idleTimeout, orThrow: silent) { try await stream.receive() }
         guard let message else { throw PeerCallError.ended }
         return message
     }
 
-    private func take(_ entry: HistoryEntry, from stream: any PeerStream) async throws {
+    private func storeReplica(_ entry: HistoryEntry, from stream: any PeerStream) async throws {
         let bytes = entry.blobs.reduce(Int64(0)) { $0.addingReportingOverflow($1.size).partialValue }
         guard entry.completed != nil, !entry.isDeleted,
-            entry.blobs.allSatisfy({ $0.size <= HistoryPeers.copyBytesMax }),
-            (0...HistoryPeers.copyBytesMax).contains(bytes)
-        else { throw PeerCallError.malformed("a build record of \(bytes) bytes that nobody copies") }
+            entry.blobs.allSatisfy({ $0.size <= HistoryClient.replicaBytesMax }),
+            (0...HistoryClient.replicaBytesMax).contains(bytes)
+        else {
+            throw PeerCallError.malformed("a build record of \(bytes) bytes that is unfinished, deleted or too large")
+        }
         guard try await receive(entry, from: stream) else { return }
         try await BlockingThread.runPooled { [store] in store.secure(entry) }
     }
 
-    /// Stores an entry with the blobs that follow it; false when there is a later word on its reference.
+    /// Stores an entry with the blobs that follow it; returns false if a newer entry has its reference.
     private func receive(_ entry: HistoryEntry, from stream: any PeerStream) async throws -> Bool {
-        let use = store.blobs.use()
+        let use = store.blobs.lease()
         defer {
             use.end()
             store.removeUnwanted([entry])
@@ -104,7 +108,7 @@ package struct HistoryServer: Sendable {
             while writer.written < blob.size {
                 let piece = try await next(on: stream)
                 guard !piece.isEmpty, writer.written + Int64(piece.count) <= blob.size else {
-                    throw PeerCallError.malformed("a blob of another length")
+                    throw PeerCallError.malformed("a blob with a wrong length")
                 }
                 try writer.write(piece)
             }

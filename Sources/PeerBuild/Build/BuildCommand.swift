@@ -1,55 +1,55 @@
 internal import ArgumentParser
-internal import BuildClient
+internal import Client
 internal import Foundation
 
 /// `peerbuild build`.
 struct BuildCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "build", abstract: "Builds an image or files from a Dockerfile.", aliases: ["b"])
+        commandName: "build", abstract: "Build an image from a Dockerfile", aliases: ["b"])
 
-    @OptionGroup var node: NodeOptions
-    @OptionGroup var options: BuildOptions
+    @OptionGroup var node: ConnectionFlags
+    @OptionGroup var options: BuildFlags
     @Flag(
         name: [.customShort("d"), .long],
-        help: "Prints the build's reference once the node has the files; the client goes on in the background.")
+        help: "Run the client in the background once the context is uploaded, and print the build's reference")
     var detach = false
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
-        if detach, !BackgroundClient.isThisProcess { return try leaveToBackground() }
-        if !detach { try await ShownBuild.prepareWithoutRoot(node, environment) }
+        if detach, !BackgroundClient.isThisProcess { return try startInBackground() }
+        if !detach { try await BuildRunner.enterUserNamespaceIfNeeded(node, environment) }
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
-        let world = BuildPlan.World(
+        let system = BuildPlan.ClientSystem(
             environment: environment, standardInput: Self.readStandardInput, temporaryDirectory: scratch.make,
             remoteDockerfile: try await RemoteDockerfile(options.file)?.download())
-        let plan = try BuildPlan(options, world)
+        let plan = try BuildPlan(options, system)
         if let missing = MissingDockerfile(plan.request) { throw missing }
         if isatty(STDOUT_FILENO) == 1, plan.request.exporters.contains(where: { $0.target == .standardOutput }) {
             throw BuildPlanError(
                 usage: "--output would write an archive to the terminal; add dest=FILE, or redirect it")
         }
         var request = plan.request
-        request.credentials = try ShownBuild.credentials(environment)
-        for remark in plan.remarks where !options.quiet { Terminal.printError("peerbuild: \(remark)") }
-        let shown = ShownBuild(
+        request.credentials = try BuildRunner.credentials(environment)
+        for warning in plan.warnings where !options.quiet { Terminal.printError("peerbuild: \(warning)") }
+        let runner = BuildRunner(
             node: node, environment: environment, progress: options.quiet ? .quiet : options.progress, detaches: detach,
             summarises: try !detach && options.frontendCall == nil)
-        try report(try await shown.run(request))
+        try report(try await runner.run(request))
     }
 
-    private func leaveToBackground() throws {
+    private func startInBackground() throws {
         try BackgroundClient.check(options)
         let reference = try BackgroundClient.start()
         if !options.quiet {
             Terminal.printError(
-                "peerbuild: the build goes on while this machine runs its client in the background; "
-                    + "`peerbuild attach \(reference)` shows it")
+                "peerbuild: the build continues while its client runs in the background on this machine; "
+                    + "follow it with `peerbuild attach \(reference)`")
         }
         Terminal.printResult(reference)
     }
 
-    private func report(_ outcome: BuildRun.Outcome) throws {
+    private func report(_ outcome: ClientBuild.Outcome) throws {
         if let call = try options.frontendCall { return try report(outcome, of: call) }
         let response = outcome.exporterResponse
         let imageID = response["containerimage.config.digest"] ?? response["containerimage.digest"]
@@ -62,7 +62,7 @@ struct BuildCommand: AsyncParsableCommand {
         if options.quiet, let imageID { Terminal.printResult(imageID) }
     }
 
-    private func report(_ outcome: BuildRun.Outcome, of call: FrontendCall) throws {
+    private func report(_ outcome: ClientBuild.Outcome, of call: FrontendCall) throws {
         let (text, status) = call.answer(in: outcome.metadata)
         if let file = options.metadataFile {
             var values = outcome.metadata.mapValues { String(decoding: $0, as: UTF8.self) }
@@ -87,7 +87,9 @@ struct BuildCommand: AsyncParsableCommand {
 
 /// `--metadata-file`.
 enum BuildMetadata {
-    /// The exporters' response; values that are base64 of a JSON object are shown as that object.
+    /// Formats the exporters' response.
+    ///
+    /// Values that are base64-encoded JSON objects are decoded.
     static func json(of response: [String: String]) throws -> Data {
         let values = response.mapValues { text -> Any in
             guard let data = Data(base64Encoded: text),

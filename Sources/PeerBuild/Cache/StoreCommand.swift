@@ -1,41 +1,40 @@
 internal import ArgumentParser
+internal import Daemon
 internal import OCI
-internal import PeerRuntime
 internal import Rootless
 
 /// `peerbuild store`.
 struct StoreCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "store", abstract: "Checks and repairs the layers and blobs of a node.",
+        commandName: "store", abstract: "Manage a node's stored layers and blobs",
         subcommands: [VerifyCommand.self])
 
     /// `peerbuild store verify`.
     struct VerifyCommand: AsyncParsableCommand {
         static let configuration = CommandConfiguration(
-            commandName: "verify", abstract: "Hashes every layer and blob again and lists damaged ones.",
+            commandName: "verify", abstract: "Verify all layers and blobs, and list corrupt ones",
             discussion: """
-                Exits with 1 if there are any. The node may run meanwhile, except with --repair, which takes damaged \
-                layers and blobs out of use. When the node needs the layer, it fetches only the bad parts from a peer; \
-                it fetches a whole blob again, from a peer or its registry.
+                Exits with 1 if anything is corrupt. The node may be running, except with --repair. After a repair, the \
+                node fetches the corrupt parts of a layer from a peer, and a corrupt blob from a peer or its registry.
                 """)
 
-        @Option(help: "The node's root directory.") var root = NodeConfiguration.defaultRoot
-        @Flag(help: "Takes damaged layers and blobs out of use.") var repair = false
+        @Option(help: "Root directory of the node (default: that of `peerbuild node`)") var root: String?
+        @Flag(help: "Quarantine corrupt layers and blobs") var repair = false
 
         func run() async throws {
-            try NamespaceEntry.enter()
-            let store = try StoreVerification(root: root, settingAside: repair)
+            try RootlessNamespace.enter()
+            let store = try StoreVerification(root: root ?? LoadedConfiguration.defaultRoot, quarantining: repair)
             let damagedBlobs = try verifyBlobs(of: store)
             let damagedLayers = try verifyLayers(of: store)
             if damagedBlobs + damagedLayers > 0 { throw ExitCode(1) }
         }
 
-        /// Prints what is damaged; returns how many blobs are.
+        /// Prints the corrupt blobs and returns their number.
         private func verifyBlobs(of store: StoreVerification) throws -> Int {
             var (count, damaged) = (0, 0)
             var bytes: Int64 = 0
             for digest in try store.blobs() {
-                guard let blob = try store.verify(blob: digest, settingAside: repair) else { continue }
+                guard let blob = try store.verify(blob: digest, quarantining: repair) else { continue }
                 count += 1
                 bytes += blob.bytes
                 guard let damage = blob.damage else { continue }
@@ -46,12 +45,12 @@ struct StoreCommand: AsyncParsableCommand {
             return damaged
         }
 
-        /// Prints what is damaged; returns how many layers are.
+        /// Prints the corrupt layers and returns their number.
         private func verifyLayers(of store: StoreVerification) throws -> Int {
             var (count, damaged) = (0, 0)
             for layer in try store.layers() {
                 count += 1
-                let lines = try store.verify(layer, settingAside: repair)
+                let lines = try store.verify(layer, quarantining: repair)
                 if !lines.isEmpty { damaged += 1 }
                 for line in lines { Terminal.printResult(line) }
             }

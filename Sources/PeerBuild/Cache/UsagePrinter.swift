@@ -1,28 +1,29 @@
 internal import ArgumentParser
-internal import ClientProtocol
 internal import Foundation
+internal import GoFormats
+internal import Protos
 internal import Synchronization
 
-/// Prints what nodes say of their caches, while they say it.
+/// Prints the nodes' cache usage as their responses arrive.
 final class UsagePrinter: Sendable {
-    private let format: StatusCommand.Format
+    private let format: OutputFormat
     private let purpose: UsageReport.Purpose
     private let report = Mutex(UsageReport())
 
-    init(_ format: StatusCommand.Format, of purpose: UsageReport.Purpose) {
+    init(_ format: OutputFormat, of purpose: UsageReport.Purpose) {
         self.format = format
         self.purpose = purpose
     }
 
-    /// Prints all that comes of a call, also when it fails in the end.
+    /// Runs the call and prints its results, even if it fails at the end.
     ///
-    /// - Throws: what `call` throws, or an exit status when a node has failed, or one of `names` was not asked.
+    /// - Throws: the error of `call`, or an exit code if a node failed or a requested node was not queried.
     func show(
-        askedFor names: [String],
-        _ call: (_ tell: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void) async throws -> Void
+        requestedNodes names: [String],
+        _ call: (_ onEvent: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void) async throws -> Void
     ) async throws {
         let result: Result<Void, any Error>
-        do { result = .success(try await call { self.take($0) }) } catch { result = .failure(error) }
+        do { result = .success(try await call { self.apply($0) }) } catch { result = .failure(error) }
         let report = report.withLock(\.self)
         if format == .table, !report.nodes.isEmpty {
             if purpose == .kept {
@@ -35,13 +36,13 @@ final class UsagePrinter: Sendable {
         if !isWhole { throw ExitCode(ExitStatus.failed) }
     }
 
-    private func take(_ news: Peerbuild_V1_NodeUsage) {
-        let ended = report.withLock { $0.take(news) }
-        if case .record(let record) = news.event, purpose == .removed, format == .table {
-            Terminal.printResult(TextTable.paragraph("\(news.node)  \(record.id)  \(TextTable.bytes(record.size))"))
+    private func apply(_ response: Peerbuild_V1_NodeUsage) {
+        let ended = report.withLock { $0.apply(response) }
+        if case .record(let record) = response.event, purpose == .removed, format == .table {
+            Terminal.printResult(TextTable.paragraph("\(response.node)  \(record.id)  \(ByteSize.format(record.size))"))
         }
         guard let ended else { return }
         if let reason = ended.error ?? ended.absence { Terminal.printError("peerbuild: node \(ended.node): \(reason)") }
-        if format == .json { Terminal.printResult(ended.json()) }
+        if format == .json, let line = try? ended.json() { Terminal.printResult(line) }
     }
 }

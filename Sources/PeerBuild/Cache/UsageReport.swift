@@ -1,28 +1,32 @@
-internal import BuildClient
-internal import ClientProtocol
+internal import Client
 internal import Foundation
+internal import GoFormats
+internal import Protos
+internal import SwiftProtobuf
 
-/// What nodes have said of their caches, by node and in sum.
+/// The cache usage that the nodes have reported.
 struct UsageReport: Sendable, Hashable {
     private(set) var nodes: [String: Node] = [:]
 
-    /// A line of `du --format json` and `prune --format json`; field names are a contract that scripts rely on.
-    struct Node: Codable, Sendable, Hashable {
+    /// A line of `du --format json` and `prune --format json`.
+    ///
+    /// Scripts rely on the field names.
+    struct Node: Encodable, Sendable, Hashable {
         var node: String
-        /// Bytes of all records, and of those that nothing uses.
+        /// The bytes of all records, and of the unused ones.
         var size: Int64 = 0
         var reclaimable: Int64 = 0
-        /// Of the node's file system; 0 when not known.
+        /// The free and total bytes of the node's file system, or 0 if unknown.
         var diskFree: Int64 = 0
         var diskSize: Int64 = 0
         var records: [Record] = []
-        /// Why the node has not told everything.
+        /// The reason why the node's report is incomplete.
         var error: String?
-        /// Why it was not asked.
+        /// The reason why the node was not queried.
         var absence: String?
     }
 
-    struct Record: Codable, Sendable, Hashable {
+    struct Record: Encodable, Sendable, Hashable {
         var id: String
         var type: String
         var description: String
@@ -32,16 +36,18 @@ struct UsageReport: Sendable, Hashable {
         var mutable: Bool
         var shared: Bool
         var usageCount: Int64
-        /// RFC 3339.
+        /// Encoded as RFC 3339.
         var createdAt: Date
         var lastUsedAt: Date
     }
 
-    /// Adds what a node says; returns the node when that was the last of it.
-    mutating func take(_ news: Peerbuild_V1_NodeUsage) -> Node? {
-        var node = nodes[news.node] ?? Node(node: news.node)
-        defer { nodes[news.node] = node }
-        switch news.event {
+    /// Adds a response.
+    ///
+    /// Returns the node if this was its last response.
+    mutating func apply(_ response: Peerbuild_V1_NodeUsage) -> Node? {
+        var node = nodes[response.node] ?? Node(node: response.node)
+        defer { nodes[response.node] = node }
+        switch response.event {
         case .record(let message):
             let record = Record(message)
             node.records.append(record)
@@ -51,48 +57,39 @@ struct UsageReport: Sendable, Hashable {
         case .done(let disk): (node.diskFree, node.diskSize) = (disk.free, disk.total)
         case .error(let reason): node.error = reason
         case .absence(let reason): node.absence = reason
-        case nil: return nil  // Of a later version.
+        case nil: return nil  // An event of a later release.
         }
         return node
     }
 
-    /// What the records are.
+    /// Whether the records are in the cache or were removed from it.
     enum Purpose: Sendable { case kept, removed }
 
     private static let recordHeader = ["NODE", "ID", "TYPE", "RECLAIMABLE", "SIZE", "LAST USED", "DESCRIPTION"]
 
-    /// A table of what is kept; what was removed has been shown while it went.
+    /// Formats the records in the cache.
+    ///
+    /// Removed records are printed as they arrive.
     func recordTable(now: TimeInterval, columns: Int = Terminal.resultColumns) -> String {
         TextTable.format(
             Self.recordHeader, sorted.flatMap { node in node.records.map { [node.node] + $0.cells(now: now) } },
-            yielding: [.hidden("ID"), .below("DESCRIPTION")], columns: columns)
+            overflowing: [.hidden("ID"), .below("DESCRIPTION")], columns: columns)
     }
 
-    /// The nodes that have told anything, and their sum.
+    /// Formats the totals of each node that has responded, and their sum.
     func nodeTable(_ purpose: Purpose, columns: Int = Terminal.resultColumns) -> String {
         let nodes = sorted.filter { $0.absence == nil && ($0.error == nil || !$0.records.isEmpty) }
         let rows = nodes.map { node in
-            [node.node, "\(node.records.count)", TextTable.bytes(node.size)]
-                + (purpose == .kept ? [TextTable.bytes(node.reclaimable)] : [])
-                + [node.diskSize > 0 ? TextTable.bytes(node.diskFree) : "-"]
+            [node.node, "\(node.records.count)", ByteSize.format(node.size)]
+                + (purpose == .kept ? [ByteSize.format(node.reclaimable)] : [])
+                + [node.diskSize > 0 ? ByteSize.format(node.diskFree) : "-"]
         }
         let header = ["NODE"] + (purpose == .kept ? ["RECORDS", "SIZE", "RECLAIMABLE"] : ["REMOVED", "SIZE"])
         let size = nodes.reduce(Int64(0)) { $0.saturatingAdd($1.size) }
-        return TextTable.format(header + ["DISK FREE"], rows, columns: columns) + "\nTotal: \(TextTable.bytes(size))"
+        return TextTable.format(header + ["DISK FREE"], rows, columns: columns) + "\nTotal: \(ByteSize.format(size))"
     }
 
     private var sorted: [Node] { nodes.values.sorted { $0.node < $1.node } }
-}
-
-extension UsageReport.Node {
-    /// One line.
-    func json() -> String {
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        encoder.dateEncodingStrategy = .iso8601
-        // Plain values: there is nothing that could not be written.
-        return (try? encoder.encode(self)).map { String(decoding: $0, as: UTF8.self) } ?? ""
-    }
 }
 
 extension UsageReport.Record {
@@ -106,16 +103,18 @@ extension UsageReport.Record {
         mutable = message.mutable
         shared = message.shared
         usageCount = message.usageCount
-        createdAt = Date(timeIntervalSince1970: message.createdSeconds)
-        lastUsedAt = Date(timeIntervalSince1970: message.lastUsedSeconds)
+        createdAt = message.createdAt.date
+        lastUsedAt = message.hasLastUsedAt ? message.lastUsedAt.date : createdAt
     }
 
-    /// Columns of a description in a table: commands can fill pages.
+    /// The maximum width of a description in a table.
+    ///
+    /// Commands can be very long.
     private static let descriptionMax = 130
 
     func cells(now: TimeInterval) -> [String] {
         [
-            id, type, inUse ? "false" : "true", TextTable.bytes(size),
+            id, type, inUse ? "false" : "true", ByteSize.format(size),
             TextTable.age(now - lastUsedAt.timeIntervalSince1970), ScreenText.cut(description, to: Self.descriptionMax),
         ]
     }

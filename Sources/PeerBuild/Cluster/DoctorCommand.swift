@@ -1,28 +1,28 @@
 internal import ArgumentParser
-internal import BuildClient
-internal import BuildKitAPI
-internal import ClientProtocol
+internal import Client
+internal import ControlAPI
+internal import Daemon
 internal import Foundation
+internal import Interfaces
 internal import Logging
-internal import PeerRuntime
-internal import Ports
+internal import Protos
 internal import Rootless
 
 /// `peerbuild doctor`.
 struct DoctorCommand: AsyncParsableCommand {
-    /// The node checks 64 members at a time, and gives each a minute at most.
+    /// The node checks 64 members at a time, each for at most a minute.
     private static let timeout = Duration.seconds(300)
 
     static let configuration = CommandConfiguration(
-        commandName: "doctor", abstract: "Checks a machine and its cluster, and prints a remedy for each problem.",
+        commandName: "doctor", abstract: "Diagnose problems of this machine and its cluster",
         discussion: """
-            If a node answers, every member of its cluster checks itself. Otherwise this machine is checked with the \
+            If a node answers, every node of its cluster runs the checks. Otherwise this machine is checked with the \
             settings that `peerbuild node` would have. Exits with 1 if a check finds an error.
             """)
 
-    @OptionGroup var node: NodeOptions
-    @Option(help: "Configuration file of a node that does not run yet.") var config: String?
-    @Option(help: "table or json.") var format = StatusCommand.Format.table
+    @OptionGroup var node: ConnectionFlags
+    @Option(help: "Configuration file of a node that is not running yet") var config: String?
+    @Option(help: "Format the output") var format = OutputFormat.table
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
@@ -33,7 +33,7 @@ struct DoctorCommand: AsyncParsableCommand {
             guard try !node.choice(environment: environment).isExplicit, !error.failures.contains(where: \.isDenied)
             else { throw error }
             findings += await diagnoseMachine(environment)
-        } catch let error as CallFailure {
+        } catch let error as CallError {
             findings.append(Finding(.error, .node, describing: error.description))
         }
         let report = DoctorReport(findings: findings)
@@ -41,12 +41,14 @@ struct DoctorCommand: AsyncParsableCommand {
         if findings.contains(where: { $0.status == .error }) { throw ExitCode(ExitStatus.failed) }
     }
 
-    /// Asks the node; without an address, that is the one of the default socket or of the configuration.
+    /// Runs the checks through a node.
+    ///
+    /// Without an address, it tries the default and the configured sockets.
     private func diagnoseCluster(_ environment: [String: String]) async throws -> [Finding] {
         let choice = try node.choice(environment: environment)
         var addresses = choice.addresses
         if !choice.isExplicit {
-            let own = ((try? settings(environment))?.addresses ?? []).map(\.description)
+            let own = ((try? load(environment))?.configuration.api.addresses ?? []).map(\.description)
             let sockets = own.filter { $0.hasPrefix("unix:") }.compactMap { try? NodeAddress(parsing: $0) }
             addresses =
                 config == nil ? addresses + sockets + (try NodeAddress.list(BuildkitdArguments.socket)) : sockets
@@ -62,30 +64,30 @@ struct DoctorCommand: AsyncParsableCommand {
         }
     }
 
-    private func settings(_ environment: [String: String]) throws -> NodeConfiguration {
-        try NodeCommand.parse(config.map { ["--config=" + $0] } ?? []).resolved(
+    private func load(_ environment: [String: String]) throws -> LoadedConfiguration {
+        try NodeCommand.parse(config.map { ["--config=" + $0] } ?? []).load(
             environment: environment,
-            defaultFiles: ConfigurationFiles.existing(environment: environment, asBuildkitd: false), inherited: nil)
+            defaultFiles: ConfigurationFile.defaultPaths(environment: environment, asBuildkitd: false), inherited: nil)
     }
 
     private func diagnoseMachine(_ environment: [String: String]) async -> [Finding] {
         var check = Finding.Check.node
         do {
-            try NamespaceEntry.enter()
+            try RootlessNamespace.enter()
             Terminal.printError("peerbuild: no node answers; checking this machine with a temporary one")
             check = .configuration
-            let configuration = try settings(environment)
+            let loaded = try load(environment)
             check = .key
-            let parameters = try configuration.parameters()
-            let source = configuration.files.isEmpty ? "no file" : configuration.files.joined(separator: ", ")
-            let warnings = configuration.remarks.map {
+            let configuration = try loaded.configuration.prepared()
+            let source = loaded.files.isEmpty ? "no file" : loaded.files.joined(separator: ", ")
+            let warnings = loaded.warnings.map {
                 Finding(.warning, .configuration, $0, remedy: "see docs/how-to/use-buildkitd-toml.md")
             }
             let silent = Logger(label: "doctor") { _ in SwiftLogNoOpLogHandler() }
             return ([Finding(.ok, .configuration, "valid (\(source))")] + warnings).map { $0.at(configuration.name) }
-                + (await MachineDiagnosis.run(parameters, logger: silent))
+                + (await MachineDiagnosis.run(configuration, logger: silent))
         } catch {
-            let texts = (error as? NodeConfigurationError)?.faults ?? ["\(error)"]
+            let texts = (error as? ConfigurationError)?.problems ?? ["\(error)"]
             return texts.map { text in
                 var finding = Finding(.error, check, describing: text)
                 if finding.remedy.isEmpty { finding.remedy = "correct it, and run `peerbuild node --check-config`" }
@@ -95,18 +97,13 @@ struct DoctorCommand: AsyncParsableCommand {
     }
 }
 
-/// What `doctor` prints; the field names of the JSON form are a contract.
+/// The output of `doctor`.
+///
+/// Scripts rely on the field names of its JSON form.
 struct DoctorReport: Encodable {
     let findings: [Finding]
 
-    /// One line.
-    func json() throws -> String {
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        return String(decoding: try encoder.encode(self), as: UTF8.self)
-    }
-
-    /// For each node the checks that passed in one line, then each problem with its remedy.
+    /// Formats, for each node, the passed checks on one line and then each problem with its remedy.
     func text(columns: Int = Terminal.resultColumns) -> String {
         var lines: [String] = []
         func add(_ label: String, _ text: String) {

@@ -1,20 +1,11 @@
-internal import ClientProtocol
+internal import Protos
 
-/// The `gossip` object of `status --format json`: counters by level, and what is not a number beside them.
-struct GossipStatus: Codable, Hashable {
-    /// A counter, or a level of them.
-    enum Node: Codable, Hashable {
+/// The `gossip` object of `status --format json`: nested counters, and the seeds, keys and warnings.
+struct GossipStatus: Encodable, Hashable {
+    /// A counter, or an object of nested counters.
+    enum Node: Encodable, Hashable {
         case count(UInt64)
         case level([String: Node])
-
-        init(from decoder: any Decoder) throws {
-            let container = try decoder.singleValueContainer()
-            if let count = try? container.decode(UInt64.self) {
-                self = .count(count)
-            } else {
-                self = .level(try container.decode([String: Node].self))
-            }
-        }
 
         func encode(to encoder: any Encoder) throws {
             var container = encoder.singleValueContainer()
@@ -25,10 +16,10 @@ struct GossipStatus: Codable, Hashable {
         }
     }
 
-    struct Seed: Codable, Hashable {
+    struct Seed: Encodable, Hashable {
         var name: String
         var addresses: [String]
-        /// Empty when it resolves.
+        /// Empty if the name resolves.
         var error: String
     }
 
@@ -46,7 +37,7 @@ struct GossipStatus: Codable, Hashable {
         warnings = message.warnings
     }
 
-    /// Adds a counter whose name's dots are levels.
+    /// Inserts a counter at the path that its dotted name gives.
     static func put(_ count: UInt64, at path: ArraySlice<Substring>, into level: inout [String: Node]) {
         guard let first = path.first.map(String.init) else { return }
         guard path.count > 1 else {
@@ -59,7 +50,7 @@ struct GossipStatus: Codable, Hashable {
         level[first] = .level(inner)
     }
 
-    /// The counters beside the other members of the object, not one level below.
+    /// A dynamic key, which lets the counters be direct members of the object.
     private struct Name: CodingKey {
         let stringValue: String
         var intValue: Int? { nil }
@@ -75,17 +66,5 @@ struct GossipStatus: Codable, Hashable {
         try container.encode(seeds, forKey: Name("seeds"))
         try container.encode(keys, forKey: Name("keyring"))
         try container.encode(warnings, forKey: Name("warnings"))
-    }
-
-    init(from decoder: any Decoder) throws {
-        let container = try decoder.container(keyedBy: Name.self)
-        for name in container.allKeys {
-            switch name.stringValue {
-            case "seeds": seeds = try container.decode([Seed].self, forKey: name)
-            case "keyring": keys = try container.decode([StatusReport.Key].self, forKey: name)
-            case "warnings": warnings = try container.decode([String].self, forKey: name)
-            default: counters[name.stringValue] = try container.decode(Node.self, forKey: name)
-            }
-        }
     }
 }

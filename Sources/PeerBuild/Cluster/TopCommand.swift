@@ -1,5 +1,5 @@
 internal import ArgumentParser
-internal import BuildClient
+internal import Client
 internal import Foundation
 internal import Glibc
 internal import Synchronization
@@ -7,28 +7,29 @@ internal import Synchronization
 /// `peerbuild top`.
 struct TopCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "top", abstract: "Shows what all nodes run and what waits, as it happens.")
+        commandName: "top", abstract: "Display a live view of running and queued steps")
 
-    /// The size of a screen that is no terminal.
+    /// The assumed size if the output is not a terminal.
     private static let plainSize = (columns: 80, rows: Int.max)
-    /// The only picture waits this long for nodes that say nothing.
-    private static let patience = Duration.seconds(3)
+    /// The maximum wait for silent nodes when the view is printed only once.
+    private static let timeout = Duration.seconds(3)
 
-    @OptionGroup var node: NodeOptions
-    @Flag(help: "Print one picture and end, as without a terminal.") var once = false
+    @OptionGroup var node: ConnectionFlags
+    @Flag(help: "Print the view once and exit, as without a terminal") var once = false
 
     func run() async throws {
         let isLive = !once && isatty(STDOUT_FILENO) == 1
-        let picture = Mutex(TopPicture())
+        let view = Mutex(TopView())
         let start = ContinuousClock.now
         try await node.withNode { connection in
             try await connection.watch { lines in
-                picture.withLock { picture in
-                    guard picture.take(lines) else { return true }
-                    guard isLive || picture.isComplete || .now - start > Self.patience else { return true }
+                view.withLock { view in
+                    guard view.apply(lines) else { return true }
+                    guard isLive || view.isComplete || .now - start > Self.timeout else { return true }
                     let size = Self.size
-                    let rows = picture.rows(columns: size.columns, rowsMax: isLive ? size.rows - 1 : .max)
-                    // Over the last picture, so that nothing flickers, and an interrupt leaves nothing to restore.
+                    let rows = view.rows(columns: size.columns, rowsMax: isLive ? size.rows - 1 : .max)
+                    // Overwrite the previous frame. That avoids flicker, and an interrupt leaves no terminal state to
+                    // restore.
                     let screen = "\u{1B}[H" + rows.joined(separator: "\u{1B}[K\n") + "\u{1B}[J"
                     Terminal.printResult(isLive ? screen : rows.joined(separator: "\n"))
                     return isLive

@@ -1,4 +1,4 @@
-internal import BuildKitAPI
+internal import ControlAPI
 internal import Foundation
 internal import HTTPServing
 internal import Logging
@@ -7,13 +7,13 @@ internal import Logging
 ///
 /// It polls by path, because Kubernetes replaces a symlink above the files, which a watch on them would miss.
 struct CertificateWatcher: Sendable {
-    private static let period = Duration.seconds(1)
+    private static let pollInterval = Duration.seconds(1)
 
     private let paths: [String]
     private let initial: [Data?]
 
     /// Call it before the servers read the files, so that no change is missed.
-    init(_ files: TLSFiles) {
+    init(_ files: APITLS) {
         paths = [files.authority, files.certificate, files.key].compactMap(\.self)
         initial = paths.map { FileManager.default.contents(atPath: $0) }
     }
@@ -22,7 +22,7 @@ struct CertificateWatcher: Sendable {
     func run(api: APIServer, https: HTTPServer?, logger: Logger) async {
         var (loaded, previous) = (initial, initial)
         var reported: [Data?]?
-        while (try? await Task.sleep(for: Self.period)) != nil {
+        while (try? await Task.sleep(for: Self.pollInterval)) != nil {
             let current = paths.map { FileManager.default.contents(atPath: $0) }
             defer { previous = current }
             // Files that are replaced one by one are loaded once they have stopped changing.
@@ -30,7 +30,7 @@ struct CertificateWatcher: Sendable {
             do {
                 try api.reloadTLS()
                 let texts = current.map { String(decoding: $0 ?? Data(), as: UTF8.self) }
-                // The HTTP port uses TLS only if there is an authority.
+                // The HTTP port uses TLS only if there is a CA.
                 if texts.count == 3 {
                     try https?.replaceCertificates(authority: texts[0], certificate: texts[1], key: texts[2])
                 }

@@ -1,55 +1,57 @@
-internal import BuildKitAPI
 internal import ClusterModel
+internal import ControlAPI
+internal import Daemon
+internal import Execution
 internal import Foundation
 internal import Logging
-internal import OCI
-internal import PeerRuntime
-internal import Sodium
 
-/// A node inside the process of one command, for a first build without a daemon.
+/// A node that runs inside a command's process, for builds without a daemon.
 ///
-/// Its state stays, in the user's state directory (XDG Base Directory Specification), so that the next build is warm.
+/// Its state persists in the user's state directory (XDG Base Directory Specification), so the next build has a warm
+/// cache.
 struct EmbeddedNode {
-    private static let stopGrace = Duration.milliseconds(200)
+    private static let shutdownGracePeriod = Duration.milliseconds(200)
     private static let name = "embedded"
-    /// Longest wait for other commands that use the state directory, and the time between two looks.
-    private static let turnLimit = Duration.seconds(3_600)
-    private static let lookPeriod = Duration.milliseconds(200)
-    /// A node writes its name into the directory soon after it has locked it.
-    private static let namingLimit = Duration.seconds(2)
+    /// The maximum wait for other commands that use the state directory.
+    private static let lockTimeout = Duration.seconds(3_600)
+    private static let lockPollInterval = Duration.milliseconds(200)
+    /// A node writes its name into the directory shortly after it locks it.
+    private static let nameFileTimeout = Duration.seconds(2)
 
-    /// Where its client API listens: `unix:///PATH`.
+    /// The address of its client API: `unix:///PATH`.
     let address: String
     private let running: RunningNode
     private let directory: String
 
-    /// Whether a command has left state here.
+    /// Whether an earlier command has left state.
     static var hasState: Bool { FileManager.default.fileExists(atPath: root(ProcessInfo.processInfo.environment)) }
 
-    /// Starts the node; while another command has the state directory, it says so and waits.
+    /// Starts the node.
+    ///
+    /// While another command uses the state directory, it prints a message and waits.
     static func start() async throws -> EmbeddedNode {
         let environment = ProcessInfo.processInfo.environment
         let start = ContinuousClock.now
-        var hasSaid = false
+        var hasWarned = false
         while true {
             do {
                 return try await attempt(environment)
             } catch NodeError.rootInUse(let root) {
                 let last = (try? String(contentsOfFile: root + "/name", encoding: .utf8)) ?? ""
                 let isCommand = [name, ""].contains(last.trimmingCharacters(in: .whitespacesAndNewlines))
-                guard start.duration(to: .now) < (isCommand ? turnLimit : namingLimit) else {
+                guard start.duration(to: .now) < (isCommand ? lockTimeout : nameFileTimeout) else {
                     throw NodeServiceError(
                         BuildPlanError(
-                            "another \(isCommand ? "build still" : "node") uses \(root); end it, name a node with --addr, "
+                            "another \(isCommand ? "build still" : "node") uses \(root); stop it, select a node with --addr, "
                                 + "or set XDG_STATE_HOME to another directory"))
                 }
-                if isCommand, !hasSaid {
-                    hasSaid = true
+                if isCommand, !hasWarned {
+                    hasWarned = true
                     Terminal.printError(
                         "peerbuild: waiting for another build that uses \(root); with `peerbuild node` running, "
-                            + "builds go side by side")
+                            + "builds run concurrently")
                 }
-                try await Task.sleep(for: lookPeriod)
+                try await Task.sleep(for: lockPollInterval)
             } catch {
                 throw NodeServiceError(error)
             }
@@ -61,18 +63,14 @@ struct EmbeddedNode {
         do {
             try FileManager.default.createDirectory(
                 atPath: directory, withIntermediateDirectories: true, attributes: [.posixPermissions: 0o700])
-            var parameters = NodeParameters(
-                name: name, root: root(environment), bind: PeerAddress(host: "127.0.0.1", port: 0),
-                keys: try .withoutKey())
-            parameters.slots = NodeParameters.defaultSlots
-            parameters.platforms = [.host]
-            parameters.version = PeerBuildCommand.version
-            parameters.startSeconds = UInt32(clamping: Int(Date().timeIntervalSince1970))
-            parameters.seed = RandomBytes.seed()
             let socket = directory + "/peerbuild.sock"
+            var configuration = NodeConfiguration()
+            (configuration.name, configuration.root) = (name, root(environment))
+            configuration.api.addresses = [.unix(path: socket)]
+            configuration.cluster.bind.port = 0
+            configuration.worker.slots = CPULimit.count
             let running = try await RunningNode.start(
-                parameters, addresses: [.unix(path: socket)], tls: nil,
-                logger: LogSetup.logger(level: .error, format: .text))
+                configuration.prepared(), logger: LogSetup.logger(level: .error, format: .text))
             return EmbeddedNode(address: "unix://" + socket, running: running, directory: directory)
         } catch {
             try? FileManager.default.removeItem(atPath: directory)
@@ -81,7 +79,7 @@ struct EmbeddedNode {
     }
 
     func stop() async {
-        await running.stop(grace: Self.stopGrace)
+        await running.stop(grace: Self.shutdownGracePeriod)
         try? FileManager.default.removeItem(atPath: directory)
     }
 

@@ -1,10 +1,11 @@
+internal import Daemon
 internal import Foundation
 internal import Logging
 internal import Telemetry
 
-/// The log of a node: standard error, as text or one JSON object a line.
+/// Creates loggers that write to standard error, as text or as one JSON object per line.
 enum LogSetup {
-    static func logger(level: LogLevel, format: LogFormat) -> Logger {
+    static func logger(level: NodeConfiguration.Log.Level, format: NodeConfiguration.Log.Format) -> Logger {
         var logger = Logger(label: "peerbuild") { label in
             switch format {
             case .text:
@@ -23,7 +24,7 @@ enum LogSetup {
         return logger
     }
 
-    /// Names the build that the task works for, and its trace if that is recorded.
+    /// The ID of the current task's build, and its trace ID if the trace is sampled.
     fileprivate static var build: Logger.Metadata {
         guard let scope = BuildScope.current, !scope.build.isEmpty else { return [:] }
         var metadata: Logger.Metadata = ["build": .string(scope.build)]
@@ -47,10 +48,6 @@ private struct JSONLogHandler: LogHandler {
         fields["time"] = Date().formatted(.iso8601)
         fields["level"] = event.level.rawValue
         fields["msg"] = "\(event.message)"
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        guard var line = try? encoder.encode(fields) else { return }
-        line.append(UInt8(ascii: "\n"))
-        try? FileHandle.standardError.write(contentsOf: line)
+        if let line = try? fields.json() { Terminal.printError(line) }
     }
 }

@@ -1,65 +1,67 @@
 internal import Admission
-internal import BuildKitAPI
-internal import DiskAccount
+internal import ControlAPI
+internal import Daemon
+internal import Dashboard
 internal import Foundation
+internal import GarbageCollection
 internal import HTTPServing
-internal import LivePage
 internal import Logging
-internal import PeerRuntime
 internal import Rootless
 
 extension NodeCommand {
-    /// Steps and connections that may end by themselves after the word to stop, before they are ended.
-    private static let stopGrace = Duration.seconds(3)
+    /// The time that calls and connections get to finish during shutdown.
+    private static let shutdownGracePeriod = Duration.seconds(3)
 
-    /// Runs a node until it is told to stop: by a signal, or by `peerbuild leave`.
-    static func serve(_ configuration: NodeConfiguration, inherited: InheritedSockets) async throws {
-        let logger = LogSetup.logger(level: configuration.logLevel, format: configuration.logFormat)
-        for file in configuration.files { logger.info("reading settings from \(file)") }
-        for remark in configuration.remarks { logger.warning("\(remark)") }
-        var parameters = try configuration.parameters()
-        UserDirectories.current?.prepare(for: configuration.apiAddresses)
+    /// Runs a node until a signal or `peerbuild leave` stops it.
+    static func serve(_ loaded: LoadedConfiguration, inherited: InheritedSockets) async throws {
+        let logger = LogSetup.logger(level: loaded.configuration.log.level, format: loaded.configuration.log.format)
+        for file in loaded.files { logger.info("reading settings from \(file)") }
+        for warning in loaded.warnings { logger.warning("\(warning)") }
+        var configuration = try loaded.configuration.prepared()
+        let (api, disk) = (configuration.api, configuration.disk)
+        UserDirectories.current?.createSocketDirectory(for: api.serverAddresses)
         do {
             try APIAddress.checkExposure(
-                configuration.apiAddresses, hasTLS: configuration.authenticatesClients,
-                allowsPlaintext: configuration.isInsecure || configuration.toleratesExposedClients)
-            let certificates = configuration.tls.map { CertificateWatcher($0) }
+                api.serverAddresses, hasTLS: api.authenticatesClients,
+                allowsPlaintext: api.isInsecure || loaded.allowsExposedClients)
+            let certificates = api.tls.map { CertificateWatcher($0) }
             let port = try HTTPPort(configuration)
-            port?.enter(in: &parameters)
-            let service = try await RunningNode.start(
-                parameters, addresses: configuration.apiAddresses, inherited: inherited, tls: configuration.apiTLS,
-                logger: logger)
-            setSocketOwners(configuration, except: inherited.addresses, logger)
+            configuration.process.httpAddress = port?.address
+            configuration.process.httpHasTLS = port?.hasTLS ?? false
+            let service = try await RunningNode.start(configuration, inherited: inherited, logger: logger)
+            setSocketOwners(api, except: inherited.addresses, logger)
             let web: HTTPServer?
             do { web = try port?.serve(service, logger: logger) } catch {
                 await service.stop(grace: .zero)
                 throw error
             }
-            if !parameters.disk.collects, parameters.disk.minimumFree != nil || parameters.disk.policies != nil {
+            if !disk.collects, disk.minimumFree != nil || disk.policies != nil {
                 logger.warning(
-                    "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the ceiling holds")
+                    "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the hard limit is enforced"
+                )
             }
-            ServiceNotice.ready.send(logger: logger)
-            let tidying = Task { try await StartupCode.release() }
-            defer { tidying.cancel() }
-            let https = parameters.httpHasTLS ? web : nil
+            SystemdNotification.ready.send(logger: logger)
+            let https = configuration.process.httpHasTLS ? web : nil
             let reloading = Task { await certificates?.run(api: service.server, https: https, logger: logger) }
             defer { reloading.cancel() }
-            await service.untilToldToStop(logger: logger, notice: .stopping(after: parameters.drainLimit))
-            await service.stop(grace: stopGrace)
+            await service.waitForShutdown(
+                logger: logger, notification: .stopping(after: configuration.cluster.drainTimeout))
+            await service.stop(grace: shutdownGracePeriod)
             await web?.stop()
         } catch {
             throw NodeServiceError(error)
         }
     }
 
-    /// Applies `grpc.uid` and `grpc.gid`; after a failure the socket stays with the node's own user and group.
-    private static func setSocketOwners(_ configuration: NodeConfiguration, except: [APIAddress], _ logger: Logger) {
-        guard configuration.socketUser != nil || configuration.socketGroup != nil else { return }
-        for case .unix(let path) in configuration.apiAddresses.filter({ !except.contains($0) })
-        where lchown(path, configuration.socketUser ?? .max, configuration.socketGroup ?? .max) != 0 {
+    /// Applies `grpc.uid` and `grpc.gid`.
+    ///
+    /// On failure, the socket keeps the node's user and group.
+    private static func setSocketOwners(_ api: NodeConfiguration.API, except: [APIAddress], _ logger: Logger) {
+        guard api.socketUID != nil || api.socketGID != nil else { return }
+        for case .unix(let path) in api.serverAddresses.filter({ !except.contains($0) })
+        where lchown(path, api.socketUID ?? .max, api.socketGID ?? .max) != 0 {
             let reason = String(cString: strerror(errno))
-            logger.warning("cannot give \(path) the owner that grpc.uid and grpc.gid name: \(reason)")
+            logger.warning("cannot change the owner of \(path) to grpc.uid and grpc.gid: \(reason)")
         }
     }
 }
@@ -81,29 +83,29 @@ final class RunningNode: Sendable {
     }
 
     static func start(
-        _ parameters: NodeParameters, addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
-        tls: APITLS?, logger: Logger
+        _ configuration: NodeConfiguration, inherited: InheritedSockets = InheritedSockets(), logger: Logger
     ) async throws -> RunningNode {
         DescriptorLimit.raise()
-        var parameters = parameters
-        parameters.treeSender = ClientTreeSender()
-        let tracing = Tracing.ofNode(parameters.name, logger: logger)
-        parameters.spans = tracing?.spans
-        let node = try await Node(parameters, logger: logger)
+        var configuration = configuration
+        let tracing = Tracing.ofNode(configuration.name, logger: logger)
+        configuration.process.spans = tracing?.spans
+        let node = try await Node(configuration, logger: logger)
         do {
             let server = try APIServer(
-                addresses: addresses, inherited: inherited, tls: tls, backend: node.builds, cache: node,
-                history: node.history, cluster: node, running: node.history, live: node.live.cluster, door: node.door,
-                telemetry: APITelemetry(node: parameters.name, meters: node.meters, spans: node.spans),
+                addresses: configuration.api.serverAddresses, inherited: inherited, tls: configuration.api.tls,
+                backend: node.builds, cache: node,
+                history: node.history, cluster: node, running: node.history, live: node.dashboard.cluster,
+                gate: node.admissionGate,
+                telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),
                 isJoining: { node.isJoining }, logger: logger)
             let running = RunningNode(node: node, server: server, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
-            logger.notice("node \(parameters.name) serves clients at \(shown) and peers at \(node.peerAddress)")
-            if !parameters.hasClusterKey {
+            logger.notice("node \(configuration.name) serves clients at \(shown) and peers at \(node.peerAddress)")
+            if !configuration.process.hasClusterKey {
                 logger.notice(
                     """
-                    without --cluster-key-file any program on this machine can join. So secrets, SSH agents and registry \
-                    logins of clients stay at this node, with all steps, pulls and pushes that need them
+                    without --cluster-key-file any program on this machine can join, so secrets, SSH agents and registry \
+                    credentials of clients stay on this node, with all steps, pulls and pushes that need them
                     """)
             }
             return running
@@ -113,35 +115,39 @@ final class RunningNode: Sendable {
         }
     }
 
-    /// Returns when the drain is over that SIGTERM or SIGINT begins, at a second signal, or when the node has left the cluster.
+    /// Waits until a drain after SIGTERM or SIGINT has finished, a second signal arrives, or the node has left the
+    /// cluster.
     ///
-    /// Ends neither the node nor its client API. The service manager gets the `notice` when the drain begins.
-    func untilToldToStop(logger: Logger, notice: ServiceNotice) async {
-        let (words, told) = AsyncStream.makeStream(of: Void.self)
-        let (firsts, first) = AsyncStream.makeStream(of: Void.self)
-        let signals = Interrupts(counting: { ($0 == 1 ? first : told).yield() })
-        // No task group: it would wait for children that end with `stop` only, or cancel the calls under way with them.
+    /// It stops neither the node nor its client API. `notification` is sent to the service manager when the drain
+    /// starts.
+    func waitForShutdown(logger: Logger, notification: SystemdNotification) async {
+        let (stopEvents, requestStop) = AsyncStream.makeStream(of: Void.self)
+        let (drainEvents, startDrain) = AsyncStream.makeStream(of: Void.self)
+        let signals = Interrupts(counting: { ($0 == 1 ? startDrain : requestStop).yield() })
+        // No task group: it would wait for children that end only with `stop`, or cancel the running calls with them.
         let drain = Task { [node] in
-            for await _ in firsts {
-                notice.send(logger: logger)
+            for await _ in drainEvents {
+                notification.send(logger: logger)
                 await node.drainBeforeStop()
-                told.yield()
+                requestStop.yield()
             }
         }
         Task { [work] in
             _ = await work.result
-            told.yield()
+            requestStop.yield()
         }
         Task { [serving] in
-            if case .failure(let error) = await serving.result { logger.error("the client API ended: \(error)") }
-            told.yield()
+            if case .failure(let error) = await serving.result { logger.error("the client API failed: \(error)") }
+            requestStop.yield()
         }
-        for await _ in words { break }
+        for await _ in stopEvents { break }
         signals.ignore()
         drain.cancel()
     }
 
-    /// Leaves the cluster and ends the node; calls under way get their answers if they have them within the grace.
+    /// Leaves the cluster and stops the node.
+    ///
+    /// Running calls may finish within the grace period.
     func stop(grace: Duration) async {
         server.stop(grace: grace)
         await node.stop(leaving: true)
@@ -152,7 +158,9 @@ final class RunningNode: Sendable {
     }
 }
 
-/// Why a node did not start or ended; the text is the whole message.
+/// An error that prevented a node from starting or running.
+///
+/// The description is the complete message.
 struct NodeServiceError: Error, CustomStringConvertible, UserFacing {
     let description: String
 

@@ -3,7 +3,7 @@ internal import ClusterModel
 internal import LLB
 internal import OCI
 
-/// One vertex, one step further: keys, look-ups, content, run.
+/// Advances a vertex through its states: keys, cache lookups, content digests and the run.
 extension Solver {
     mutating func demandKey(_ id: VertexID) {
         guard live[id]?.isKeyWanted == false, live[id]?.key == nil else { return }
@@ -33,7 +33,7 @@ extension Solver {
             guard vertex.isResultWanted, let key = vertex.key else { return }
             lookUp(id, key)
         case .awaitingInputs: runIfReady(vertex)
-        case .identifying, .lookingUp, .awaitingTwin, .running, .done, .failed: break
+        case .identifying, .lookingUp, .awaitingDuplicate, .running, .done, .failed: break
         }
     }
 
@@ -42,11 +42,11 @@ extension Solver {
         demandInputsOfUncached(vertex)
         guard !vertex.isSource else {
             live[id]?.state = .identifying
-            effects.append(.keySource(id))
+            effects.append(.identifySource(id))
             return
         }
         guard let terms = definitionTerms(of: vertex) else { return }
-        let key = CacheKeyAlgebra.definitionKey(of: vertex.vertex, inputs: terms)
+        let key = CacheKeyDerivation.definitionKey(of: vertex.vertex, inputs: terms)
         live[id]?.definitionKey = key
         if !vertex.dependsOnContent {
             live[id]?.key = key
@@ -55,7 +55,7 @@ extension Solver {
         if vertex.ignoresCache {
             live[id]?.state = vertex.dependsOnContent ? .awaitingContent : .awaitingInputs
             queue.append(id)
-        } else if vertex.shunsDefinitionKey {
+        } else if vertex.ignoresDefinitionKey {
             live[id]?.state = .awaitingContent
             queue.append(id)
             startBranches(below: id)
@@ -66,9 +66,9 @@ extension Solver {
         }
     }
 
-    /// No record can spare a wanted vertex that ignores the cache its inputs: they begin at once, side by side.
+    /// Demands all inputs of a wanted vertex that ignores the cache, since no cache hit can make them unnecessary.
     ///
-    /// Without this, each branch of the build would wait for the key that the content of the one before gives.
+    /// Without this, each branch of the build would wait for the content key of the previous one.
     private mutating func demandInputsOfUncached(_ vertex: LiveVertex) {
         guard vertex.ignoresCache, vertex.isResultWanted else { return }
         for input in vertex.inputs { demandResult(input.vertex) }
@@ -80,12 +80,13 @@ extension Solver {
         effects.append(.lookUp(id, key: key))
     }
 
-    /// The terms of the definition key; nil while an input's key is not known, which is demanded then.
+    /// Returns the terms of the definition key, or demands the missing input keys and returns nil.
     ///
-    /// Keys stay known: each input is passed once, however often the vertex is woken.
-    mutating func definitionTerms(of vertex: LiveVertex) -> [CacheKeyAlgebra.InputTerm]? {
+    /// Each input is checked once, however often the vertex is woken.
+    mutating func definitionTerms(of vertex: LiveVertex) -> [CacheKeyDerivation.InputTerm]? {
         var known = vertex.inputsKeyed
-        // Nothing is looked up below a step that ignores the cache until that has run: older results derive from older runs.
+        // Descendants of a step that ignores the cache are not looked up until it has run, because existing records
+        // derive from older runs.
         let mustRun = { (input: LiveVertex?) in
             !vertex.ignoresCache && input?.ignoresCache == true && input?.result == nil
         }
@@ -113,7 +114,7 @@ extension Solver {
         for (index, dependency) in vertex.dependencies.enumerated() {
             guard case .content(let selections) = dependency else { continue }
             guard let input = available(vertex.inputs[index]) else {
-                _ = remakes(vertex.inputs[index])
+                _ = rerunIfOutputMissing(vertex.inputs[index])
                 demandResult(vertex.inputs[index].vertex)
                 continue
             }
@@ -122,7 +123,7 @@ extension Solver {
         let wanted = vertex.dependencies.count { if case .content = $0 { true } else { false } }
         guard found.count == wanted else { return }
         live[vertex.id]?.state = .digesting
-        noteInputs(of: vertex)
+        recordInputVersions(of: vertex)
         let reads = vertex.inputLineages(in: live).reads
         live[vertex.id]?.reads = reads
         live[vertex.id]?.contentDigests = [:]
@@ -130,7 +131,7 @@ extension Solver {
     }
 
     mutating func keyByContent(_ vertex: LiveVertex) {
-        var terms: [CacheKeyAlgebra.InputTerm] = []
+        var terms: [CacheKeyDerivation.InputTerm] = []
         for (index, dependency) in vertex.dependencies.enumerated() {
             if case .content = dependency {
                 guard let digest = vertex.contentDigests[index] else { return }
@@ -140,7 +141,7 @@ extension Solver {
                 terms.append(.key(key, output: vertex.inputs[index].output))
             }
         }
-        let key = CacheKeyAlgebra.contentKey(of: vertex.vertex, inputs: terms)
+        let key = CacheKeyDerivation.contentKey(of: vertex.vertex, inputs: terms)
         live[vertex.id]?.key = key
         wakeConsumers(of: vertex.id)
         if vertex.ignoresCache {
@@ -160,7 +161,7 @@ extension Solver {
 
     mutating func runIfReady(_ vertex: LiveVertex) {
         guard vertex.isResultWanted, let key = vertex.key else { return }
-        if let result = vertex.rescued, !vertex.shunsRecords {
+        if let result = vertex.recoverableResult, !vertex.mustRerun {
             return settle(vertex.id, result, result.holders.first.map { .cached(at: $0) })
         }
         if let awaited = vertex.inputAwaited.flatMap({ live[vertex.inputs[$0].vertex] }), awaited.result == nil,
@@ -171,19 +172,19 @@ extension Solver {
         live[vertex.id]?.inputAwaited = nil
         var inputs: [Assignment.Input] = []
         for (index, edge) in vertex.inputs.enumerated() {
-            if let result = live[edge.vertex]?.result, result.tree(of: edge) == nil, !remakes(edge) {
+            if let result = live[edge.vertex]?.result, result.tree(of: edge) == nil, !rerunIfOutputMissing(edge) {
                 fail(vertex.id, edge.missing)
                 return
             }
             guard let input = available(edge) else {
                 demandResult(edge.vertex)
-                // The last one: results come in the order of the inputs, more or less.
+                // Keep the last one, because results tend to arrive in input order.
                 live[vertex.id]?.inputAwaited = index
                 continue
             }
             inputs.append(input)
         }
-        guard inputs.count == vertex.inputs.count, !takesResultOfTwin(vertex, key) else { return }
+        guard inputs.count == vertex.inputs.count, !mergeWithDuplicate(vertex, key) else { return }
         precondition(vertex.result == nil, "\(vertex.id.digest) has a result and runs")
         let joined = vertex.segment ?? segmentToJoin(vertex)
         if joined == nil { segmentCount += 1 }
@@ -191,7 +192,7 @@ extension Solver {
         if vertex.segment == nil { segmentSizes[segment, default: 0] += 1 }
         live[vertex.id]?.segment = segment
         live[vertex.id]?.state = .running(on: nil)
-        noteInputs(of: vertex)
+        recordInputVersions(of: vertex)
         let rest = restOfSegment(from: vertex.id)
         let aliases = vertex.definitionKey.map { $0 == key ? [] : [$0] } ?? []
         let (lineage, reads) = vertex.inputLineages(in: live)
@@ -200,16 +201,16 @@ extension Solver {
                 Assignment(
                     vertex: vertex.id, segment: segment, key: key, aliases: aliases, inputs: inputs,
                     node: segmentNodes[segment], excluded: vertex.excluded, rest: rest,
-                    sideInputs: rest.dropFirst().flatMap { live[$0]?.sideEdges ?? [] }.compactMap(available),
-                    ignoresCache: vertex.ignoresCache || vertex.shunsRecords
-                        || vertex.resultsLost > Self.resultsSoughtMax,
-                    seeksDevices: vertex.seeksDevices, lineage: lineage, reads: reads)))
-        if case .offered(let seconds) = vertex.fallback { effects.append(.limit(vertex.id, seconds: seconds)) }
+                    secondaryInputs: rest.dropFirst().flatMap { live[$0]?.secondaryEdges ?? [] }.compactMap(available),
+                    ignoresCache: vertex.ignoresCache || vertex.mustRerun
+                        || vertex.resultsLost > Self.lostResultLookupsMax,
+                    requiresOptionalDevices: vertex.requiresOptionalDevices, lineage: lineage, reads: reads)))
+        if case .available(let seconds) = vertex.fallback { effects.append(.startTimeout(vertex.id, seconds: seconds)) }
     }
 
-    /// Remembers which results of its inputs a vertex is given.
-    private mutating func noteInputs(of vertex: LiveVertex) {
-        let read = vertex.inputs.map { live[$0.vertex]?.resultsMade ?? 0 }
-        live[vertex.id]?.resultsRead = read
+    /// Records the versions of the input results that a vertex uses.
+    private mutating func recordInputVersions(of vertex: LiveVertex) {
+        let read = vertex.inputs.map { live[$0.vertex]?.resultVersion ?? 0 }
+        live[vertex.id]?.inputVersions = read
     }
 }

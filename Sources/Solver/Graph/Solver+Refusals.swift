@@ -1,9 +1,9 @@
 package import ClusterModel
 
-/// A node's word that it could not do a vertex, where another one may.
+/// A failure of a vertex that is, or may be, caused by its node, so that another node is tried.
 package struct Refusal: Hashable, Sendable {
     package var node: PeerID
-    /// The node's name, for people.
+    /// The node's name, for error messages.
     package var name: String
     package var failure: VertexFailure
 
@@ -14,49 +14,53 @@ package struct Refusal: Hashable, Sendable {
     }
 
     /// Whether the node only lacks a device.
-    fileprivate var isOfDevice: Bool { failure.blame == .node(.device) }
+    fileprivate var isMissingDevice: Bool { failure.cause == .node(.device) }
 }
 
-/// Vertices that nodes gave back.
+/// Vertices that nodes refused.
 extension Solver {
-    /// Nodes that may fail a vertex for reasons that nobody can tell from its own; then it counts as its own.
+    /// After this many failures with an unclear cause, the vertex itself is considered at fault.
     package static let unclearFailuresMax = 2
-    /// Nodes that may give a vertex back because of themselves: more are not worth the wait.
+    /// The number of nodes that may refuse a vertex; further attempts are not worth the wait.
     package static let refusalsMax = 8
-    /// Nodes whose disks a vertex may fill: each loses its cache over it.
+    /// The number of nodes whose disks a vertex may fill.
+    ///
+    /// Each of them evicts its cache in the attempt.
     package static let disksFilledMax = 3
-    /// Nodes that may give it back as they lack a device or root: the one that has it may be the last one asked.
-    package static let devicesSoughtMax = 256
+    /// The number of nodes that may refuse a vertex for lack of a device or of root.
+    ///
+    /// The node that has it may be the last one tried.
+    package static let deviceRefusalsMax = 256
 
     mutating func refused(_ id: VertexID, _ refusal: Refusal) {
         guard let vertex = live[id], vertex.state == .running(on: refusal.node) else { return }
         precondition(
-            vertex.refusals.count < Self.refusalsMax + Self.devicesSoughtMax,
+            vertex.refusals.count < Self.refusalsMax + Self.deviceRefusalsMax,
             "\(id.digest) runs after \(vertex.refusals.count) refusals")
         let refusals = vertex.refusals + [refusal]
         live[id]?.refusals = refusals
         exclude(refusal.node, from: id)
-        let lacking = refusals.count(where: \.failure.blame.isOfSpecialNeed)
+        let lacking = refusals.count(where: \.failure.cause.isMissingCapability)
         guard refusals.count - lacking < Self.refusalsMax,
-            refusals.count(where: { $0.failure.blame == .unclear }) < Self.unclearFailuresMax,
-            refusals.count(where: { $0.failure.blame == .node(.disk) }) < Self.disksFilledMax
+            refusals.count(where: { $0.failure.cause == .unknown }) < Self.unclearFailuresMax,
+            refusals.count(where: { $0.failure.cause == .node(.disk) }) < Self.disksFilledMax
         else { return fail(id, refusals.failure) }
-        guard lacking < Self.devicesSoughtMax else { return unplaceable(id) }
+        guard lacking < Self.deviceRefusalsMax else { return unplaceable(id) }
         live[id]?.state = .awaitingInputs
         queue.append(id)
     }
 
     mutating func unplaceable(_ id: VertexID, _ reason: String? = nil) {
         guard let vertex = live[id], case .running = vertex.state else { return }
-        let lacking = vertex.refusals.filter(\.isOfDevice).map(\.node)
-        guard vertex.seeksDevices else {
+        let lacking = vertex.refusals.filter(\.isMissingDevice).map(\.node)
+        guard vertex.requiresOptionalDevices else {
             var failure = vertex.refusals.failure
             if let reason { failure.message = vertex.refusals.isEmpty ? reason : "\(failure.message); \(reason)" }
             return fail(id, failure)
         }
-        // No node has all devices: the step runs without those that it can do without.
-        live[id]?.hasSoughtDevices = true
-        live[id]?.refusals.removeAll(where: \.isOfDevice)
+        // No node has all the devices: run the step without the optional ones.
+        live[id]?.skipsOptionalDevices = true
+        live[id]?.refusals.removeAll(where: \.isMissingDevice)
         live[id]?.excluded.removeAll(where: lacking.contains)
         live[id]?.state = .awaitingInputs
         queue.append(id)
@@ -64,14 +68,14 @@ extension Solver {
 }
 
 extension [Refusal] {
-    /// The first reason, with the nodes that had one and what is missing there.
+    /// The first failure, extended with the nodes that refused and what each lacks.
     fileprivate var failure: VertexFailure {
         guard var failure = first?.failure else {
-            return VertexFailure("no node is left to run the step; look at the logs of those that had it")
+            return VertexFailure("no node is left to run the step; check the logs of the nodes that tried it")
         }
         var faults: [(fault: NodeFault, names: [String])] = []
         for refusal in self {
-            guard case .node(let fault) = refusal.failure.blame else { continue }
+            guard case .node(let fault) = refusal.failure.cause else { continue }
             if let index = faults.firstIndex(where: { $0.fault == fault }) {
                 faults[index].names.append(refusal.name)
             } else {
@@ -84,7 +88,7 @@ extension [Refusal] {
         } else if count > 1 {
             failure.message += " (the same step failed at " + map(\.name).joined(separator: " and ") + ")"
         }
-        failure.blame = .work
+        failure.cause = .work
         return failure
     }
 }

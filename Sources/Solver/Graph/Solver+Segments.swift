@@ -2,7 +2,7 @@ package import ClusterModel
 internal import LLB
 
 extension Solver {
-    /// The segment that a vertex goes on with: that of the vertex whose result it grows from, if nobody else takes it.
+    /// Returns the segment of the vertex's primary input, if the vertex is that input's only consumer.
     func segmentToJoin(_ vertex: LiveVertex) -> SegmentID? {
         guard let primary = vertex.primaryInput, let parent = live[primary.vertex], parent.consumers == [vertex.id]
         else {
@@ -11,14 +11,16 @@ extension Solver {
         return parent.segment
     }
 
-    /// Vertices of a segment that placement and early pulls look ahead: what is behind them is minutes away.
-    private static let vertexesAheadMax = 64
+    /// The number of vertices that placement and prefetching look ahead; later ones are minutes away.
+    private static let lookaheadMax = 64
 
-    /// The next vertices of the segment from `id` on: each the only consumer of the one before, and grown from it.
+    /// Returns the segment's vertices from `id` on.
+    ///
+    /// Each is the only consumer of the previous one, which is its primary input.
     func restOfSegment(from id: VertexID) -> [VertexID] {
         var run = [id]
         var current = id
-        while run.count < Self.vertexesAheadMax, let consumers = live[current]?.consumers, consumers.count == 1,
+        while run.count < Self.lookaheadMax, let consumers = live[current]?.consumers, consumers.count == 1,
             let next = live[consumers[0]],
             next.primaryInput?.vertex == current
         {
@@ -28,11 +30,11 @@ extension Solver {
         return run
     }
 
-    /// A tree that a vertex will read, and what of it; without selections it is all.
-    package typealias Reading = (input: Assignment.Input, selections: [ContentSelection]?)
+    /// An input snapshot and the parts of it that a vertex reads; nil selections mean all of it.
+    package typealias InputRead = (input: Assignment.Input, selections: [ContentSelection]?)
 
-    /// The results that a vertex reads beside its primary input and that exist.
-    package func sideReadings(of id: VertexID, _ isMeant: (LiveEdge) -> Bool = { _ in true }) -> [Reading] {
+    /// Returns the available inputs of a vertex other than its primary input.
+    package func secondaryReads(of id: VertexID, _ isMeant: (LiveEdge) -> Bool = { _ in true }) -> [InputRead] {
         guard let vertex = live[id] else { return [] }
         let reads = InputDependency.reads(of: vertex.vertex.operation, inputs: vertex.inputs.count)
         let primary = vertex.primaryInput
@@ -44,18 +46,18 @@ extension Solver {
         }
     }
 
-    /// Where the result of `id` will be read once what runs there now is over: it may come early.
-    package func awaitedReadings(of id: VertexID) -> [(node: PeerID, reading: Reading)] {
+    /// Returns the nodes that will read the result of `id` after their current step, and may prefetch it.
+    package func prefetchTargets(of id: VertexID) -> [(node: PeerID, reading: InputRead)] {
         (live[id]?.consumers ?? []).flatMap { consumer in
-            guard let node = nodeRunningBefore(consumer, otherThan: id) else { return [(PeerID, Reading)]() }
-            return sideReadings(of: consumer) { $0.vertex == id }.map { (node, $0) }
+            guard let node = nodeRunningBefore(consumer, otherThan: id) else { return [(PeerID, InputRead)]() }
+            return secondaryReads(of: consumer) { $0.vertex == id }.map { (node, $0) }
         }
     }
 
-    /// The node that runs a vertex from which this one grows without a branch.
+    /// Returns the node that is running an earlier vertex of this one's segment.
     private func nodeRunningBefore(_ id: VertexID, otherThan side: VertexID) -> PeerID? {
         var current = id
-        for _ in 0..<Self.vertexesAheadMax {
+        for _ in 0..<Self.lookaheadMax {
             guard let primary = live[current]?.primaryInput?.vertex, primary != side, let parent = live[primary],
                 parent.consumers == [current]
             else { return nil }
@@ -66,9 +68,9 @@ extension Solver {
         return nil
     }
 
-    /// Results that somebody will come for: inputs of vertices that are wanted and not done, the ends of graphs, and what
-    /// builds that are not over were given.
-    package var awaitedResults: [VertexResult] {
+    /// The results that must be kept: inputs of wanted, unfinished vertices, the ends of graphs, and results delivered
+    /// to running builds.
+    package var neededResults: [VertexResult] {
         order.compactMap { id in
             guard let vertex = live[id], let result = vertex.result else { return nil }
             let isAwaited = vertex.consumers.contains { consumer in
@@ -78,7 +80,7 @@ extension Solver {
                 if case .failed = consumer.state { return false }
                 return consumer.state != .done
             }
-            return vertex.consumers.isEmpty || !vertex.givenTo.isEmpty || isAwaited ? result : nil
+            return vertex.consumers.isEmpty || !vertex.deliveredTo.isEmpty || isAwaited ? result : nil
         }
     }
 }

@@ -17,10 +17,9 @@
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
-#include <sys/xattr.h>
 #include <unistd.h>
 
-// The thread that writes "0" moves itself, which takes no lock of the whole machine (cgroup_procs_write_start).
+// Writing "0" moves the calling thread, which avoids a system-wide lock (cgroup_procs_write_start).
 static int enter(const char *task_file) {
     int tasks = open(task_file, O_WRONLY | O_CLOEXEC);
     if (tasks < 0) return -1;
@@ -45,7 +44,7 @@ static int restore_descriptor_limit(void) {
     return setrlimit(RLIMIT_NOFILE, &limit);
 }
 
-// Runs between the fork and execve: system calls only, writes to nothing but the child's own stack. Gives errno.
+// Runs between the fork and execve: it may only make system calls and write to its own stack. Returns errno.
 static int become(const struct linux_spawn_request *request) {
     struct sigaction standard = {.sa_handler = SIG_DFL};
     for (int number = 1; number < NSIG; number++) sigaction(number, &standard, NULL);
@@ -58,7 +57,7 @@ static int become(const struct linux_spawn_request *request) {
     if (request->detached_mounts != NULL) {
         if (unshare(CLONE_NEWNS) < 0) return errno;
         if (mount(NULL, "/", NULL, MS_REC | MS_SLAVE, NULL) < 0) return errno;
-        // A mount that has gone in the meantime needs no detaching.
+        // Ignore errors: a mount may have been removed in the meantime.
         for (const char *const *path = request->detached_mounts; *path != NULL; path++) umount2(*path, MNT_DETACH);
     }
     if (request->directory != NULL && chdir(request->directory) < 0) return errno;
@@ -72,11 +71,11 @@ static int become(const struct linux_spawn_request *request) {
         if (dup2(moved[i], i) < 0) return errno;
     if (syscall(SYS_close_range, 3, ~0U, CLOSE_RANGE_CLOEXEC) < 0) return errno;
     if (restore_descriptor_limit() < 0) return errno;
-    execve(request->path, request->arguments, request->environment);
+    execve(request->path, (char *const *)request->arguments, (char *const *)request->environment);
     return errno;
 }
 
-// A child that shares our memory until it has become the program.
+// Starts a child that shares our memory until execve.
 static pid_t spawn_here(const struct linux_spawn_request *request, int *failure) {
     volatile int error = 0;
     pid_t pid = vfork();
@@ -99,8 +98,9 @@ __attribute__((noreturn, no_sanitize("address", "thread"))) static void be_born(
     for (;;) syscall(SYS_exit, 127);
 }
 
-// As spawn_here, but born in another control group. Only clone3 can do that, and glibc 2.36 has no function for it; the child
-// must not return from syscall(2) on a stack that it shares, so the call is made here.
+// Like spawn_here, but starts the child in another cgroup. Only clone3 can do that, and glibc 2.36 has no wrapper for it. A
+// child that shares our memory cannot return from syscall(2), so the call is made in assembly. The portable version below
+// copies the page tables: 7 ms of CPU time instead of 0.1 ms for a parent with 200 MB RSS, and a short step takes 30 ms.
 static pid_t spawn_in_group(const struct linux_spawn_request *request, int *failure) {
     _Alignas(16) char stack[64 << 10];
     struct birth birth = {.request = request, .error = 0};
@@ -117,7 +117,7 @@ static pid_t spawn_in_group(const struct linux_spawn_request *request, int *fail
     return (pid_t)result;
 }
 #else
-// A child born in another control group; vfork can't do that, so it has a copy of our memory and reports by a pipe.
+// Starts a child in another cgroup. vfork cannot do that, so the child has a copy of our memory and reports through a pipe.
 static pid_t spawn_in_group(const struct linux_spawn_request *request, int *failure) {
     int report[2];
     if (pipe2(report, O_CLOEXEC) < 0) return -1;
@@ -131,7 +131,7 @@ static pid_t spawn_in_group(const struct linux_spawn_request *request, int *fail
     }
     int error = errno;
     close(report[1]);
-    // Closed by execve, which is the end of a good start.
+    // A successful execve closes the pipe.
     if (pid > 0 && read(report[0], failure, sizeof *failure) < (ssize_t)sizeof *failure) *failure = 0;
     close(report[0]);
     errno = error;
@@ -181,11 +181,8 @@ int linux_sealed_program(const char *name, const void *bytes, size_t count) {
     return -error;
 }
 
-int linux_has_attributes(int file) { return flistxattr(file, NULL, 0) > 0; }
-
 int linux_reap(int pidfd) {
     siginfo_t info = {0};
-    // It may have to wait: a tracer such as strace sees the end of a process before its parent does.
     while (waitid(P_PIDFD, (id_t)pidfd, &info, WEXITED) < 0)
         if (errno != EINTR) return -errno;
     return info.si_code == CLD_EXITED ? info.si_status : 128 + info.si_status;
@@ -211,7 +208,7 @@ int64_t linux_delivery_rate(int socket, int *is_lower_bound) {
     socklen_t size = sizeof info;
     *is_lower_bound = 0;
     if (getsockopt(socket, IPPROTO_TCP, TCP_INFO, &info, &size) < 0) return -errno;
-    // An older kernel tells less.
+    // An older kernel lacks this field.
     if (size < offsetof(struct tcp_info, tcpi_delivery_rate) + sizeof info.tcpi_delivery_rate) return 0;
     *is_lower_bound = info.tcpi_delivery_rate_app_limited;
     return (int64_t)info.tcpi_delivery_rate;

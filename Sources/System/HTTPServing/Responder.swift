@@ -1,51 +1,53 @@
 internal import CMicroHTTPD
 internal import Synchronization
 
-/// The part of a server that runs on the threads of its connections.
+/// The part of an `HTTPServer` that runs on the connection threads.
 final class Responder: Sendable {
-    /// The library asks a stream for so many bytes at once.
+    /// The number of bytes that libmicrohttpd reads from a stream at once.
     private static let blockBytes = 16 << 10
 
     private let access: HTTPServer.Access
     private let openPaths: Set<String>
-    private let limits: ServingLimits
+    private let limits: HTTPServerLimits
     private let handler: HTTPServer.Handler
     private let streams = Atomic(0)
-    let connections: ServedConnections
+    let connections: HTTPServerConnections
 
     init(
-        access: HTTPServer.Access, openPaths: Set<String>, limits: ServingLimits, handler: @escaping HTTPServer.Handler
+        access: HTTPServer.Access, openPaths: Set<String>, limits: HTTPServerLimits,
+        handler: @escaping HTTPServer.Handler
     ) {
         self.access = access
         self.openPaths = openPaths
         self.limits = limits
         self.handler = handler
-        connections = ServedConnections(limit: limits.connectionsMax)
+        connections = HTTPServerConnections(limit: limits.connectionsMax)
     }
 
-    /// The library calls it before a connection's thread starts, and before it closes the socket.
+    /// Called by libmicrohttpd before a connection's thread starts, and before it closes the socket.
     static let connectionCallback: MHD_NotifyConnectionCallback = { context, connection, _, event in
         guard let context, let connection else { return }
         let connections = Unmanaged<Responder>.fromOpaque(context).takeUnretainedValue().connections
         if event == peerbuild_http_started { connections.opened(connection) } else { connections.closed(connection) }
     }
 
-    /// The library calls it with the head of a request, with each part of its body, and at its end.
-    static let callback: MHD_AccessHandlerCallback = { context, connection, path, method, _, _, bodyBytes, note in
-        guard let context, let connection, let path, let method, let note, bodyBytes?.pointee == 0 else {
+    /// Called by libmicrohttpd with a request's headers, with each part of its body, and at its end.
+    static let callback: MHD_AccessHandlerCallback = {
+        context, connection, path, method, _, _, bodyBytes, requestContext in
+        guard let context, let connection, let path, let method, let requestContext, bodyBytes?.pointee == 0 else {
             return peerbuild_http_no
         }
         let responder = Unmanaged<Responder>.fromOpaque(context).takeUnretainedValue()
-        let request = ServedRequest(
+        let request = HTTPServerRequest(
             method: String(cString: method), path: String(cString: path),
             query: Responder.values(peerbuild_http_query, of: connection),
             headers: Responder.values(peerbuild_http_header, of: connection))
-        guard note.pointee == nil else { return responder.answer(request, on: connection) }
-        // A response at the first call ends the connection, and no body is read.
-        if let refusal = responder.refusal(of: request, on: connection) {
-            return responder.send(refusal, on: connection)
+        guard requestContext.pointee == nil else { return responder.handle(request, on: connection) }
+        // Responding in the first call closes the connection without reading a body.
+        if let rejection = responder.rejection(of: request, on: connection) {
+            return responder.send(rejection, on: connection)
         }
-        note.pointee = context
+        requestContext.pointee = context
         return peerbuild_http_yes
     }
 
@@ -65,58 +67,60 @@ final class Responder: Sendable {
         return values
     }
 
-    private func refusal(of request: ServedRequest, on connection: OpaquePointer) -> ServedResponse? {
+    private func rejection(of request: HTTPServerRequest, on connection: OpaquePointer) -> HTTPServerResponse? {
         guard request.method == "GET" || request.method == "HEAD" else {
-            var response = ServedResponse.text("this port answers GET and HEAD only", status: 405)
+            var response = HTTPServerResponse.text("only GET and HEAD are allowed", status: 405)
             response.headers["Allow"] = "GET, HEAD"
             return response
         }
         guard !openPaths.contains(request.path) else { return nil }
         switch access {
-        case .loopback where !request.namesLoopback:
+        case .loopback where !request.hasLoopbackHost:
             return .text(
-                "this node answers to localhost and 127.0.0.1 only; for other names start it with --http HOST:PORT",
+                "this node accepts only localhost and 127.0.0.1 as Host; for other names, start it with --http HOST:PORT",
                 status: 403)
         case .certified where peerbuild_http_is_certified(connection) == 0:
             return .text(
-                "this node needs a client certificate that its --tlscacert has signed, as for builds", status: 403)
+                "this node requires a client certificate signed by its --tlscacert", status: 403)
         default: return nil
         }
     }
 
-    private func answer(_ request: ServedRequest, on connection: OpaquePointer) -> MHD_Result {
+    private func handle(_ request: HTTPServerRequest, on connection: OpaquePointer) -> MHD_Result {
         guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
         let task = Task { await respond(to: request, by: stream) }
         let exchange = Exchange(
-            stream: stream, task: task, connection: connection, among: connections, idleSeconds: limits.idleSeconds)
-        let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.answerSeconds)
+            stream: stream, task: task, connection: connection, among: connections,
+            idleTimeoutSeconds: limits.idleTimeoutSeconds)
+        let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
         exchange.restartIdleTime()
-        let late = "the node had no answer within \(limits.answerSeconds) s; try again"
+        let late = "the node did not respond within \(limits.responseTimeoutSeconds) s; try again"
         return send(head ?? .text(late, status: 503), on: connection, exchange: exchange)
     }
 
-    private func respond(to request: ServedRequest, by stream: ResponseStream) async {
+    private func respond(to request: HTTPServerRequest, by stream: ResponseStream) async {
         let response = await handler(request)
         guard case .stream(let write) = response.body, request.method == "GET" else {
             stream.begin(response)
-            return stream.end(well: true)
+            return stream.end(successfully: true)
         }
         defer { streams.subtract(1, ordering: .relaxed) }
         guard streams.add(1, ordering: .relaxed).newValue <= limits.streamsMax else {
             return stream.begin(
-                .text("\(limits.streamsMax) streams are open at this node; close one or ask another node", status: 503))
+                .text("\(limits.streamsMax) streams are open at this node; close one or use another node", status: 503))
         }
         stream.begin(response)
         do {
             try await write(stream)
-            stream.end(well: true)
+            stream.end(successfully: true)
         } catch {
-            stream.end(well: false)
+            stream.end(successfully: false)
         }
     }
 
-    private func send(_ response: ServedResponse, on connection: OpaquePointer, exchange: Exchange? = nil) -> MHD_Result
-    {
+    private func send(
+        _ response: HTTPServerResponse, on connection: OpaquePointer, exchange: Exchange? = nil
+    ) -> MHD_Result {
         let made: OpaquePointer?
         switch response.body {
         case .bytes(let bytes):
@@ -136,26 +140,26 @@ final class Responder: Sendable {
     }
 }
 
-/// One request at its connection's thread.
+/// One request on its connection's thread.
 ///
-/// Its task is cancelled when the library lets go of it. Until then its connection is not evicted.
+/// Its task is cancelled when libmicrohttpd releases it. Until then, the connection cannot be evicted.
 private final class Exchange {
     private let stream: ResponseStream
     private let task: Task<Void, Never>
     private let connection: OpaquePointer
-    private let connections: ServedConnections
-    private let idleSeconds: Int
+    private let connections: HTTPServerConnections
+    private let idleTimeoutSeconds: Int
 
     init(
         stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer,
-        among connections: ServedConnections, idleSeconds: Int
+        among connections: HTTPServerConnections, idleTimeoutSeconds: Int
     ) {
         connections.setBusy(true, connection)
         self.connections = connections
         self.stream = stream
         self.task = task
         self.connection = connection
-        self.idleSeconds = idleSeconds
+        self.idleTimeoutSeconds = idleTimeoutSeconds
     }
 
     deinit {
@@ -164,9 +168,9 @@ private final class Exchange {
         connections.setBusy(false, connection)
     }
 
-    func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(idleSeconds)) }
+    func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(idleTimeoutSeconds)) }
 
-    /// A response of unknown length that reads the stream, and keeps this exchange.
+    /// Creates a response of unknown length that reads the stream and retains this exchange.
     func response(blockBytes: Int) -> OpaquePointer? {
         let kept = Unmanaged.passRetained(self)
         let response = MHD_create_response_from_callback(

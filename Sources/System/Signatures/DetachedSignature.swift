@@ -4,13 +4,13 @@ internal import Glibc
 internal import Processes
 internal import Tasks
 
-/// A signature beside what it signs, and the public keys that it may be made with.
+/// A detached OpenPGP or SSH signature, with the public keys that may have created it.
 ///
-/// Debian's gpgv checks those of OpenPGP and ssh-keygen those of SSH: both trust exactly the keys that they are given.
+/// OpenPGP signatures are verified by gpgv and SSH signatures by ssh-keygen. Both trust only the given keys.
 package struct DetachedSignature: Sendable, Hashable {
-    /// Why a signature does not count.
+    /// A failed verification.
     package struct Failure: Error, CustomStringConvertible {
-        /// The verifier's own words, or what is missing.
+        /// The verifier's error message, or a description of what is missing.
         package var description: String
 
         package init(description: String) { self.description = description }
@@ -18,18 +18,18 @@ package struct DetachedSignature: Sendable, Hashable {
 
     private enum Kind { case openPGP, ssh }
 
-    private static let limits = WatchedProgram.Limits(
-        total: .seconds(60), silence: .seconds(60), outputBytesMax: 64 << 10)
-    private static let wordsBytesMax = 4 << 10
+    private static let limits = SupervisedProgram.Limits(
+        timeout: .seconds(60), idleTimeout: .seconds(60), outputBytesMax: 64 << 10)
+    private static let errorOutputBytesMax = 4 << 10
 
-    /// Whether a key that has expired since does not count.
+    /// Whether to reject a signature whose key has expired since it was made.
     package var rejectsExpiredKeys = false
     private var kind: Kind
     private var signature: [UInt8]
-    /// As the verifier reads them: OpenPGP's without armor, SSH's as a list of allowed signers.
+    /// The keys in the verifier's format: binary for OpenPGP, an allowed signers file for SSH.
     private var keys: [UInt8]
 
-    /// Takes both as text, in armor; nil when `keys` holds no key of the signature's kind.
+    /// Parses an ASCII-armored signature and keys; fails if `keys` has no key of the signature's type.
     package init?(_ signature: String, keys: String) {
         kind = signature.contains("-----BEGIN SSH SIGNATURE-----") ? .ssh : .openPGP
         self.signature = Array(signature.utf8)
@@ -44,7 +44,7 @@ package struct DetachedSignature: Sendable, Hashable {
         if self.keys.isEmpty { return nil }
     }
 
-    /// The bytes of all armored blocks (RFC 9580 §6).
+    /// Decodes all armored blocks (RFC 9580 §6).
     private static func unarmored(_ text: String) -> [UInt8] {
         var bytes: [UInt8] = []
         var body: String?
@@ -65,7 +65,7 @@ package struct DetachedSignature: Sendable, Hashable {
         return bytes
     }
 
-    /// Checks bytes that are at hand.
+    /// Verifies bytes in memory.
     ///
     /// - Throws: `Failure`.
     package func verify(_ content: [UInt8]) async throws {
@@ -75,7 +75,7 @@ package struct DetachedSignature: Sendable, Hashable {
         }
     }
 
-    /// Checks the file at `path`.
+    /// Verifies the file at `path`.
     ///
     /// - Throws: `Failure`.
     package func verify(file path: String) async throws {
@@ -96,19 +96,19 @@ package struct DetachedSignature: Sendable, Hashable {
         guard FileManager.default.isExecutableFile(atPath: command[0]) else {
             throw Failure(description: "\(command[0]) is missing on this node; install the package \(package)")
         }
-        let program = WatchedProgram(
+        let program = SupervisedProgram(
             command: command, environment: ["LC_ALL=C"], directory: directory, limits: Self.limits)
         let readsInput = kind == .ssh
-        let (end, output, words) = try await BlockingThread.run {
-            var words: [UInt8] = []
+        let (end, output, errorOutput) = try await BlockingThread.run {
+            var errorOutput: [UInt8] = []
             let input = readsInput ? try FileDescriptor.open(path, O_RDONLY) : nil
             let (end, output) = try program.run(input: input, cancellation: try CancellationSignal()) { piece in
-                words += piece.prefix(Self.wordsBytesMax - words.count)
+                errorOutput += piece.prefix(Self.errorOutputBytesMax - errorOutput.count)
             }
-            return (end, output, words)
+            return (end, output, errorOutput)
         }
         guard end == .exited(0) else {
-            let lines = String(decoding: words + output, as: UTF8.self).split(whereSeparator: \.isNewline)
+            let lines = String(decoding: errorOutput + output, as: UTF8.self).split(whereSeparator: \.isNewline)
                 .filter { !$0.hasPrefix("[GNUPG:]") }
             throw Failure(description: lines.last.map(String.init) ?? "\(command[0]) ended: \(end)")
         }
@@ -116,7 +116,7 @@ package struct DetachedSignature: Sendable, Hashable {
         guard kind == .ssh || !status.contains("[GNUPG:] REVKEYSIG ") else {
             throw Failure(description: "the key of the signature has been revoked")
         }
-        // gpgv says GOODSIG only of keys and signatures that have not expired.
+        // gpgv reports GOODSIG only if neither the key nor the signature has expired.
         let isGood = kind == .ssh || status.contains("[GNUPG:] GOODSIG ")
         guard isGood || !rejectsExpiredKeys else {
             throw Failure(description: "the signature or its key has expired")

@@ -13,17 +13,17 @@ struct ArchiveUnpacker {
     let quota: WriteQuota
 
     private static let searchPath = ["/usr/bin", "/bin", "/usr/local/bin"]
-    /// As many as `ArchiveCompression` looks at.
+    /// The number of bytes that `ArchiveCompression` inspects.
     private static let signatureBytes = 6
 
-    /// Unpacks into the directory `target` if the file is an archive; false, and nothing done, if it is none.
+    /// Unpacks the file into the directory `target`; returns false without changes if it is not an archive.
     func unpack(_ source: RootedTree, _ location: RootedTree.Location, into target: String) throws -> Bool {
         let file = try source.open(location, O_RDONLY | O_NONBLOCK)
         var head = [UInt8](repeating: 0, count: Self.signatureBytes)
         let count = pread(file.number, &head, head.count, 0)
         do {
             switch ArchiveCompression(startOf: head.prefix(max(0, count))) {
-            case .gzip, .zstd, nil: return try extract(ArchiveStream(OpenFile(file, location.text)), into: target)
+            case .gzip, .zstd, nil: return try extract(ArchiveStream(OpenFile(file, path: location.text)), into: target)
             case .bzip2: return try extract(file, by: "bzip2", location.text, into: target)
             case .xz: return try extract(file, by: "xz", location.text, into: target)
             }
@@ -32,16 +32,16 @@ struct ArchiveUnpacker {
         }
     }
 
-    /// Unpacks a stream that begins as an archive does; false, and nothing done, for any other.
+    /// Unpacks a stream; returns false without changes if it does not start with a tar header.
     private func extract(_ stream: ArchiveStream, into target: String) throws -> Bool {
-        // Only what is a tar inside is unpacked; a lone compressed file, also a damaged one, is copied as it is.
+        // Only tar archives are unpacked; any other compressed file, even a corrupt one, is copied unchanged.
         do {
             guard TarReader.isHeader(try stream.start(TarReader.blockBytes)) else { return false }
         } catch is ArchiveError {
             return false
         }
         try tree.makeDirectories(target, mode: 0o755, owner: owner ?? (0, 0))
-        // For the archive the directory is all there is: its links cannot lead to the rest of the tree.
+        // The target is the archive's root, so its links cannot reach the rest of the tree.
         let directory = try tree.open(target, O_RDONLY | O_DIRECTORY)
         var extractor = TarExtractor(tree: try RootedTree(directory.procPath), owner: owner, quota: quota)
         try extractor.extract(stream)
@@ -49,7 +49,7 @@ struct ArchiveUnpacker {
         return true
     }
 
-    /// The same for a file that the program `name` decompresses.
+    /// Unpacks a file that the external program `name` decompresses.
     private func extract(
         _ file: FileDescriptor, by name: String, _ shown: String, into target: String
     ) throws -> Bool {
@@ -58,57 +58,29 @@ struct ArchiveUnpacker {
         defer {
             if !isOver {
                 process.kill()
-                _ = process.wait()
+                process.wait()
             }
         }
-        guard try extract(ArchiveStream(OpenFile(output, shown), .plain), into: target) else { return false }
+        guard try extract(ArchiveStream(OpenFile(output, path: shown), .plain), into: target) else { return false }
         let code = process.wait()
         isOver = true
         guard code == 0 else {
-            throw OperationError.invalid("\(shown): \(name) ended with exit code \(code); is the archive damaged?")
+            throw OperationError.invalid("\(shown): \(name) exited with code \(code); is the archive damaged?")
         }
         return true
     }
 
-    /// Starts a program that decompresses `file`, and gives the end of the pipe that it writes to.
+    /// Starts a program that decompresses `file`, and returns it with the read end of its output.
     private func startDecompressor(
         _ name: String, _ file: FileDescriptor
     ) throws -> (process: ChildProcess, output: FileDescriptor) {
-        let candidates = Self.searchPath.map { "\($0)/\(name)" }
-        guard let program = candidates.first(where: { access($0, X_OK) == 0 }) else {
+        guard let program = ChildProcess.findProgram(name, in: Self.searchPath) else {
             throw OperationError.unsupported(
                 "unpacking \(name) archives needs the program \(name); install it on the node")
         }
-        let pipe = try Pipe()
-        _ = fcntl(pipe.reading.number, F_SETFL, 0)
-        let null = open("/dev/null", O_WRONLY | O_CLOEXEC)
-        guard null >= 0 else { throw SystemError("open", "/dev/null", code: errno) }
-        let process = try ChildProcess.start(
-            .init(
-                command: [program, "-d", "-c"], directory: "/", standardInput: file, standardOutput: pipe.writing,
-                standardError: FileDescriptor(null)))
+        let pipe = try Pipe(blocksReads: true)
+        let process = try ChildProcess([program, "-d", "-c"], input: file, output: pipe.writing)
         pipe.closeWriting()
         return (process, pipe.reading)
-    }
-}
-
-/// An open file or pipe, read from where it stands.
-private struct OpenFile: ByteSource {
-    let file: FileDescriptor
-    /// Its path for people.
-    let shown: String
-
-    init(_ file: FileDescriptor, _ shown: String) {
-        self.file = file
-        self.shown = shown
-    }
-
-    func read(into buffer: UnsafeMutableRawBufferPointer) throws -> Int {
-        while true {
-            let count = Glibc.read(file.number, buffer.baseAddress, buffer.count)
-            if count < 0, errno == EINTR { continue }
-            guard count >= 0 else { throw SystemError("read", shown, code: errno) }
-            return count
-        }
     }
 }

@@ -1,13 +1,10 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import LLB
 internal import PathPatterns
 internal import Snapshots
 
-/// What one action of a file op does to a mounted tree.
-///
-/// Blocks its thread.
+/// Applies the actions of a file op to a mounted snapshot; blocks its thread.
 struct FileActions {
     typealias Owner = (uid: UInt32, gid: UInt32)
 
@@ -18,13 +15,12 @@ struct FileActions {
     func makeFile(_ action: Pb_FileActionMkFile, owner: Owner?) throws {
         let location = try tree.resolve(action.path)
         guard !location.components.isEmpty else {
-            throw OperationError.invalid("mkfile: \"\(action.path)\" is no file name")
+            throw OperationError.invalid("mkfile: \"\(action.path)\" is not a file name")
         }
         let (parent, name) = try tree.openParent(of: location)
-        let number = openat(
-            parent.number, name, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, mode_t(action.mode & 0o777))
-        guard number >= 0 else { throw SystemError("create", action.path, code: errno) }
-        try FileDescriptor(number).writeAll(action.data, name: action.path)
+        let flags = O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW
+        try parent.open(entry: name, flags, mode: UInt32(action.mode & 0o777), shown: action.path)
+            .writeAll(action.data, name: action.path)
         try RootedTree.setMetadata(
             parent, name, owner: owner ?? Self.root,
             mode: location.exists ? nil : UInt32(truncatingIfNeeded: action.mode) & 0o777,
@@ -36,7 +32,7 @@ struct FileActions {
         let time = Self.time(action.timestamp)
         let location = try tree.resolve(action.path)
         if location.exists {
-            guard tree.status(location).map({ $0.st_mode & S_IFMT == S_IFDIR }) == true else {
+            guard tree.status(location)?.isDirectory == true else {
                 throw SystemError("mkdir", action.path, code: ENOTDIR)
             }
             return
@@ -75,7 +71,7 @@ struct FileActions {
         }
     }
 
-    /// Returns the regular files that it has made; nil when it has unpacked an archive, whose files it does not know.
+    /// Copies files; returns the regular files created, or nil if an archive was unpacked, whose files are not tracked.
     func copy(
         _ action: Pb_FileActionCopy, from source: RootedTree, owner: Owner?, _ writes: PendingWrites
     ) throws -> [CopiedContents.Copy]? {
@@ -88,28 +84,30 @@ struct FileActions {
         var hasUnpacked = false
         var made: [RootedTree.Location] = []
         for path in paths {
-            let place = try source.resolve(path, followsLast: action.followSymlink)
-            guard place.exists, let status = source.status(place) else { throw OperationError.notFound(path: path) }
-            // From the root of the source tree, whatever part of it is copied (BuildKit's `COPY --parents`).
+            let location = try source.resolve(path, followsLast: action.followSymlink)
+            guard location.exists, let status = source.status(location) else {
+                throw OperationError.notFound(path: path)
+            }
+            // Required paths are relative to the source root, whichever part is copied (BuildKit's `COPY --parents`).
             for required in action.requiredPaths where try source.resolve(required).exists == false {
                 throw OperationError.notFound(path: required.hasPrefix("/") ? required : "/\(required)")
             }
-            if action.attemptUnpackDockerCompatibility, status.st_mode & S_IFMT == S_IFREG,
-                try ArchiveUnpacker(tree: tree, owner: owner, quota: quota).unpack(source, place, into: action.dest)
+            if action.attemptUnpackDockerCompatibility, status.isRegularFile,
+                try ArchiveUnpacker(tree: tree, owner: owner, quota: quota).unpack(source, location, into: action.dest)
             {
                 hasUnpacked = true
                 continue
             }
-            let isDirectory = status.st_mode & S_IFMT == S_IFDIR
+            let isDirectory = status.isDirectory
             let target = try prepareTarget(action, name: path, isDirectory: isDirectory, owner: owner, made: &made)
-            try copier.copy(source, place, to: tree, target, overwritesMetadata: false)
+            try copier.copy(source, location, to: tree, target, overwritesMetadata: false)
         }
-        // Again, as copying into them changed it.
+        // Set the times again, because copying into the directories changed them.
         if let time = Self.time(action.timestamp) { try tree.setTimes(of: made, to: time) }
         return hasUnpacked ? nil : copier.copies
     }
 
-    /// Decides where one source goes, and makes the directories that lead there.
+    /// Returns the destination of one source, and creates its parent directories.
     private func prepareTarget(
         _ action: Pb_FileActionCopy, name: String, isDirectory: Bool, owner: Owner?,
         made: inout [RootedTree.Location]
@@ -118,18 +116,17 @@ struct FileActions {
         var path = action.dest.isEmpty ? "/" : action.dest
         let copiesContents = isDirectory && action.dirCopyContents
         let existing = try tree.resolve(path)
-        let isThere = tree.status(existing).map { $0.st_mode & S_IFMT == S_IFDIR } ?? false
+        let isExistingDirectory = tree.status(existing)?.isDirectory ?? false
         if !action.createDestPath, existing.existing < existing.components.count - 1 {
             throw OperationError.notFound(path: action.dest)
         }
-        if !copiesContents, isThere || isInto {
+        if !copiesContents, isExistingDirectory || isInto {
             let base = name.split(separator: "/").last.map(String.init) ?? ""
             path += "/" + base
         }
         let location = try tree.resolve(path, followsLast: isDirectory)
-        let directory = copiesContents ? location.components : Array(location.components.dropLast())
-        let parent = RootedTree.Location(components: directory, existing: 0)
-        // A mode in figures is that of the directories that lead there too.
+        let parent = copiesContents ? location : location.parent
+        // A numeric mode also applies to the new parent directories.
         let mode = action.modeStr.isEmpty && action.mode >= 0 ? UInt32(action.mode) & 0o777 : 0o755
         made += try tree.makeDirectories(parent.text, mode: mode, owner: owner ?? Self.root)
         return location
@@ -149,7 +146,7 @@ struct FileActions {
         return options
     }
 
-    /// Nanoseconds since 1970; -1 has no fixed time.
+    /// Converts nanoseconds since 1970; -1 means no fixed time.
     private static func time(_ nanoseconds: Int64) -> timespec? {
         guard nanoseconds != -1 else { return nil }
         var seconds = nanoseconds / 1_000_000_000

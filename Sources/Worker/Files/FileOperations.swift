@@ -1,17 +1,18 @@
 package import ClusterModel
 internal import Glibc
+package import Interfaces
 package import LLB
-package import Ports
 package import Snapshots
 internal import Tasks
 
-/// Runs file ops (LLB): copies, new files and directories, removals, links.
+/// Runs LLB file ops: copy, mkfile, mkdir, rm and symlink.
 package final class FileOperations: Sendable {
     private let snapshots: SnapshotStore
 
     package init(snapshots: SnapshotStore) { self.snapshots = snapshots }
 
-    /// Runs the op's actions in order and commits one layer per output: results by output index, nil where there is none.
+    /// Runs the actions in order and commits one layer per output; the results are indexed by output, with nil for
+    /// gaps.
     package func execute(
         _ op: Pb_FileOp, inputs: [LayerChain], context: OperationContext
     ) async throws -> [LayerChain?] {
@@ -26,8 +27,8 @@ package final class FileOperations: Sendable {
                     if let limit = quota.exceededLimit {
                         throw OperationError.limitExceeded(.disk(limit), arguments: [], code: nil)
                     }
-                    if let leaveBehind = context.leaveBehind {
-                        leaveBehind(run.leftBehind(), run.position)
+                    if let onFailure = context.onFailure {
+                        onFailure(run.commitPartialResults(), run.position)
                     }
                     throw error
                 }

@@ -15,7 +15,7 @@ struct CgroupLimits: Hashable, Sendable {
     var pids: Int64?
 
     /// Reads what the machine and the cgroups above `parent` allow; `content` returns the text of a file.
-    init(_ limits: StepLimits, parent: ControlGroups, isUnified: Bool, content: (String) -> String?) {
+    init(_ limits: StepLimits, parent: Cgroup, isUnified: Bool, content: (String) -> String?) {
         func number(_ path: String, after label: String = "") -> Int64? {
             let line = content(path)?.split(separator: "\n").first { $0.hasPrefix(label) }
             return line?.dropFirst(label.count).split(separator: " ").first.flatMap { Int64($0) }
@@ -43,23 +43,23 @@ struct CgroupLimits: Hashable, Sendable {
     }
 
     /// The memory cgroup that the text of `/proc/self/cgroup` names.
-    private static func memoryCgroup(in text: String, isUnified: Bool) -> ControlGroups {
+    private static func memoryCgroup(in text: String, isUnified: Bool) -> Cgroup {
         let lines = text.split(separator: "\n").map {
             $0.split(separator: ":", maxSplits: 2, omittingEmptySubsequences: false)
         }
         let line = lines.first { $0.count == 3 && (isUnified ? $0[1].isEmpty : $0[1] == "memory") }
-        return ControlGroups(path: line.map { String($0[2]) } ?? "")
+        return Cgroup(path: line.map { String($0[2]) } ?? "")
     }
 
     private static func reserved(of bytes: Int64) -> Int64 {
         min(bytes / 2, max(reservedBytes.lowerBound, min(bytes / 10, reservedBytes.upperBound)))
     }
 
-    /// The memory limit of one step beside steps that hold `others` bytes each.
+    /// Returns the memory limit of one step while other steps hold `others` bytes each.
     ///
-    /// At the limit for all steps the kernel kills the largest process, which may belong to any step: a step with many small
-    /// processes, or with a full tmpfs, is the last to die. So the largest step gets a limit of its own that it reaches first.
-    /// Every other step may grow to the size of the largest.
+    /// At the total limit, the OOM killer picks the largest process, which may belong to any step: a step with many
+    /// small processes or a full tmpfs would be killed last. The largest step therefore gets its own limit, which it
+    /// reaches first. Every other step may grow to the size of the largest.
     func memoryBytes(beside others: [Int64]) -> Int64? {
         guard let total = totalMemoryBytes, let largest = others.max() else { return totalMemoryBytes }
         // For kernel memory, and for what the others allocate until the next update.

@@ -1,7 +1,6 @@
-internal import CLinux
 internal import Files
 internal import Glibc
-internal import Ports
+internal import Interfaces
 
 /// Measures what a running container has written to the node's disk.
 ///
@@ -14,7 +13,7 @@ struct DiskUsageMeter: Sendable {
     /// The free space is read often enough to catch a writer of this speed near its limit.
     private static let bytesPerMillisecond: Int64 = 2_000_000
     private static let intervalMilliseconds: ClosedRange<Int64> = 10...250
-    private static let scanPeriod = Duration.seconds(10)
+    private static let scanInterval = Duration.seconds(10)
     /// Pauses between scans, as multiples of the last scan's duration: at least, and for periodic scans.
     private static let pauseFactor = (minimum: 4, periodic: 50)
     /// A disk with less free space is full.
@@ -26,30 +25,30 @@ struct DiskUsageMeter: Sendable {
     private let root: String
     private let upperDirectories: [String]
     private let cacheDirectories: [String]
-    private let groups: ControlGroups
+    private let cgroup: Cgroup
     private let started: (seconds: Int, nanoseconds: Int)
     private var freeBytes: Int64
     /// The result of the last scan, plus every loss of free space since.
     private var estimate: Int64 = 0
     private var lastScan = (end: SuspendingClock.now, duration: Duration.zero)
-    /// The most that the container's processes were seen to have written anywhere; nil while the kernel has not told.
+    /// The highest total of bytes written that was observed for the container's processes; nil if unknown.
     private var processBytes: Int64?
 
     /// Starts to measure; `root` is a path on the node's disk.
     init(
         _ limit: StepDiskLimit, root: String, upperDirectories: [String], cacheDirectories: [String],
-        groups: ControlGroups
+        cgroup: Cgroup
     ) {
         self.limit = limit
         self.root = root
         self.upperDirectories = upperDirectories
         self.cacheDirectories = cacheDirectories
-        self.groups = groups
+        self.cgroup = cgroup
         // The clock of file times.
         var now = timespec()
         clock_gettime(CLOCK_REALTIME_COARSE, &now)
         started = (now.tv_sec, now.tv_nsec)
-        freeBytes = Self.space(at: root)?.free ?? 0
+        freeBytes = FileSystem.space(at: root)?.free ?? 0
     }
 
     /// The time until `exceededLimit` should be called again.
@@ -65,7 +64,7 @@ struct DiskUsageMeter: Sendable {
         let pause =
             estimate > limit.bytes
             ? lastScan.duration * Self.pauseFactor.minimum
-            : max(Self.scanPeriod, lastScan.duration * Self.pauseFactor.periodic)
+            : max(Self.scanInterval, lastScan.duration * Self.pauseFactor.periodic)
         guard lastScan.end.duration(to: .now) >= pause else { return nil }
         return scan() > limit.bytes ? limit : nil
     }
@@ -98,14 +97,14 @@ struct DiskUsageMeter: Sendable {
     }
 
     private mutating func updateEstimate() {
-        guard let free = Self.space(at: root)?.free else { return }
+        guard let free = FileSystem.space(at: root)?.free else { return }
         estimate += max(0, freeBytes - free)
         freeBytes = free
     }
 
     private mutating func scan() -> Int64 {
         let start = SuspendingClock.now
-        let processes = groups.processes
+        let processes = cgroup.processes
         var seen: Set<ino_t> = []
         func count(_ status: stat) -> Int64 {
             status.st_nlink == 1 || seen.insert(status.st_ino).inserted ? Self.bytes(of: status) : 0
@@ -130,25 +129,24 @@ struct DiskUsageMeter: Sendable {
         }
     }
 
-    /// Files on the node's disk that have no name and that one of the processes holds open.
+    /// Returns the deleted files on the node's disk that the processes hold open.
     private func deletedFiles(of processes: Set<pid_t>) -> [stat] {
-        let total = Self.space(at: root)?.total
+        let total = FileSystem.space(at: root)?.total
         return processes.flatMap { pid in
             (DirectoryListing.names("/proc/\(pid)/fd") ?? []).compactMap { number -> stat? in
                 let path = "/proc/\(pid)/fd/\(number)"
-                var status = stat()
-                guard stat(path, &status) == 0, status.st_mode & S_IFMT == S_IFREG, status.st_nlink == 0 else {
-                    return nil
-                }
+                guard let status = stat.of(path, followingLinks: true), status.isRegularFile, status.st_nlink == 0
+                else { return nil }
                 // An overlay has a device number of its own, but reports the size of its upper file system.
-                return Self.space(at: path)?.total == total ? status : nil
+                return FileSystem.space(at: path)?.total == total ? status : nil
             }
         }
     }
 
-    /// What a process and its finished children have written, by system calls or through mappings (proc_pid_io(5)).
+    /// Returns the bytes that a process and its reaped children have written, including through mappings
+    /// (proc_pid_io(5)).
     private static func bytesWritten(by pid: pid_t) -> Int64? {
-        ControlGroups.contentOf("/proc/\(pid)/io")?.split(separator: "\n")
+        FileDescriptor.text(at: "/proc/\(pid)/io")?.split(separator: "\n")
             .filter { $0.hasPrefix("wchar:") || $0.hasPrefix("write_bytes:") }
             .compactMap { $0.split(separator: " ").last.flatMap { Int64($0) } }.max()
     }
@@ -160,11 +158,10 @@ struct DiskUsageMeter: Sendable {
         while let (parent, name, depth) = pending.popLast() {
             guard let directory = try? parent.open(beneath: name, O_RDONLY | O_DIRECTORY, shown: path) else { continue }
             for bytes in (try? DirectoryListing.names(rewinding: directory, shown: path)) ?? [] {
-                let entry = bytes.map { CChar(bitPattern: $0) } + [0]
-                var status = stat()
-                guard fstatat(directory.number, entry, &status, AT_SYMLINK_NOFOLLOW) == 0 else { continue }
+                let entry = bytes.cString
+                guard let status = directory.status(of: entry) else { continue }
                 visit(directory, entry, status)
-                if status.st_mode & S_IFMT == S_IFDIR, depth < depthMax {
+                if status.isDirectory, depth < depthMax {
                     pending.append((directory, entry, depth + 1))
                 }
             }
@@ -172,10 +169,4 @@ struct DiskUsageMeter: Sendable {
     }
 
     private static func bytes(of status: stat) -> Int64 { max(entryBytes, Int64(status.st_blocks) * 512) }
-
-    private static func space(at path: String) -> (free: Int64, total: UInt64)? {
-        var status = statvfs()
-        guard statvfs(path, &status) == 0 else { return nil }
-        return (Int64(clamping: UInt64(status.f_bavail) * UInt64(status.f_frsize)), UInt64(status.f_blocks))
-    }
 }

@@ -1,10 +1,11 @@
 internal import Files
 internal import Glibc
+internal import Isolation
 
-/// Finds out whether this machine's firewall lets steps through: Docker's and ufw's forward nothing unasked.
+/// Tests whether the host's firewall forwards the packets of steps; Docker and ufw drop them by default.
 ///
-/// Rules have many owners and more than one form, so a packet is sent: from the steps' router to a network namespace that
-/// is connected for this moment.
+/// Rules come from many tools and in several forms, so the probe sends a real packet from the steps' router to a
+/// temporary network namespace.
 struct FirewallProbe {
     let scripts: RouterScripts
     let ip: NetworkTool
@@ -13,9 +14,9 @@ struct FirewallProbe {
     private static let port = "9"
     /// Three seconds in all: on a busy machine a new link comes up late, and a lost ARP request is repeated after one second.
     private static let attemptsMax = 30
-    private static let patienceMilliseconds: Int32 = 100
+    private static let attemptTimeoutMilliseconds: Int32 = 100
 
-    /// False when nothing arrives.
+    /// Returns false if no packet arrives.
     func passes() throws -> Bool {
         let host = try NetworkNamespace.ofThisProcess()
         let end = try NetworkNamespace.make()
@@ -23,15 +24,14 @@ struct FirewallProbe {
         // The kernel removes the link of the previous probe in the background.
         if if_nametoindex(scripts.probeInterface) != 0 { _ = try? ip.run(["link delete \(scripts.probeInterface)"]) }
         try end.run { _ = try ip.run(scripts.probeLinks(host: host.path)) }
-        // The link goes with its other end.
+        // The veth link disappears with the namespace at its other end.
         try ip.run(scripts.hostLinksToProbe)
         let address = scripts.probe
         let receiver = try end.run { try NetworkSocket.open(address, Self.port, SOCK_DGRAM, .bind) }
         let sender = try router.run { try NetworkSocket.open(address, Self.port, SOCK_DGRAM, .connect) }
         for _ in 0..<Self.attemptsMax {
             _ = send(sender.number, [0], 1, 0)
-            var request = pollfd(fd: receiver.number, events: Int16(POLLIN), revents: 0)
-            if poll(&request, 1, Self.patienceMilliseconds) > 0 { return true }
+            if receiver.isReadable(withinMilliseconds: Self.attemptTimeoutMilliseconds) { return true }
         }
         return false
     }

@@ -1,13 +1,13 @@
 internal import Files
 internal import Glibc
 
-/// Sockets of the calling thread's network.
+/// Creates sockets in the calling thread's network namespace.
 enum NetworkSocket {
     enum Attachment: String {
         case bind, connect
     }
 
-    /// Opens a socket that does not block at an IP address in text form, or to one.
+    /// Opens a non-blocking socket that is bound or connected to a numeric address.
     static func open(
         _ address: String, _ port: String, _ type: __socket_type, _ attachment: Attachment
     ) throws -> FileDescriptor {
@@ -16,7 +16,7 @@ enum NetworkSocket {
         hints.ai_socktype = Int32(type.rawValue)
         var found: UnsafeMutablePointer<addrinfo>?
         guard getaddrinfo(address, port, &hints, &found) == 0, let info = found?.pointee else {
-            throw OperationError.invalid("\"\(address)\" is no IP address")
+            throw OperationError.invalid("\"\(address)\" is not an IP address")
         }
         defer { freeaddrinfo(found) }
         let flags = Int32(SOCK_CLOEXEC.rawValue | SOCK_NONBLOCK.rawValue)

@@ -1,70 +1,71 @@
 internal import ClusterModel
 internal import Files
 internal import Glibc
+internal import Isolation
 internal import OCI
 internal import Synchronization
 internal import Tasks
 
-/// The way of steps out of this machine: a network namespace between theirs and the node's.
+/// A network namespace that routes between the namespaces of steps and the host.
 ///
-/// It drops what steps must not reach: each other, and nodes. Nobody else's firewall has a say there, and it is gone with
-/// the node's process, however that ends. The node's network has one interface and one table of nftables more, and rules for
-/// that interface in its `MachineFirewall`; that of a rootless node has none of these, and a `UserUplink` leads out.
+/// It blocks traffic from steps to each other and to nodes. No other firewall has rules in it, and it disappears when
+/// the node's process exits for any reason. The host gets one interface, one nftables table, and rules for that
+/// interface in its `HostFirewall`. A rootless node adds none of these and uses a `RootlessUplink`.
 final class StepRouter: Sendable {
-    /// Ranges to choose from, as none of the usual networks of clouds, Docker, Kubernetes and Podman is there.
-    static let ranges = (0..<256).compactMap { AddressBlock("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
-    /// Ranges and names that are tried: others may take one between our look and our deed.
+    /// The candidate subnets, which avoid the defaults of clouds, Docker, Kubernetes and Podman.
+    static let ranges = (0..<256).compactMap { IPv4Subnet("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
+    /// The number of subnets and names to try, because another process can take one between the check and its use.
     private static let attemptsMax = 16
 
     private let scripts: RouterScripts
     private let ip: NetworkTool
     private let nft: NetworkTool
     private let router: NetworkNamespace
-    private let firewall: MachineFirewall
+    private let firewall: HostFirewall
     private let notice: @Sendable (String) -> Void
-    /// Nil at a node with root.
-    private let uplink: UserUplink?
-    private let closed: Mutex<(ports: ClosedPorts, localAddresses: Set<String>)>
-    private let relays = Mutex<[String: NameRelay]>([:])
-    private let steps = Mutex(0)
+    /// Nil unless the node is rootless.
+    private let uplink: RootlessUplink?
+    private let blocked: Mutex<(ports: BlockedPorts, localAddresses: Set<String>)>
+    private let relays = Mutex<[String: DNSForwarder]>([:])
+    private let steps = Atomic(0)
 
-    /// Connects a new router to the node's network; `directory` takes scripts for a moment.
-    init(_ settings: StepNetworkSettings, closed ports: ClosedPorts, root: String, directory: String) throws {
+    /// Creates a router and connects it to the host; `directory` holds temporary scripts.
+    init(_ settings: StepNetworkSettings, blocked ports: BlockedPorts, root: String, directory: String) throws {
         guard let ip = NetworkTool("ip", options: ["-batch", "-"], directory: directory),
             let nft = NetworkTool("nft", options: ["-f", "-"], directory: directory)
-        else { throw OperationError.unsupported(MachineNetwork.obstacle() ?? "ip or nft is missing") }
+        else { throw OperationError.unsupported(HostNetwork.unavailableReason() ?? "ip or nft is missing") }
         self.ip = ip
         self.nft = nft
         let host = try NetworkNamespace.ofThisProcess()
         let (router, scripts) = try Self.connect(settings, root: root, host: host, ip: ip)
         self.router = router
         self.scripts = scripts
-        firewall = MachineFirewall(interface: scripts.interface, nft: nft)
+        firewall = HostFirewall(interface: scripts.interface, nft: nft)
         notice = settings.notice
-        let local = MachineNetwork.addresses()
-        closed = Mutex((ports, local))
-        uplink = UserNamespace.current.map { _ in UserUplink(of: router, hasIPv6: scripts.hasIPv6, ip: ip) }
+        let local = HostNetwork.addresses()
+        blocked = Mutex((ports, local))
+        uplink = UserNamespace.current.map { _ in RootlessUplink(of: router, hasIPv6: scripts.hasIPv6, ip: ip) }
         if uplink != nil {
             try router.run {
-                _ = try MachineNetwork.forward(v6: scripts.hasIPv6)
-                try nft.run([RouterScripts.routerRules, UserUplink.rules] + Self.closing(ports, local))
+                _ = try HostNetwork.forward(v6: scripts.hasIPv6)
+                try nft.run([RouterScripts.routerRules, RootlessUplink.rules] + Self.blockingRules(ports, local))
             }
             return
         }
         do {
-            // `nft` takes its time to start: both at once.
+            // `nft` starts slowly, so run these in parallel.
             let hiding = BlockingThread.begin { Result<String, any Error> { try nft.run(scripts.hostRules) } }
             let opening = BlockingThread.begin { [self] in openFirewall() }
             let routing = Result<Void, any Error> {
                 try router.run {
-                    _ = try MachineNetwork.forward(v6: scripts.hasIPv6)
-                    try nft.run([RouterScripts.routerRules] + Self.closing(ports, local))
+                    _ = try HostNetwork.forward(v6: scripts.hasIPv6)
+                    try nft.run([RouterScripts.routerRules] + Self.blockingRules(ports, local))
                 }
             }
             _ = opening.wait()
             _ = try hiding.wait().get()
             try routing.get()
-            let changed = try MachineNetwork.forward(v6: scripts.hasIPv6)
+            let changed = try HostNetwork.forward(v6: scripts.hasIPv6)
             if !changed.isEmpty {
                 settings.notice("steps need IP forwarding: \(changed.joined(separator: " ")) was set")
             }
@@ -77,13 +78,14 @@ final class StepRouter: Sendable {
     private static func connect(
         _ settings: StepNetworkSettings, root: String, host: NetworkNamespace, ip: NetworkTool
     ) throws -> (NetworkNamespace, RouterScripts) {
-        let machine = MachineNetwork.current()
-        let resolvers = ResolverFile.ofTheMachine.overridden(by: settings.dns).nameServers
-        let hasIPv6 = MachineNetwork.addresses().contains { $0.contains(":") && !$0.hasPrefix("fe80:") }
-        var failure: any Error = OperationError.unsupported("the machine has routes to all of \(ranges.count) ranges")
+        let machine = HostNetwork.current()
+        let resolvers = ResolvConf.ofHost.overridden(by: settings.dns).nameServers
+        let hasIPv6 = HostNetwork.addresses().contains { $0.contains(":") && !$0.hasPrefix("fe80:") }
+        var failure: any Error = OperationError.unsupported(
+            "all \(ranges.count) candidate subnets overlap routes of the machine")
         for attempt in 0..<attemptsMax {
             let id = String(Digest.of(Array("\(root)\0\(attempt)".utf8)).hex.prefix(8))
-            // Another node's, whose root has the same name in another container.
+            // The name belongs to a node in another container with the same root path.
             if if_nametoindex(RouterScripts.interface(id)) != 0 { continue }
             let start = Int(id.prefix(2), radix: 16) ?? 0
             let free = (ranges[start...] + ranges[..<start]).filter { range in
@@ -91,7 +93,7 @@ final class StepRouter: Sendable {
             }
             guard let range = settings.range ?? free.first else { break }
             let isRootless = UserNamespace.current != nil
-            let mtu = isRootless ? UserUplink.mtu : machine.mtu
+            let mtu = isRootless ? RootlessUplink.mtu : machine.mtu
             let scripts = RouterScripts(id: id, range: range, mtu: mtu, hasIPv6: hasIPv6)
             do {
                 let router = try NetworkNamespace.make()
@@ -103,48 +105,48 @@ final class StepRouter: Sendable {
                 try ip.run(scripts.hostLinks)
                 return (router, scripts)
             } catch {
-                // The router's end goes with its namespace.
+                // The veth link disappears with the router's namespace.
                 failure = error
             }
         }
         throw failure
     }
 
-    // MARK: Doors
+    // MARK: Blocked ports
 
-    /// Closes these ports to steps, those that run now too, and opens what was closed before.
+    /// Replaces the set of blocked ports, also for running steps.
     ///
-    /// Nothing happens when the ports and this machine's addresses are as they were.
-    func close(_ ports: ClosedPorts) throws {
-        let local = MachineNetwork.addresses()
-        // Held to the end, so that the newest word stays.
-        try closed.withLock { closed in
-            if closed.ports == ports, closed.localAddresses == local { return }
-            let lines = Self.closing(ports, local)
+    /// Does nothing if neither the ports nor the host's addresses have changed.
+    func block(_ ports: BlockedPorts) throws {
+        let local = HostNetwork.addresses()
+        // Hold the lock while `nft` runs, so that the latest update wins.
+        try blocked.withLock { blocked in
+            if blocked.ports == ports, blocked.localAddresses == local { return }
+            let lines = Self.blockingRules(ports, local)
             try router.run { [nft] in _ = try nft.run(lines) }
-            closed = (ports, local)
+            blocked = (ports, local)
         }
     }
 
-    /// For `nft` in the router.
-    private static func closing(_ ports: ClosedPorts, _ localAddresses: Set<String>) -> [String] {
+    /// Returns the `nft` commands for the router.
+    private static func blockingRules(_ ports: BlockedPorts, _ localAddresses: Set<String>) -> [String] {
         var ports = ports
-        // A rootless node has no rule in the machine's network that drops broadcasts.
+        // A rootless node cannot add the host rule that drops broadcasts.
         if UserNamespace.current != nil {
             let all = Set(ports.listeners.flatMap(\.ports))
-            ports.listeners.insert(.init(hosts: MachineNetwork.current().broadcastAddresses, ports: all))
+            ports.listeners.insert(.init(hosts: HostNetwork.current().broadcastAddresses, ports: all))
         }
-        return RouterScripts.closing(ports.pairs(localAddresses: localAddresses))
+        return RouterScripts.blockingRules(ports.pairs(localAddresses: localAddresses))
     }
 
     // MARK: Steps
 
-    /// Sees to it that the way out is there: a rootless node's is a program, which may have died.
+    /// Starts the uplink program of a rootless node, or restarts it if it has died.
     func connectUplink() throws { try uplink?.connect() }
 
-    /// A new network namespace whose way out is this router.
+    /// Creates a network namespace that is connected to this router.
     func connectStep() throws -> NetworkNamespace {
-        // Addresses come again, and who had one may still be there.
+        // Addresses are reused, and the previous user of one may still exist.
         for _ in 1..<Self.attemptsMax {
             if let step = try? connectNextStep() { return step }
         }
@@ -152,10 +154,7 @@ final class StepRouter: Sendable {
     }
 
     private func connectNextStep() throws -> NetworkNamespace {
-        let number = steps.withLock { count in
-            count += 1
-            return count
-        }
+        let number = steps.add(1, ordering: .relaxed).newValue
         let step = try NetworkNamespace.make()
         let (ip, scripts, path) = (ip, scripts, router.path)
         try step.run { _ = try ip.run(scripts.stepLinks(number, router: path)) }
@@ -163,14 +162,14 @@ final class StepRouter: Sendable {
         return step
     }
 
-    /// Where steps ask what the node asks `server`, which is on its loopback and out of their reach.
+    /// Returns the address of a DNS forwarder to `server`, which is host-local and unreachable for steps.
     ///
-    /// Nil when the router stands for too many others already.
+    /// Returns nil if all forwarder addresses are in use.
     func nameServer(for server: String) throws -> String? {
         try relays.withLock { relays in
             if let relay = relays[server] { return relay.address }
             guard relays.count < scripts.nameServers.count else { return nil }
-            let relay = try NameRelay(at: scripts.nameServers[relays.count], in: router, server: server)
+            let relay = try DNSForwarder(at: scripts.nameServers[relays.count], in: router, server: server)
             relays[server] = relay
             return relay.address
         }
@@ -184,18 +183,19 @@ final class StepRouter: Sendable {
         return true
     }
 
-    /// Why packets of steps go nowhere, with what helps; nil when they pass, or when nobody can say.
-    func blockade() -> String? {
+    /// Returns the reason and remedy if the firewall blocks steps; nil if packets pass or the probe cannot run.
+    func firewallProblem() -> String? {
         guard uplink == nil else { return nil }
         let probe = FirewallProbe(scripts: scripts, ip: ip, router: router)
         guard (try? probe.passes()) == false else { return nil }
-        return "this machine's firewall forwards no packets of steps: allow forwarding from and to the interface "
+        return
+            "this machine's firewall does not forward the packets of steps: allow forwarding from and to the interface "
             + "\(scripts.interface) (`nft list ruleset` and `iptables-legacy -S FORWARD` show the rules)"
     }
 
-    // MARK: The end
+    // MARK: Shutdown
 
-    /// Takes what belongs to the router out of the node's network, and what nodes left there that were killed.
+    /// Removes the router's interface and rules from the host, and those that killed nodes left behind.
     func close() {
         for relay in relays.withLock({ Array($0.values) }) { relay.stop() }
         if let uplink { return uplink.stop() }
@@ -204,7 +204,7 @@ final class StepRouter: Sendable {
         firewall.removeOrphanedRules()
     }
 
-    /// A table whose interface is gone has lost its node.
+    /// Deletes the nftables tables whose interface no longer exists, because their node is gone.
     func removeOrphanedTables() {
         guard let tables = try? nft.run(["list tables inet"]) else { return }
         let prefix = "table inet \(RouterScripts.tablePrefix)"

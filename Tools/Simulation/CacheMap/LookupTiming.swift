@@ -1,7 +1,8 @@
 internal import CacheMap
 internal import ClusterModel
+package import GoFormats
 
-/// How long 100 keys take to look up among the digests of all nodes.
+/// Measures the time to look up 100 keys in the digests of all nodes.
 package struct LookupTiming: Sendable {
     let nodes: Int
     let keys: Int
@@ -13,8 +14,8 @@ package struct LookupTiming: Sendable {
         self.keys = keys
     }
 
-    /// `clock` gives nanoseconds.
-    package func run(_ clock: () -> Int64) -> JSONText {
+    /// Runs the measurement; `clock` returns nanoseconds.
+    package func run(_ clock: () -> Int64) -> JSONValue {
         guard let hashKey = MapHashKey(bytes: [UInt8](repeating: 3, count: 16)) else { return .null }
         var settings = CacheMapDigest.Settings()
         settings.budget = .max / 1_000_000
@@ -28,7 +29,7 @@ package struct LookupTiming: Sendable {
             for part in digest.answer(.everything, at: .zero) {
                 _ = digests.apply(part, from: PeerID(rawValue: UInt64(node)))
             }
-            // Some changes since the pages, as there are on a node that lives.
+            // Add some deltas on top of the pages, as on a running node.
             for number in 0..<100 {
                 digest.add(MapEntry(key: CacheMapSimulation.key(1 << 42 + node * 100 + number), cost: 1, lastUsed: 0))
             }
@@ -37,7 +38,7 @@ package struct LookupTiming: Sendable {
         var times: [Int64] = []
         var found = 0
         for round in 0..<Self.rounds {
-            // Half of the keys are held by somebody.
+            // Half of the keys are held by some node.
             let wanted = (0..<Self.asked).map { index in
                 CacheMapSimulation.key(
                     index.isMultiple(of: 2) ? (round * 7_919 + index * 104_729) % max(1, nodes * keys) : 1 << 43 + index
@@ -48,12 +49,12 @@ package struct LookupTiming: Sendable {
             times.append(clock() - begin)
         }
         times.sort()
-        return .object([
-            ("keysAsked", .number(Double(Self.asked))), ("nodes", .number(Double(nodes))),
-            ("keysPerNode", .number(Double(keys))), ("rounds", .number(Double(Self.rounds))),
-            ("found", .number(Double(found))),
-            ("medianMicroseconds", .number(Double(times[times.count / 2]) / 1_000)),
-            ("p99Microseconds", .number(Double(times[times.count * 99 / 100]) / 1_000)),
+        return JSONValue([
+            "keysAsked": Self.asked, "nodes": nodes,
+            "keysPerNode": keys, "rounds": Self.rounds,
+            "found": found,
+            "medianMicroseconds": Double(times[times.count / 2]) / 1_000,
+            "p99Microseconds": Double(times[times.count * 99 / 100]) / 1_000,
         ])
     }
 }

@@ -1,7 +1,7 @@
 internal import ClusterModel
 package import Gossip
 
-/// One measured life of a cluster: form, stay quiet, be joined, lose members, stall, fall apart and heal.
+/// One measured run of a cluster: bootstrap, steady state with stalls, a join, crashes, and a partition that heals.
 package struct GossipScenario: Sendable {
     package enum Forming: Sendable { case known, bootstrap }
 
@@ -11,29 +11,29 @@ package struct GossipScenario: Sendable {
     package var loss = 0.0
     package var burstLength = 1.0
     package var crashes = 0
-    /// All crashes in one moment instead of one after the other.
+    /// Whether all crashes happen at once rather than one after another.
     package var isMassCrash = false
-    /// Crashed processes on hosts that live: the kernel answers.
+    /// Whether the hosts of crashed processes stay up, so that their kernels refuse connections.
     package var hostLives = false
-    /// Periods of quiet in which bytes and false deaths are counted.
+    /// The periods of steady state in which bytes and false deaths are counted.
     package var periods = 20
-    /// So many nodes stop for `stallPeriods`, run for one, and stop again, all through the quiet periods.
+    /// This many nodes repeatedly stop for `stallPeriods` and run for one period, throughout the steady state.
     package var stalledNodes = 0
     package var stallPeriods = 0
-    /// The kernel of a stalled node stands still too.
+    /// Whether the kernel of a stalled node stops too.
     package var isFrozen = false
-    /// Two halves for so many periods; 0 for none.
+    /// The length in periods of a partition into halves; 0 for none.
     package var partitionPeriods = 0
     package var forming = Forming.known
     package var measuresJoin = true
     package var configuration = GossipConfiguration()
 
-    /// What is waited for at most, in periods.
-    private static let patience = 120.0
+    /// The timeout of each phase, in periods.
+    private static let timeoutPeriods = 120.0
 
     package init() {}
 
-    /// What one run showed; times in periods.
+    /// The results of one run; times are in periods.
     package struct Outcome: Sendable {
         package var seed: UInt64
         package var bootstrapPeriods: Double?
@@ -54,7 +54,7 @@ package struct GossipScenario: Sendable {
         try form(&cluster, &outcome)
         cluster.network.loss = loss
         cluster.network.burstLength = burstLength
-        beQuiet(&cluster, &outcome)
+        runSteadyState(&cluster, &outcome)
         if measuresJoin { try join(&cluster, &outcome) }
         crash(&cluster, &outcome)
         splitAndHeal(&cluster, &outcome)
@@ -62,7 +62,7 @@ package struct GossipScenario: Sendable {
         return outcome
     }
 
-    // MARK: Acts
+    // MARK: Phases
 
     private func form(_ cluster: inout ClusterSimulation, _ outcome: inout Outcome) throws(GossipConfigurationError) {
         if case .bootstrap = forming {
@@ -75,9 +75,11 @@ package struct GossipScenario: Sendable {
                 cluster.run(for: max(.zero, began + start - cluster.now))
                 _ = try cluster.start(seeds: cluster.nodes.isEmpty ? [] : [0])
             }
-            guard cluster.run(within: period * Self.patience, every: step, until: { ConvergenceChecker().holds($0) })
+            guard
+                cluster.run(
+                    within: period * Self.timeoutPeriods, every: step, until: { ConvergenceChecker().holds($0) })
             else {
-                outcome.violations.append("bootstrap: not one cluster after \(Self.patience) periods")
+                outcome.violations.append("bootstrap: not one cluster after \(Self.timeoutPeriods) periods")
                 return
             }
             outcome.bootstrapPeriods = periods(since: began, cluster)
@@ -87,7 +89,7 @@ package struct GossipScenario: Sendable {
         cluster.run(for: period * 3)
     }
 
-    private func beQuiet(_ cluster: inout ClusterSimulation, _ outcome: inout Outcome) {
+    private func runSteadyState(_ cluster: inout ClusterSimulation, _ outcome: inout Outcome) {
         let before = cluster.nodes.reduce(0) { $0 + $1.wireBytes }
         let end = cluster.now + period * Double(periods)
         if stalledNodes > 0, stallPeriods > 0 {
@@ -108,14 +110,14 @@ package struct GossipScenario: Sendable {
     private func join(_ cluster: inout ClusterSimulation, _ outcome: inout Outcome) throws(GossipConfigurationError) {
         let began = cluster.now
         let fresh = try cluster.start(seeds: [0])
-        let isKnown = cluster.run(within: period * Self.patience, every: step) { cluster in
+        let isKnown = cluster.run(within: period * Self.timeoutPeriods, every: step) { cluster in
             cluster.nodes[fresh].membership.upCount == nodes + 1
                 && cluster.running.allSatisfy { cluster.state(of: fresh, seenBy: $0) == .alive }
         }
         if isKnown {
             outcome.joinPeriods = periods(since: began, cluster)
         } else {
-            outcome.violations.append("join: n\(fresh) is not known by all after \(Self.patience) periods")
+            outcome.violations.append("join: n\(fresh) is not known by all after \(Self.timeoutPeriods) periods")
         }
         cluster.run(for: period * 3)
     }
@@ -137,7 +139,7 @@ package struct GossipScenario: Sendable {
             guard !down.isEmpty else { return }
             left -= down.count
             let began = cluster.now
-            let isKnown = cluster.run(within: period * Self.patience, every: step) { cluster in
+            let isKnown = cluster.run(within: period * Self.timeoutPeriods, every: step) { cluster in
                 down.allSatisfy { victim in
                     cluster.running.allSatisfy { cluster.state(of: victim, seenBy: $0) == .dead }
                 }
@@ -157,10 +159,10 @@ package struct GossipScenario: Sendable {
         cluster.run(for: period * Double(partitionPeriods))
         cluster.network.heal()
         let began = cluster.now
-        if cluster.run(within: period * Self.patience, every: step, until: { ConvergenceChecker().holds($0) }) {
+        if cluster.run(within: period * Self.timeoutPeriods, every: step, until: { ConvergenceChecker().holds($0) }) {
             outcome.healPeriods = periods(since: began, cluster)
         } else {
-            outcome.violations.append("heal: the halves are not one cluster after \(Self.patience) periods")
+            outcome.violations.append("heal: the halves are not one cluster after \(Self.timeoutPeriods) periods")
         }
     }
 

@@ -1,0 +1,70 @@
+internal import GRPCCore
+internal import Protos
+internal import SwiftProtobuf
+internal import Synchronization
+
+/// A build on any node of the cluster, identified by its reference.
+package struct AttachedBuild: Sendable {
+    private let reference: String
+
+    package init(reference: String) { self.reference = reference }
+
+    /// Streams the build's progress from its start, and fails over to the next address if a node dies.
+    ///
+    /// `notice` receives messages for the user. Cancelling the task does not cancel the build.
+    ///
+    /// - Returns: the digests of the exported images.
+    /// - Throws: `SolveError` if the build failed or was cancelled, `CallError` if no node knows its result, or
+    ///   `UnreachableError`.
+    package func follow(
+        atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, notice: @escaping @Sendable (String) -> Void,
+        report: @escaping @Sendable (ProgressUpdate) async -> Void
+    ) async throws -> [String] {
+        let wasRunning = Atomic(false)
+        let end = try await ClientBuild.withFailover(at: addresses, tls: tls) { address, _ in
+            notice("the node at \(address) is unreachable; failing over to the next node")
+        } _: { connection in
+            let request = Peerbuild_V1_AttachRequest.with {
+                $0.ref = reference
+                $0.wasRunning = wasRunning.load(ordering: .relaxed)
+            }
+            return try await connection.call("attach") {
+                try await Self.events(of: request, on: connection) { event in
+                    wasRunning.store(true, ordering: .relaxed)
+                    if case .notice(let text) = event.event { return notice(text) }
+                    await report(ProgressUpdate(event.status))
+                }
+            }
+        }
+        guard !end.hasError else { throw SolveError(end.error) }
+        return end.images
+    }
+
+    /// Cancels the build and waits until it has ended.
+    ///
+    /// - Throws: `CallError` if it ended in another way, or no node knows it.
+    package func cancel(on connection: NodeConnection) async throws {
+        _ = try await connection.call("cancel") {
+            try await Peerbuild_V1_Builds.Client(wrapping: connection.client)
+                .cancel(.with { $0.ref = reference }, options: NodeConnection.options)
+        }
+    }
+
+    private static func events(
+        of request: Peerbuild_V1_AttachRequest, on connection: NodeConnection,
+        _ show: @escaping @Sendable (Peerbuild_V1_AttachEvent) async -> Void
+    ) async throws -> Peerbuild_V1_AttachEvent.End {
+        let client = Peerbuild_V1_Builds.Client(wrapping: connection.client)
+        do {
+            return try await client.attach(request, options: NodeConnection.options) { response in
+                for try await event in response.messages {
+                    if case .end(let end) = event.event { return end }
+                    await show(event)
+                }
+                throw RPCError(code: .unavailable, message: "the node closed the stream without the build's result")
+            }
+        } catch let error as RPCError where error.code == .unavailable {
+            throw UnreachableError(failures: [.init(address: connection.address, reason: error.message)])
+        }
+    }
+}

@@ -1,0 +1,32 @@
+internal import Protos
+internal import Synchronization
+
+/// The state that the client passes from one coordinator to the next: the elapsed time, and the nodes that crashed.
+final class FailoverState: Sendable {
+    /// The name of the statuses that report attempts of steps.
+    ///
+    /// They are not displayed.
+    static let attemptStatusName = "peerbuild.attempt"
+    /// Keeps the request's headers small.
+    private static let crashesMax = 32
+
+    private let start = ContinuousClock.now
+    /// The attempts that count as crashes if the coordinator is lost now, the newest last.
+    private let crashes = Mutex<[String]>([])
+
+    /// The header values for the next coordinator.
+    var traits: [String] {
+        ["elapsed-seconds=\(start.duration(to: .now).components.seconds)"]
+            + crashes.withLock { $0.suffix(Self.crashesMax).map { "crash=" + $0 } }
+    }
+
+    /// Records the attempts in a message of the status stream.
+    func record(_ response: Moby_Buildkit_V1_StatusResponse) {
+        for status in response.statuses where status.name == Self.attemptStatusName {
+            crashes.withLock { crashes in
+                crashes.removeAll { $0 == status.id }
+                if status.current != 0 { crashes.append(status.id) }
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+internal import Foundation
+
+/// The options of a build that a client submits, like BuildKit's `SolveOpt`.
+package struct SolveOptions: Sendable {
+    /// The name of the frontend.
+    package var frontend = "dockerfile.v0"
+    /// Frontend options as BuildKit names them, such as `filename` and `build-arg:NAME`.
+    package var attributes: [String: String] = [:]
+    /// Directories that the node may read, by the name of their local source.
+    package var directories: [String: String] = [:]
+    package var exporters: [Exporter] = []
+    package var cacheImports: [CacheOption] = []
+    package var cacheExports: [CacheOption] = []
+    package var entitlements: [String] = []
+    package var secrets: [String: SecretSource] = [:]
+    /// Sockets of SSH agents by id.
+    package var sshAgents: [String: String] = [:]
+    /// OCI layout directories by content store id, without its prefix `oci:`.
+    package var layouts: [String: String] = [:]
+    /// Bodies that the node fetches as `http://buildkit-session/ID`, by path `/ID`.
+    package var uploads: [String: [UInt8]] = [:]
+    /// Distinguishes contexts that have the same name but come from different directories.
+    package var sharedKey = ""
+    package var credentials = DockerConfig()
+    /// Source policy rules that replace sources.
+    package var replacements: [SourceReplacement] = []
+    /// BuildKit's compatibility version for the build, or 0 for the node's default.
+    package var compatibilityVersion = 0
+    /// Whether the build is left out of the history.
+    package var isInternal = false
+    /// Set for a detached build.
+    package var detachment: Detachment?
+    /// The client's span, which is the parent of the nodes' spans.
+    package var trace: ClientTrace?
+
+    package init() {}
+
+    /// One `--output`.
+    package struct Exporter: Sendable, Hashable {
+        /// The exporter type: `image`, `oci`, `docker`, `tar` or `local`.
+        package var type: String
+        package var attributes: [String: String]
+        package var target: Target
+
+        /// The directory of the OCI layout that it writes; nil for other targets.
+        package var layoutDirectory: String? { if case .layout(let path) = target { path } else { nil } }
+
+        package init(type: String, attributes: [String: String] = [:], target: Target = .none) {
+            self.type = type
+            self.attributes = attributes
+            self.target = target
+        }
+    }
+
+    /// The destination of an exporter's output on the client.
+    package enum Target: Sendable, Hashable {
+        /// The client receives no output.
+        case none
+        case standardOutput
+        case file(String)
+        case directory(String)
+        /// A directory that holds the image as an OCI layout (`tar=false`); at most one in a build.
+        case layout(String)
+        /// `docker load` of the Docker engine on this machine.
+        case dockerEngine
+    }
+
+    /// One `--cache-from` or `--cache-to`.
+    package struct CacheOption: Sendable, Hashable {
+        package var type: String
+        package var attributes: [String: String]
+
+        package init(type: String, attributes: [String: String]) {
+            self.type = type
+            self.attributes = attributes
+        }
+    }
+
+    /// A rule that replaces a source, or changes its attributes.
+    package struct SourceReplacement: Sendable, Hashable {
+        /// The source's identifier.
+        ///
+        /// If `isPattern` is set, `*` is a wildcard.
+        package var identifier: String
+        package var isPattern: Bool
+        package var replacement: String
+        package var attributes: [String: String]
+
+        package init(
+            identifier: String, isPattern: Bool = false, replacement: String, attributes: [String: String] = [:]
+        ) {
+            self.identifier = identifier
+            self.isPattern = isPattern
+            self.replacement = replacement
+            self.attributes = attributes
+        }
+    }
+
+    package enum SecretSource: Sendable, Hashable {
+        case file(String)
+        case environment(String)
+        /// Contents that were already read.
+        ///
+        /// A pipe can be read only once, but every step may request the secret.
+        case content([UInt8])
+
+        /// The maximum size of a secret, as in BuildKit.
+        package static let bytesMax = 500 * 1_024
+    }
+}

@@ -1,0 +1,48 @@
+internal import Foundation
+internal import GoFormats
+
+/// Formats numbers and statuses as `docker build` does.
+enum ProgressText {
+    /// Seconds with one decimal, such as `1.2`.
+    static func seconds(_ nanoseconds: Int64) -> String { String(format: "%.1f", Double(max(0, nanoseconds)) / 1e9) }
+
+    /// Seconds with three decimals, for the age of a line of output.
+    static func precise(_ nanoseconds: Int64) -> String { String(format: "%.3f", Double(max(0, nanoseconds)) / 1e9) }
+
+    /// Bytes in decimal units, such as `1.23MB`.
+    static func bytes(_ count: Int64) -> String { ByteSize.format(count, fractionDigits: 2) }
+
+    /// One status line without its vertex's number, such as `sha256:… 1.00MB / 2.00MB 0.3s done`.
+    static func status(_ status: ProgressUpdate.Status) -> String {
+        var text = status.id
+        if status.total > 0 {
+            text += " \(bytes(status.current)) / \(bytes(status.total))"
+        } else if status.current > 0 {
+            text += " \(bytes(status.current))"
+        }
+        if let started = status.started {
+            let elapsed = (status.completed ?? status.timestamp) - started
+            if elapsed >= 50_000_000 { text += " \(seconds(elapsed))s" }
+        }
+        return status.completed == nil ? text : text + " done"
+    }
+
+    /// Truncates a step's name to a width, and keeps the node name at its end.
+    static func step(_ name: String, columns: Int) -> String {
+        guard let mark = name.range(of: " @", options: .backwards), !name[mark.upperBound...].contains(" ") else {
+            return ScreenText.cut(name, to: columns)
+        }
+        let line = ScreenText.oneLine(name)
+        guard ScreenText.width(of: line) > columns else { return line }
+        // Keep the end of the node's name, where names usually differ.
+        let node = " @" + ScreenText.oneLine(String(name[mark.upperBound...].suffix(max(0, columns / 3))))
+        return ScreenText.cut(String(name[..<mark.lowerBound]), to: columns - ScreenText.width(of: node)) + node
+    }
+
+    /// Decodes a line of output, and keeps only the text after its last carriage return.
+    static func printable(_ bytes: some Sequence<UInt8>) -> String {
+        let text = String(decoding: Array(bytes), as: UTF8.self)
+        guard let last = text.split(separator: "\r", omittingEmptySubsequences: true).last else { return "" }
+        return String(last)
+    }
+}

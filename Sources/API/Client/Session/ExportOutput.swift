@@ -1,0 +1,115 @@
+internal import Foundation
+internal import Glibc
+internal import Synchronization
+
+/// The destination of one exporter's bytes.
+///
+/// If the build fails, it is released without a call to `finish`.
+protocol ExportOutput {
+    func write(_ data: Data) throws
+    func finish() throws
+}
+
+/// A file that appears under its name only when it is complete.
+final class AtomicFileOutput: ExportOutput {
+    private let path: String
+    private let temporaryPath: String
+    private let file: FileHandle
+    private var isFinished = false
+
+    init(_ path: String) throws {
+        self.path = path
+        // A device or pipe is written to, not replaced.
+        let isSpecial =
+            (try? FileManager.default.attributesOfItem(atPath: path)[.type] as? FileAttributeType)
+            .map { $0 != .typeRegular } ?? false
+        temporaryPath = isSpecial ? path : path + ".peerbuild-\(getpid())"
+        let descriptor = open(temporaryPath, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0o666)
+        guard descriptor >= 0 else {
+            throw OutputError.cannotWrite(temporaryPath, reason: String(cString: strerror(errno)))
+        }
+        file = FileHandle(fileDescriptor: descriptor, closeOnDealloc: true)
+    }
+
+    deinit {
+        if !isFinished, temporaryPath != path { unlink(temporaryPath) }
+    }
+
+    func write(_ data: Data) throws { try file.write(contentsOf: data) }
+
+    func finish() throws {
+        try file.close()
+        if temporaryPath != path, rename(temporaryPath, path) != 0 {
+            throw OutputError.cannotWrite(path, reason: String(cString: strerror(errno)))
+        }
+        isFinished = true
+    }
+}
+
+/// Writes a result to standard output.
+struct StandardOutput: ExportOutput {
+    /// Whether output has started.
+    ///
+    /// It cannot be taken back, so the build must not fail over afterwards.
+    static let hasBegun = Atomic(false)
+
+    func write(_ data: Data) throws {
+        Self.hasBegun.store(true, ordering: .relaxed)
+        try FileHandle.standardOutput.write(contentsOf: data)
+    }
+
+    func finish() throws {}
+}
+
+/// Loads an image into a Docker engine with `docker load`.
+final class DockerLoad: ExportOutput {
+    private let process = Process()
+    private let input = Pipe()
+
+    /// `context` is the Docker context of another engine.
+    init(context: String?) throws {
+        process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
+        process.arguments = ["docker"] + (context.map { ["--context", $0] } ?? []) + ["load", "--quiet"]
+        process.standardInput = input
+        process.standardOutput = FileHandle.standardError
+        try process.run()
+    }
+
+    deinit {
+        if process.isRunning { process.terminate() }
+    }
+
+    func write(_ data: Data) throws {
+        do { try input.fileHandleForWriting.write(contentsOf: data) } catch { throw OutputError.dockerLoad }
+    }
+
+    func finish() throws {
+        try input.fileHandleForWriting.close()
+        process.waitUntilExit()
+        guard process.terminationStatus == 0 else { throw OutputError.dockerLoad }
+    }
+}
+
+enum OutputError: Error, Hashable, CustomStringConvertible {
+    case cannotWrite(String, reason: String)
+    case dockerLoad
+
+    /// Creates a directory and its parents.
+    static func makeDirectory(_ path: String) throws(OutputError) {
+        var partial = path.hasPrefix("/") ? "" : "."
+        for component in path.split(separator: "/") {
+            partial += "/" + component
+            guard mkdir(partial, 0o777) == 0 || errno == EEXIST else {
+                throw .cannotWrite(partial, reason: String(cString: strerror(errno)))
+            }
+        }
+    }
+
+    var description: String {
+        switch self {
+        case .cannotWrite(let path, let reason): "cannot write the build's result to \(path): \(reason)"
+        case .dockerLoad:
+            "`docker load` failed; is Docker running here? To write the image to a file, use -o type=docker,dest=FILE"
+        }
+    }
+}

@@ -1,0 +1,92 @@
+internal import GRPCCore
+internal import Interfaces
+internal import Protos
+internal import Synchronization
+
+/// The builds of this node, by reference.
+///
+/// A client opens `Solve`, `Status`, `Session` and gateway calls concurrently, and they arrive in any order. A call
+/// that arrives before `Solve` waits for it here.
+final class BuildRegistry: Sendable {
+    /// The time that a gateway call waits for its build.
+    static let gatewayTimeout = Duration.seconds(3)
+    /// The time that `Status` waits for its build.
+    static let statusTimeout = Duration.seconds(6)
+    /// The time that `Status` waits before it looks for its build in the history.
+    static let solveDelay = Duration.milliseconds(500)
+    /// The time for which a finished build's status stays available without the history.
+    static let finishedBuildTTL = Duration.seconds(10)
+    /// The most cancelled references to remember; their clients may still fail over to this node.
+    private static let cancelledMax = 256
+
+    private let cancelled = Mutex<[String]>([])
+    private let builds = AwaitableRegistry<ActiveBuild>()
+    /// The same builds by reference and session, which distinguishes the attempts of a client that reconnects.
+    private let attempts = AwaitableRegistry<ActiveBuild>()
+    /// The finished builds, oldest first, each with its expiry time.
+    private let retirements: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>
+    private let retired: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>.Continuation
+
+    init() { (retirements, retired) = AsyncStream.makeStream() }
+
+    /// Registers a build before it starts.
+    ///
+    /// The reference of a running build is rejected; that of a finished one may be reused.
+    func register(_ build: ActiveBuild) throws(RPCError) {
+        guard builds.insert(build, named: build.reference, replacing: { $0.hasEnded }) else {
+            throw RPCError(code: .alreadyExists, message: "build \(build.reference) is already running")
+        }
+        _ = attempts.insert(build, named: Self.attempt(build.reference, build.session), replacing: { _ in true })
+    }
+
+    private static func attempt(_ reference: String, _ session: String) -> String {
+        "\(session.utf8.count):\(session)\(reference)"
+    }
+
+    /// Remembers that a build was cancelled, on whichever coordinator.
+    func recordCancelled(_ reference: String) {
+        cancelled.withLock { $0 = $0.filter { $0 != reference }.suffix(Self.cancelledMax - 1) + [reference] }
+    }
+
+    func wasCancelled(_ reference: String) -> Bool { cancelled.withLock { $0.contains(reference) } }
+
+    /// Removes a finished build after `delay`, so that a late `Status` still gets all events.
+    func remove(_ build: ActiveBuild, after delay: Duration) { retired.yield((build, .now + delay)) }
+
+    /// Removes finished builds as they expire, until the task is cancelled.
+    func run() async {
+        for await (build, end) in retirements {
+            try? await Task.sleep(until: end)
+            builds.remove(build, named: build.reference)
+            attempts.remove(build, named: Self.attempt(build.reference, build.session))
+        }
+    }
+
+    /// Returns the build with a reference, waiting up to `timeout` for it.
+    ///
+    /// With `session`, an earlier attempt with the same reference and another session does not match.
+    ///
+    /// - Throws: `NotFound`, with BuildKit's message, if no `Solve` arrives.
+    func build(_ reference: String, session: String? = nil, within timeout: Duration) async throws -> ActiveBuild {
+        let (registry, name) = session.map { (attempts, Self.attempt(reference, $0)) } ?? (builds, reference)
+        guard let build = try await registry.value(named: name, within: timeout) else {
+            throw RPCError(code: .notFound, message: "no such job \(reference)")
+        }
+        return build
+    }
+}
+
+/// Serves this node's builds to `attach` and `cancel` on any node.
+extension BuildRegistry: RunningBuilds {
+    func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
+        let build = try await build(reference, within: .zero)
+        guard build.recording?.created == created else { throw BuildError("build \(reference) has been restarted") }
+        try await StatusStream.write(try await build.handle.events()) { try await write(try StatusLog.encoded($0)) }
+        try await build.waitUntilEnded()
+    }
+
+    func cancel(_ reference: String) async {
+        recordCancelled(reference)
+        try? await build(reference, within: .zero).cancel()
+    }
+}

@@ -1,0 +1,242 @@
+internal import CacheMiss
+internal import FoundationEssentials
+internal import GRPCCore
+internal import Interfaces
+internal import OCI
+internal import Protos
+internal import SwiftProtobuf
+internal import Synchronization
+
+/// `peerbuild.v1.Builds`: serves `peerbuild attach`, `cancel`, `why` and `top` for the builds of all nodes.
+struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
+    /// The polling interval for a build that has no coordinator or is being cancelled.
+    private static let pollInterval = Duration.milliseconds(250)
+    /// The time that a cancelled build may take to end.
+    private static let completionTimeout = Duration.seconds(30)
+    /// The most running builds that an error lists.
+    private static let namedMax = 10
+    /// The user is notified after this many failed log streams.
+    ///
+    /// A coordinator's crash or the end of the build causes one.
+    private static let silentLogFailuresMax = 5
+    private static let logUnavailableNotice =
+        "cannot stream the log from the build's coordinator; waiting for the build to end"
+
+    let history: any BuildHistory
+    let local: BuildRegistry
+    /// Nil if only this server's builds are available.
+    let cluster: (any ClusterBuilds)?
+    let live: (any DashboardStream)?
+    let gate: AdmissionGate
+    let shutdown: ServerShutdown
+
+    private var running: any RunningBuilds { cluster ?? local }
+
+    func handOver(
+        request: Peerbuild_V1_HandOverRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_HandOverResponse {
+        var response = Peerbuild_V1_HandOverResponse()
+        if request.leaves {
+            try await local.build(request.ref, within: .zero).handOver()
+        } else if gate.migratesBuilds {
+            response.wanted = true
+            for (id, address) in await cluster?.otherCoordinators() ?? [] {
+                response.nodes.append(.with { ($0.id, $0.address) = (id, address) })
+            }
+        }
+        return response
+    }
+
+    func watch(
+        request: Peerbuild_V1_WatchRequest, response: RPCWriter<Peerbuild_V1_WatchResponse>, context: ServerContext
+    ) async throws {
+        guard let live else { throw RPCError(code: .unimplemented, message: "this server has no dashboard stream") }
+        try await cancelledByClient(context, shutdown) {
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                defer { group.cancelAll() }
+                // A stopping node does not wait for watchers.
+                group.addTask { _ = try await shutdown.grace }
+                group.addTask {
+                    try await live.watch { lines in try await response.write(.with { $0.lines = Data(lines) }) }
+                }
+                do { try await group.next() } catch { throw RPCError(code: .unavailable, message: "\(error)") }
+            }
+        }
+    }
+
+    func attach(
+        request: Peerbuild_V1_AttachRequest, response: RPCWriter<Peerbuild_V1_AttachEvent>, context: ServerContext
+    ) async throws {
+        try await cancelledByClient(context, shutdown) {
+            var state = AttachState(wasRunning: request.wasRunning)
+            var logFailures = 0
+            let start = ContinuousClock.now
+            while true {
+                let (status, record) = try await observe(at: request.ref)
+                switch state.next(status, now: .now - start) {
+                case .follow(let created):
+                    if await follow(request.ref, created: created, response) {
+                        state.followed()
+                        continue
+                    }
+                    logFailures += 1
+                    if logFailures == Self.silentLogFailuresMax {
+                        try await response.write(.with { $0.notice = Self.logUnavailableNotice })
+                    }
+                case .wait: break
+                case .announceLoss: try await response.write(.with { $0.notice = Self.loss(of: request.ref) })
+                case .end(let showsLog): return try await end(record, showsLog: showsLog, response)
+                case .unknown: throw await unknown(request.ref)
+                case .lost: throw Self.lost(request.ref)
+                }
+                try await Task.sleep(for: Self.pollInterval)
+            }
+        }
+    }
+
+    func cancel(
+        request: Peerbuild_V1_CancelRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_CancelResponse {
+        try await cancelledByClient(context, shutdown) {
+            var state = AttachState(wasRunning: false)
+            let start = ContinuousClock.now
+            while true {
+                let (status, record) = try await observe(at: request.ref)
+                if status.isOrphaned, await cluster?.stopOrphans(of: request.ref) == true {
+                    // Makes the nodes reject the build if its client fails over later.
+                    await running.cancel(request.ref)
+                    return .init()
+                }
+                switch state.next(status, now: .now - start) {
+                case .follow:
+                    guard .now - start < AttachState.failoverTimeout + Self.completionTimeout else {
+                        throw RPCError(
+                            code: .deadlineExceeded, message: "build \(request.ref) is still running; try again")
+                    }
+                    // Repeated, because the build may have failed over and its earlier coordinator may be back.
+                    await running.cancel(request.ref)
+                case .wait, .announceLoss: break
+                case .end:
+                    guard record.error.code != RPCError.Code.cancelled.rawValue else { return .init() }
+                    let end = record.hasError ? "failed" : "succeeded"
+                    throw RPCError(code: .failedPrecondition, message: "build \(request.ref) has already \(end)")
+                case .unknown: throw await unknown(request.ref)
+                case .lost: throw Self.lost(request.ref)
+                }
+                try await Task.sleep(for: Self.pollInterval)
+            }
+        }
+    }
+
+    /// Looks a build up on the live nodes; the record is empty if it is unknown.
+    private func observe(
+        at reference: String
+    ) async throws -> (AttachState.BuildStatus, Moby_Buildkit_V1_BuildHistoryRecord) {
+        guard HistoryEntry.isReference(reference), !reference.isEmpty else {
+            throw RPCError(
+                code: .invalidArgument,
+                message: "a build reference must have 1 to \(HistoryEntry.referenceBytesMax) printable characters")
+        }
+        let entry = await history.entries(of: [reference]).first
+        // A stopping node has lost its peers, so its view is incomplete.
+        guard !shutdown.hasBegun else { throw RPCError(code: .unavailable, message: "the node is stopping") }
+        guard let entry, !entry.isDeleted, let record = HistoryRecord.message(entry) else { return (.nothing, .init()) }
+        guard let completed = entry.completed else { return (.running(created: entry.created), record) }
+        guard record.exporterResponse[HistoryRecording.interruptedKey] != nil else {
+            return (.ended(created: entry.created), record)
+        }
+        return (.interrupted(created: entry.created, ago: .nanoseconds(UnixTime.now() - max(0, completed))), record)
+    }
+
+    /// Relays a coordinator's log; false if the stream broke.
+    private func follow(
+        _ reference: String, created: Int64, _ response: RPCWriter<Peerbuild_V1_AttachEvent>
+    ) async -> Bool {
+        let reader = Mutex(StatusLog.Reader())
+        let end: Void? = try? await running.follow(reference, created: created) { piece in
+            for message in try reader.withLock({ try $0.messages(in: piece) }) {
+                try await response.write(.with { $0.status = message })
+            }
+        }
+        return end != nil
+    }
+
+    private func end(
+        _ record: Moby_Buildkit_V1_BuildHistoryRecord, showsLog: Bool, _ response: RPCWriter<Peerbuild_V1_AttachEvent>
+    ) async throws {
+        do {
+            if showsLog {
+                try await StatusLog.replay(record, from: history) { message in
+                    try await response.write(.with { $0.status = message })
+                }
+            }
+        } catch {
+            try await response.write(.with { $0.notice = "the log of build \(record.ref) cannot be read: \(error)" })
+        }
+        var end = Peerbuild_V1_AttachEvent.End()
+        if record.hasError { end.error = await detailedError(of: record) ?? record.error }
+        for (_, image) in record.result.results.sorted(by: { $0.key < $1.key }) { end.images.append(image.digest) }
+        try await response.write(.with { $0.end = end })
+    }
+
+    /// The build's error with its source locations; nil if no node has it or it is too large.
+    private func detailedError(of record: Moby_Buildkit_V1_BuildHistoryRecord) async -> Google_Rpc_Status? {
+        guard let blob = Digest(record.externalError.digest),
+            (1...Int64(ErrorStatus.trailerBytesMax)).contains(record.externalError.size),
+            let bytes = try? await history.read(blob, from: 0, count: Int(record.externalError.size))
+        else { return nil }
+        return try? Google_Rpc_Status(serializedBytes: bytes)
+    }
+
+    private func unknown(_ reference: String) async -> RPCError {
+        let others = await history.outlines(noOlderThan: .zero).filter { $0.completed == nil && !$0.isDeleted }
+        let names = others.suffix(Self.namedMax).map(\.reference).joined(separator: ", ")
+        return RPCError(
+            code: .notFound,
+            message: "no live node runs build \(reference) or has a record of it; if its coordinator has failed, "
+                + "the build reappears when its client fails over. "
+                + (others.isEmpty ? "No build is running" : "The newest running builds: \(names)"))
+    }
+
+    private static func loss(of reference: String) -> String {
+        "the coordinator of build \(reference) is unreachable; waiting up to "
+            + "\(AttachState.failoverTimeout.components.seconds) s for its client to fail over"
+    }
+
+    private static func lost(_ reference: String) -> RPCError {
+        RPCError(
+            code: .notFound,
+            message: "build \(reference): the coordinator is unreachable and the client did not fail over. "
+                + "Rerun the build; completed steps are reused."
+        )
+    }
+}
+
+extension BuildsService {
+    func why(request: Peerbuild_V1_WhyRequest, context: ServerContext) async throws -> Peerbuild_V1_WhyResponse {
+        let answer: CacheMissQuery.Answer
+        do {
+            answer = try await CacheMissQuery(history: history).answer(
+                step: request.step, build: request.ref.isEmpty ? nil : request.ref,
+                against: request.against.isEmpty ? nil : request.against)
+        } catch let failure as CacheMissQuery.Failure {
+            throw RPCError(code: .notFound, message: failure.description)
+        }
+        var response = Peerbuild_V1_WhyResponse()
+        (response.ref, response.stepsLeftOut) = (answer.build, UInt32(clamping: answer.leftOut))
+        for step in answer.steps {
+            var message = Peerbuild_V1_WhyResponse.Step()
+            (message.digest, message.name, message.node) = (step.record.digest, step.record.name, step.record.node)
+            (message.outcome, message.against) = (step.record.outcome.rawValue, step.against ?? "")
+            message.reasons = step.reasons.map { reason in
+                .with {
+                    ($0.kind, $0.subject, $0.text, $0.origin) = (
+                        reason.kind.rawValue, reason.subject, reason.text, reason.origin
+                    )
+                }
+            }
+            response.steps.append(message)
+        }
+        return response
+    }
+}

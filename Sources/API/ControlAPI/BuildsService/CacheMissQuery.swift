@@ -1,0 +1,178 @@
+package import CacheMiss
+internal import Foundation
+package import Interfaces
+internal import OCI
+internal import Protos
+internal import SwiftProtobuf
+
+/// Explains the cache misses of a finished build from the cluster's history (`peerbuild why`).
+///
+/// It works on any node.
+package struct CacheMissQuery: Sendable {
+    /// The number of newest records that are searched for similar builds.
+    package static let recordsMax = 256
+    /// The number of builds that are searched for a step's name, and of similar builds that are compared.
+    package static let searchedMax = 16
+    package static let comparedMax = 4
+    /// The most steps per answer.
+    package static let stepsMax = 50
+    /// The values of arguments with these words in their names are hidden, even if the record has them.
+    private static let hiddenWords = ["key", "auth"]
+
+    /// The matching steps, in build order.
+    package struct Answer: Sendable {
+        /// The reference of the build.
+        package let build: String
+        package let steps: [Step]
+        /// The number of steps beyond `stepsMax`.
+        package let leftOut: Int
+    }
+
+    /// One step with the reasons for its cache miss.
+    package struct Step: Sendable {
+        /// Has its digest, name, outcome and node.
+        package let record: StepRecord
+        /// The reference of the build that it was compared with; nil if there was no comparison.
+        package let against: String?
+        /// Empty for a step that was cached.
+        package let reasons: [CacheMissReason]
+    }
+
+    /// A query that cannot be answered, with advice.
+    package struct Failure: Error, CustomStringConvertible {
+        package let description: String
+    }
+
+    private struct Record {
+        let entry: HistoryEntry
+        let blob: Digest
+        let fingerprint: BuildFingerprint
+        let arguments: [String: String?]
+    }
+
+    private let history: any BuildHistory
+
+    package init(history: any BuildHistory) { self.history = history }
+
+    /// Explains the steps that match `step`: a vertex digest, part of a name, or empty for all steps that ran.
+    ///
+    /// `build` defaults to the newest build with such a step, and `against` to the most similar earlier builds.
+    ///
+    /// - Throws: `Failure`.
+    package func answer(step: String, build: String? = nil, against: String? = nil) async throws -> Answer {
+        let outlines = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted && $0.completed != nil }
+        let (record, requested, places) = try await find(step, in: build, outlines)
+        var earlier: [BuildComparison.Build] = []
+        if let against {
+            earlier = [try await read(try await self.record(of: against))]
+        } else {
+            let before = outlines.filter { $0.created < record.entry.created }
+            let ranked = await records(of: before).compactMap { other in
+                record.fingerprint.rank(of: other.fingerprint).map { (rank: $0, record: other) }
+            }.sorted { ($0.rank, $0.record.entry.created) > ($1.rank, $1.record.entry.created) }
+            for other in ranked.prefix(Self.comparedMax) {
+                // Its holders may be gone by now.
+                if let read = try? await read(other.record) { earlier.append(read) }
+            }
+        }
+        let comparison = BuildComparison(requested, earlier: earlier)
+        let steps = places.prefix(Self.stepsMax).map { place in
+            let (against, reasons) = comparison.reasons(ofStep: place)
+            return Step(record: requested.inputs.steps[place], against: against, reasons: reasons)
+        }
+        return Answer(build: record.entry.reference, steps: steps, leftOut: places.count - steps.count)
+    }
+
+    private func find(
+        _ step: String, in build: String?, _ outlines: [HistoryEntry]
+    ) async throws -> (Record, BuildComparison.Build, [Int]) {
+        let records =
+            if let build { [try await record(of: build)] } else { await records(of: outlines.suffix(Self.searchedMax)) }
+        var newest: BuildComparison.Build?
+        for record in records {
+            let read = build == nil ? try? await read(record) : try await read(record)
+            guard let read else { continue }
+            let places = read.inputs.places(of: step)
+            if !places.isEmpty || step.isEmpty { return (record, read, places) }
+            newest = newest ?? read
+        }
+        guard let newest else {
+            throw Failure(description: "the history has no finished build; run a build first")
+        }
+        let names = newest.inputs.steps.filter { $0.outcome != .read }.prefix(Self.stepsMax).map { "\n  " + $0.name }
+        let place = build == nil ? "no recent build has a" : "the build has no"
+        throw Failure(
+            description: "\(place) step with \"\(step.prefix(100))\" in its name; use part of one of these names "
+                + "from build \(newest.reference), or choose another build with --build:" + names.joined())
+    }
+
+    /// Reads the records, newest first.
+    private func records(of outlines: [HistoryEntry]) async -> [Record] {
+        await history.entries(of: outlines.suffix(Self.recordsMax).map(\.reference)).compactMap(Self.record)
+            .sorted { $0.entry.created > $1.entry.created }
+    }
+
+    private func record(of reference: String) async throws -> Record {
+        guard HistoryEntry.isReference(reference), let entry = await history.entries(of: [reference]).first,
+            !entry.isDeleted
+        else {
+            throw Failure(
+                description: "no live node has a record of build \(reference.prefix(100)); "
+                    + "`buildx history ls` lists builds, and the default is the last one")
+        }
+        guard entry.completed != nil else {
+            throw Failure(description: "build \(reference) is still running; try again when it has finished")
+        }
+        guard let record = Self.record(entry) else {
+            throw Failure(
+                description: "the record of build \(reference) has no step inputs: it had no steps, or more than "
+                    + "\(BuildInputs.stepsMax); choose another build")
+        }
+        return record
+    }
+
+    private static func record(_ entry: HistoryEntry) -> Record? {
+        guard let message = try? Moby_Buildkit_V1_BuildHistoryRecord(serializedBytes: entry.document),
+            let words = message.exporterResponse[RecordedInputs.key]?.split(separator: " ").map(String.init),
+            let blob = words.first.flatMap({ Digest($0) }),
+            let fingerprint = BuildFingerprint(words: Array(words.dropFirst()))
+        else { return nil }
+        var arguments: [String: String?] = [:]
+        for (option, value) in message.frontendAttrs where option.hasPrefix("build-arg:") {
+            let name = String(option.dropFirst("build-arg:".count))
+            let isHidden =
+                value.contains(RecordedInputs.mask) || hiddenWords.contains { name.lowercased().contains($0) }
+            arguments[name] = .some(isHidden ? nil : value)
+        }
+        return Record(entry: entry, blob: blob, fingerprint: fingerprint, arguments: arguments)
+    }
+
+    private func read(_ record: Record) async throws -> BuildComparison.Build {
+        guard let blob = record.entry.blobs.first(where: { $0.digest == record.blob }),
+            blob.size <= BuildInputs.bytesMax, let bytes = await history.contents(of: blob),
+            Digest.of(bytes) == record.blob, let inputs = BuildInputs(decoding: bytes)
+        else {
+            throw Failure(
+                description: "cannot read the step inputs of build \(record.entry.reference) from any live node; "
+                    + "try again when its coordinator is back, or choose another build")
+        }
+        return BuildComparison.Build(reference: record.entry.reference, inputs: inputs, arguments: record.arguments)
+    }
+}
+
+extension BuildInputs {
+    /// The indexes of the steps with this digest or with this text in their names; for an empty text, the steps that
+    /// ran.
+    fileprivate func places(of text: String) -> [Int] {
+        guard !text.isEmpty else {
+            return steps.indices.filter { [.ran, .shared, .failed].contains(steps[$0].outcome) }
+        }
+        if let place = steps.firstIndex(where: { $0.digest == text }) { return [place] }
+        // Progress output pads step numbers with spaces.
+        func plain(_ text: String) -> String { text.lowercased().split(separator: " ").joined(separator: " ") }
+        let sought = plain(text)
+        let found = steps.indices.filter { plain(steps[$0].name).contains(sought) }
+        let made = found.filter { steps[$0].outcome != .read }
+        return made.isEmpty ? found : made
+    }
+}

@@ -1,0 +1,171 @@
+internal import ClusterModel
+internal import Foundation
+internal import GRPCCore
+internal import Interfaces
+internal import LLB
+internal import Protos
+internal import SwiftProtobuf
+
+/// `Control.Solve`.
+extension ControlService {
+    func solve(
+        request: ServerRequest<Moby_Buildkit_V1_SolveRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
+        guard !request.message.ref.isEmpty else { throw RPCError(code: .invalidArgument, message: "Solve needs a Ref") }
+        let client = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
+        return try await telemetry.around(request, context) { steps in
+            try await solve(request.message, of: client, context, &steps)
+        }
+    }
+
+    /// Runs the build, and stores its step counts in `steps` whether or not it succeeds.
+    private func solve(
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ context: ServerContext,
+        _ steps: inout StepCounts?
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
+        let build = ActiveBuild(
+            reference: request.ref, session: request.session, inputs: request.frontendInputs,
+            hasExporters: !Self.exporters(request).isEmpty || request.enableSessionExporter)
+        try builds.register(build)
+        do {
+            // Checked after registration, so that the status stream ends immediately.
+            try Self.refuseUnknown(request)
+            let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
+                try await build.unlessCancelled { try await solve(request, of: client, as: build) }
+            }
+            steps = await build.recording?.finish(nil)
+            finish(build, with: CancellationError())
+            return ServerResponse(message: .with { $0.exporterResponse = response })
+        } catch {
+            // Outside the task that the client can cancel, because a cancelled build gets a record too.
+            let isInterrupted = (shutdown.hasBegun || build.isHandedOver) && !build.isCancelled
+            steps = await build.recording?.finish(error, isInterrupted: isInterrupted)
+            finish(build, with: error)
+            throw ErrorStatus.rpcError(for: error)
+        }
+    }
+
+    private func solve(
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, as build: ActiveBuild
+    ) async throws -> [String: String] {
+        let identity = BuildIdentity(
+            id: BuildID(request.ref), priority: try BuildPriority(attributes: request.frontendAttrs),
+            entitlements: Set(request.entitlements.map { Entitlement($0) }))
+        var wanted = BuildRequest(identity)
+        if !request.session.isEmpty { wanted.session = try await sessions.session(request.session) }
+        wanted.findSession = { [sessions] id in try await sessions.open(id) }
+        wanted.frontend = FrontendName.resolved(request.frontend, attributes: request.frontendAttrs)
+        wanted.attributes = request.frontendAttrs
+        wanted.inputs = request.frontendInputs
+        wanted.exporters = Self.exporters(request)
+        wanted.usesSessionExporter = request.enableSessionExporter
+        wanted.sourcePolicies = try SourcePolicyMessage.policies([request.sourcePolicy])
+        wanted.policySession = request.sourcePolicySession
+        wanted.cacheImports = request.cache.imports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
+        for cache in try FrontendCacheOptions.imports(request.frontendAttrs) where !wanted.cacheImports.contains(cache)
+        {
+            wanted.cacheImports.append(cache)
+        }
+        wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
+        wanted.client = client
+        wanted.isInternal = request.internal
+        wanted.compatibility = try CompatibilityVersion(requested: request.compatibilityVersion)
+        let handle = try await backend.beginBuild(wanted)
+        build.begin(handle)
+        let recording = HistoryRecording.begin(
+            wanted, frontend: request.frontend, handle, in: history, logger: logger)
+        if let recording { build.record(recording) }
+        do {
+            if client.hasFailedOver, builds.wasCancelled(request.ref) {
+                build.cancel()
+                throw CancellationError()
+            }
+            let result = try await body(of: request, build: build, handle: handle)
+            recording?.observe(result)
+            // The client may inspect the result before it chooses exporters.
+            for reference in result.allReferences { build.expose(reference) }
+            return try await handle.run(exporting: result)
+        } catch {
+            await handle.abandon(reason: "\(error)")
+            throw error
+        }
+    }
+
+    /// Produces the result to export: from the request's frontend or definition, or from the client's gateway calls.
+    private func body(
+        of request: Moby_Buildkit_V1_SolveRequest, build: ActiveBuild, handle: any BuildHandle
+    ) async throws -> BuildResult {
+        if !request.frontend.isEmpty {
+            return try await FrontendRunner(backend: backend, shutdown: shutdown).run(
+                request.frontend, attributes: request.frontendAttrs, inputs: request.frontendInputs, for: build, handle)
+        }
+        // An empty definition is the empty file system; only a request without a definition uses the gateway.
+        if request.hasDefinition {
+            return BuildResult(references: .single(try await handle.load(request.definition, policies: [])))
+        }
+        return try await handle.untilStopped { try await build.returnedResult }
+    }
+
+    private func finish(_ build: ActiveBuild, with error: any Error) {
+        build.end(error)
+        builds.remove(build, after: BuildRegistry.finishedBuildTTL)
+    }
+
+    /// Stops a build whose client has disconnected.
+    ///
+    /// A build that has not started is stopped by its task's cancellation.
+    private static func abandon(_ build: ActiveBuild) async {
+        guard let handle = build.handleIfBegun else { return }
+        await handle.abandon(reason: BuildError.cancelledMessage)
+    }
+
+    private static func exporters(_ request: Moby_Buildkit_V1_SolveRequest) -> [ExporterRequest] {
+        if !request.exporters.isEmpty {
+            return request.exporters.map { ExporterRequest(type: ExporterType($0.type), attributes: $0.attrs) }
+        }
+        guard !request.exporterDeprecated.isEmpty else { return [] }
+        let type = ExporterType(request.exporterDeprecated)
+        return [ExporterRequest(type: type, attributes: request.exporterAttrsDeprecated)]
+    }
+
+    /// Rejects options that would change the build if they were ignored.
+    private static func refuseUnknown(_ request: Moby_Buildkit_V1_SolveRequest) throws(RPCError) {
+        guard !request.proxyNetwork else {
+            throw RPCError(
+                code: .unknown,
+                message: "the recording proxy is not supported; build without --proxy-network")
+        }
+    }
+}
+
+/// Parses the cache imports in frontend options.
+///
+/// BuildKit's frontends read them there, from before requests had a field for them, and some clients still use nothing
+/// else.
+enum FrontendCacheOptions {
+    /// An entry of `cache-imports`, as Go writes it.
+    private struct Entry: Decodable {
+        var `Type`: String
+        var Attrs: [String: String]?
+    }
+
+    /// Parses `cache-imports`, a JSON list, and `cache-from`, a comma-separated list of images.
+    ///
+    /// - Throws: `BuildError` for invalid JSON.
+    static func imports(_ attributes: [String: String]) throws(BuildError) -> [CacheOption] {
+        var imports: [CacheOption] = []
+        if let list = attributes["cache-imports"], !list.isEmpty {
+            guard let entries = try? JSONDecoder().decode([Entry].self, from: Data(list.utf8)) else {
+                // The text is not quoted, because it may contain passwords.
+                throw BuildError(
+                    "failed to unmarshal cache-imports: its \(list.utf8.count) bytes are not a JSON list of caches")
+            }
+            imports = entries.map { CacheOption(type: $0.Type, attributes: $0.Attrs ?? [:]) }
+        }
+        let names = (attributes["cache-from"] ?? "").split(separator: ",").map {
+            $0.trimmingCharacters(in: .whitespaces)
+        }
+        return imports
+            + names.filter { !$0.isEmpty }.map { CacheOption(type: "registry", attributes: ["ref": $0]) }
+    }
+}

@@ -1,0 +1,136 @@
+internal import FoundationEssentials
+internal import GRPCCore
+internal import GarbageCollection
+internal import GoFormats
+internal import Interfaces
+internal import Logging
+internal import Protos
+internal import SwiftProtobuf
+
+/// `moby.buildkit.v1.Control`: builds with their sessions and status, workers, disk usage and history.
+struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
+    let backend: any BuildBackend
+    let cache: any LocalCache
+    let history: any BuildHistory
+    let builds: BuildRegistry
+    let sessions: SessionRegistry
+    let shutdown: ServerShutdown
+    let telemetry: BuildTelemetry
+    let logger: Logger
+
+    func listWorkers(
+        request: ServerRequest<Moby_Buildkit_V1_ListWorkersRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_ListWorkersResponse> {
+        let filters = try RPCError.validatingFilter { try ContainerdFilter(request.message.filter) }
+        let worker = backend.worker
+        let matches = filters.matches { key in
+            if key == "id" { return worker.id }
+            return key.hasPrefix("labels.") ? worker.labels[String(key.dropFirst("labels.".count))] : nil
+        }
+        return ServerResponse(message: .with { $0.record = matches ? [WorkerMessage.record(worker)] : [] })
+    }
+
+    func info(
+        request: ServerRequest<Moby_Buildkit_V1_InfoRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_InfoResponse> {
+        ServerResponse(message: .with { $0.buildkitVersion = WorkerMessage.version(backend.worker) })
+    }
+
+    func diskUsage(
+        request: ServerRequest<Moby_Buildkit_V1_DiskUsageRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_DiskUsageResponse> {
+        let filters = try RPCError.validatingFilter { try UsageFilter(request.message.filter) }
+        let report = try await ErrorStatus.translated { try await cache.diskUsage() }
+        let oldest = UnixTime.now() - max(0, request.message.ageLimit)
+        let records = report.records.filter { record in
+            guard request.message.ageLimit == 0 || (record.lastUsed ?? record.created) <= oldest else { return false }
+            return filters.matches(record)
+        }
+        return ServerResponse(message: .with { $0.record = records.map(UsageMessage.record) })
+    }
+
+    func prune(
+        request: ServerRequest<Moby_Buildkit_V1_PruneRequest>, context: ServerContext
+    ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_UsageRecord> {
+        let policy = UsageMessage.policy(request.message)
+        // Validated before the stream starts, so that the client gets `InvalidArgument`.
+        try RPCError.validatingFilter { try UsageFilter(policy.filters) }
+        return StreamingServerResponse { writer in
+            let report = try await ErrorStatus.translated { try await cache.diskUsage() }
+            var plan = GCPlan(report, now: UnixTime.now())
+            try plan.apply(policy)
+            guard !plan.removals.isEmpty else { return [:] }
+            try await ErrorStatus.translated { [removals = plan.removals] in
+                try await cache.removeUsage(removals) { try await writer.write(UsageMessage.record($0)) }
+            }
+            return [:]
+        }
+    }
+}
+
+/// The status stream and the session stream.
+extension ControlService {
+    /// Streams all events of a build, from its start to its end.
+    ///
+    /// The headers are sent immediately, because clients wait for them before they do anything else.
+    func status(
+        request: ServerRequest<Moby_Buildkit_V1_StatusRequest>, context: ServerContext
+    ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_StatusResponse> {
+        let reference = request.message.ref
+        let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
+        return StreamingServerResponse(metadata: metadata) { writer in
+            try await cancelledByClient(context, shutdown) {
+                guard let build = try await build(reference, orReplayTo: writer) else { return }
+                // A build that never started has no events.
+                guard let handle = try? await build.handle else { return }
+                try await StatusStream.write(handle.events(), to: writer)
+            }
+            return [:]
+        }
+    }
+
+    /// Returns the running build, or replays the log of a finished one from the history and returns nil.
+    private func build(
+        _ reference: String, orReplayTo writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
+    ) async throws -> ActiveBuild? {
+        // Clients send `Solve` and `Status` concurrently, so the history is queried only after a short wait.
+        if let build = try? await builds.build(reference, within: BuildRegistry.solveDelay) { return build }
+        try Task.checkCancellation()
+        if try await replayStatus(of: reference, to: writer) { return nil }
+        return try await builds.build(reference, within: BuildRegistry.statusTimeout)
+    }
+
+    /// Serves the tunnel through which the client offers its files, secrets and SSH agents.
+    func session(
+        request: StreamingServerRequest<Moby_Buildkit_V1_BytesMessage>, context: ServerContext
+    ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_BytesMessage> {
+        let headers = request.metadata
+        guard let id = headers[stringValues: "x-docker-expose-session-uuid"].first(where: { !$0.isEmpty }) else {
+            throw RPCError(code: .invalidArgument, message: "Session needs the header x-docker-expose-session-uuid")
+        }
+        let session = TunneledSession(
+            id: id,
+            sharedKey: headers[stringValues: "x-docker-expose-session-sharedkey"].first { _ in true } ?? "",
+            methods: headers[stringValues: "x-docker-expose-session-grpc-method"],
+            tunnel: SessionTransport(), health: SessionHealth(metadata: headers))
+        do { try sessions.register(session) } catch {
+            session.discard()
+            throw error
+        }
+        return StreamingServerResponse { writer in
+            defer { sessions.remove(session) }
+            try await cancelledByClient(context, shutdown) { await session.run(from: request.messages, to: writer) }
+            return [:]
+        }
+    }
+}
+
+extension RPCError {
+    /// Parses a client's filter, and reports an invalid one as `InvalidArgument`.
+    @discardableResult
+    static func validatingFilter<Filter>(_ parse: () throws -> Filter) throws -> Filter {
+        do { return try parse() } catch let error as FilterError {
+            throw RPCError(code: .invalidArgument, message: error.description)
+        }
+    }
+}

@@ -1,0 +1,130 @@
+internal import FoundationEssentials
+internal import GRPCCore
+internal import Interfaces
+internal import Protos
+
+/// The history of the cluster's builds.
+extension ControlService {
+    /// The interval at which other nodes are polled while a client listens.
+    private static let historyPollInterval = Duration.seconds(5)
+    /// The number of records per read, which is as many as buildx lists.
+    private static let recordBatchSize = 50
+
+    func listenBuildHistory(
+        request: ServerRequest<Moby_Buildkit_V1_BuildHistoryRequest>, context: ServerContext
+    ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_BuildHistoryEvent> {
+        let request = request.message
+        guard request.limit >= 0 else {
+            throw RPCError(code: .invalidArgument, message: "invalid limit \(request.limit)")
+        }
+        let filter = try RPCError.validatingFilter { try HistoryFilter(request.filter, now: UnixTime.now()) }
+        let reference = request.ref.isEmpty ? nil : request.ref
+        let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
+        return StreamingServerResponse(metadata: metadata) { writer in
+            try await cancelledByClient(context, shutdown) {
+                // Subscribed before the first read, so that no change is missed.
+                let changes = history.changes()
+                var listener = HistoryListener(isActiveOnly: request.activeOnly)
+                let limit = request.limit > 0 ? Int(request.limit) : Int.max
+                let first = listener.first(await builds(reference, noOlderThan: .zero), newestFirst: request.limit > 0)
+                listener.missed(try await send(first, filter, atMost: limit, to: writer))
+                guard !request.earlyExit else { return }
+                try await withTicks(every: Self.historyPollInterval, and: changes) { ticks in
+                    for await _ in ticks {
+                        let next = listener.next(await builds(reference, noOlderThan: Self.historyPollInterval))
+                        listener.missed(try await send(next, filter, atMost: .max, to: writer))
+                    }
+                }
+            }
+            return [:]
+        }
+    }
+
+    /// Returns the outlines of all builds, or the entry of one.
+    private func builds(_ reference: String?, noOlderThan age: Duration) async -> [HistoryEntry] {
+        guard let reference else { return await history.outlines(noOlderThan: age) }
+        return HistoryEntry.isReference(reference) ? await history.entries(of: [reference]) : []
+    }
+
+    /// Sends the records that match the filter, after reading the full entries of outlines.
+    ///
+    /// - Returns: the references whose records no node served.
+    private func send(
+        _ builds: [HistoryEntry], _ filter: HistoryFilter, atMost limit: Int,
+        to writer: RPCWriter<Moby_Buildkit_V1_BuildHistoryEvent>
+    ) async throws -> [String] {
+        var (rest, missed) = (limit, [String]())
+        for start in stride(from: 0, to: builds.count, by: Self.recordBatchSize) where rest > 0 {
+            let some = builds[start..<min(builds.count, start + Self.recordBatchSize)]
+            let missing = some.filter { !$0.isDeleted && $0.document.isEmpty }.map(\.reference)
+            let read = missing.isEmpty ? [] : await history.entries(of: missing)
+            let entries = Dictionary(read.map { ($0.reference, $0) }) { first, _ in first }
+            for build in some where rest > 0 {
+                let entry = entries[build.reference] ?? build
+                guard entry.isDeleted || !entry.document.isEmpty else {
+                    missed.append(build.reference)
+                    continue
+                }
+                // A record that was deleted in the meantime is reported next time.
+                guard entry.isDeleted == build.isDeleted, let event = HistoryRecord.event(entry, filter) else {
+                    continue
+                }
+                try await writer.write(event)
+                rest -= 1
+            }
+        }
+        return missed
+    }
+
+    /// Gives `body` a stream that ticks on each change and each period, until the server stops.
+    private func withTicks(
+        every period: Duration, and changes: AsyncStream<Void>, _ body: (AsyncStream<Void>) async throws -> Void
+    ) async throws {
+        let (ticks, tick) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            defer { group.cancelAll() }
+            group.addTask { for await _ in changes { tick.yield() } }
+            group.addTask {
+                while true {
+                    try await Task.sleep(for: period)
+                    tick.yield()
+                }
+            }
+            group.addTask { [shutdown] in
+                _ = try? await shutdown.grace
+                tick.finish()
+            }
+            try await body(ticks)
+        }
+    }
+
+    func updateBuildHistory(
+        request: ServerRequest<Moby_Buildkit_V1_UpdateBuildHistoryRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_UpdateBuildHistoryResponse> {
+        let request = request.message
+        guard !request.ref.isEmpty else {
+            throw RPCError(code: .invalidArgument, message: "UpdateBuildHistory needs a Ref")
+        }
+        // A record is complete when its build ends, so there is nothing to wait for.
+        if request.finalize, !request.delete { return ServerResponse(message: .init()) }
+        let unknown = RPCError(code: .notFound, message: "no live node has a record of build \(request.ref)")
+        guard HistoryEntry.isReference(request.ref) else { throw unknown }
+        let isKnown = try await ErrorStatus.translated {
+            try await request.delete
+                ? history.delete(request.ref) : history.pin(request.ref, request.pinned)
+        }
+        guard isKnown else { throw unknown }
+        return ServerResponse(message: .init())
+    }
+
+    /// Replays the status of a finished build; false if no node has its record.
+    func replayStatus(
+        of reference: String, to writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
+    ) async throws -> Bool {
+        guard let entry = await history.entries(of: [reference]).first, !entry.isDeleted, entry.completed != nil,
+            let record = HistoryRecord.message(entry)
+        else { return false }
+        try await StatusLog.replay(record, from: history) { try await writer.write($0) }
+        return true
+    }
+}

@@ -1,0 +1,79 @@
+internal import GoFormats
+internal import Interfaces
+internal import Protos
+internal import SwiftProtobuf
+
+/// Selects build history records with containerd filters.
+///
+/// `ref`, `status` and `repository` are compared as text. `startedAt`, `completedAt` and `duration` take the operators
+/// `<`, `<=`, `>` and `>=`.
+struct HistoryFilter: Sendable {
+    private static let orderedFields = ["startedAt", "completedAt", "duration"]
+
+    private let filter: ContainerdFilter
+
+    /// Parses the expressions; `now` is in nanoseconds since 1970.
+    init(_ expressions: [String], now: Int64) throws(FilterError) {
+        // BuildKit reads each expression as a CSV record first, and buildx quotes terms accordingly.
+        let unquoted = expressions.map { expression in
+            (CSVRecord.fields(of: expression, keepsInnerQuotes: true) ?? [expression]).filter { !$0.isEmpty }
+                .joined(separator: ",")
+        }
+        filter = try ContainerdFilter(unquoted) { field, text throws(FilterError) in
+            try Self.bound(of: field, text, now: now)
+        }
+        try filter.requireFields(in: ["ref", "status", "repository"] + Self.orderedFields)
+        for term in filter.alternatives.joined() where Self.orderedFields.contains(term.field) {
+            guard case .ordered = term.test else {
+                throw FilterError("filter field '\(term.field)' needs one of the operators <, <=, > and >=")
+            }
+        }
+    }
+
+    /// Returns nanoseconds for `duration`, and seconds since 1970 for the times.
+    private static func bound(of field: String, _ text: String, now: Int64) throws(FilterError) -> Int64? {
+        guard orderedFields.contains(field) else { return nil }
+        if let duration = GoDuration.nanoseconds(text) {
+            return field == "duration" ? duration : (now &- duration) / 1_000_000_000
+        }
+        guard field != "duration" else { throw FilterError("invalid duration \(text); use a value such as 1m30s") }
+        guard let time = Timestamp(rfc3339: text) else {
+            throw FilterError("invalid time \(text); use an age such as 24h, or a time such as 2026-01-31T12:00:00Z")
+        }
+        return time.seconds
+    }
+
+    func matches(_ record: Moby_Buildkit_V1_BuildHistoryRecord) -> Bool { filter.matches { Self.text(of: $0, record) } }
+
+    /// The duration in nanoseconds; 0 while the build runs.
+    private static func duration(of record: Moby_Buildkit_V1_BuildHistoryRecord) -> Int64 {
+        guard record.hasCompletedAt else { return 0 }
+        return (record.completedAt.seconds - record.createdAt.seconds) * 1_000_000_000
+            + Int64(record.completedAt.nanos - record.createdAt.nanos)
+    }
+
+    private static func text(of field: String, _ record: Moby_Buildkit_V1_BuildHistoryRecord) -> String? {
+        switch field {
+        case "ref": record.ref
+        case "status": status(of: record)
+        case "repository": record.frontendAttrs["vcs:source"] ?? repository(record.frontendAttrs["context"] ?? "")
+        case "startedAt": String(record.createdAt.seconds)
+        case "completedAt": String(record.completedAt.seconds)
+        case "duration": String(duration(of: record))
+        default: nil
+        }
+    }
+
+    private static func status(of record: Moby_Buildkit_V1_BuildHistoryRecord) -> String {
+        guard record.hasCompletedAt else { return "running" }
+        guard record.hasError else { return "completed" }
+        return record.error.message.contains(BuildError.cancelledMessage) ? "canceled" : "error"
+    }
+
+    /// The remote of a context that is a Git address, without branch and directory.
+    private static func repository(_ context: String) -> String? {
+        let schemes = ["https://", "http://", "git://", "ssh://", "git@"]
+        guard schemes.contains(where: context.hasPrefix) else { return nil }
+        return String(context.prefix { $0 != "#" && $0 != "?" })
+    }
+}

@@ -1,0 +1,215 @@
+internal import GRPCCore
+internal import GRPCTransport
+package import Interfaces
+package import Logging
+internal import Synchronization
+
+/// Serves a node's clients: BuildKit's Control, LLBBridge and session tunnel, gRPC health and `peerbuild.v1.Cluster`.
+package final class APIServer: Sendable {
+    /// The largest message in either direction, as in BuildKit.
+    package static let messageBytesMax = 16 << 20
+    /// The flow-control window of a connection and of each stream; with 64 KiB, round trips limit a context upload.
+    static let windowBytes = 4 << 20
+
+    /// The timeout for TCP connections without a call.
+    ///
+    /// Unix sockets have none, because buildx's docker-container driver cannot reconnect.
+    private static let idleTimeout = Duration.seconds(600)
+
+    /// The limits of every connection that serves the gateway API.
+    static let limits = {
+        var limits = HTTP2Limits()
+        limits.messageBytesMax = messageBytesMax
+        limits.windowBytes = windowBytes
+        return limits
+    }()
+
+    /// The listening addresses, with their actual ports.
+    package let addresses: [APIAddress]
+
+    /// The history of all nodes, for the dashboard.
+    package let records: any DashboardHistoryReader
+
+    private let sockets: [ListeningSocket]
+    private let servers: [GRPCServer<HTTP2ServerTransport>]
+    private let shutdown: ServerShutdown
+    private let builds: BuildRegistry
+    private let tls: CurrentTLS?
+
+    /// Binds and listens on every address.
+    ///
+    /// Clients can connect from now on, and are served once `run` is called.
+    ///
+    /// TLS applies only to TCP; the file mode controls access to a Unix socket. Without `running`, clients can attach
+    /// only to this server's builds. The health service reports `NOT_SERVING` while `isJoining` returns true.
+    package init(
+        addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
+        tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
+        history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
+        live: (any DashboardStream)? = nil, gate: AdmissionGate = AdmissionGate(),
+        telemetry: APITelemetry = APITelemetry(),
+        isJoining: @escaping @Sendable () -> Bool = { false }, logger: Logger
+    ) throws(APIServerError) {
+        let secured = try tls.map { tls throws(APIServerError) in try CurrentTLS(tls) }
+        let handshakes = HandshakeLog(logger: logger)
+        var sockets: [ListeningSocket] = []
+        var transports: [HTTP2ServerTransport] = []
+        do throws(APIServerError) {
+            for address in addresses {
+                let socket = try inherited.socket(at: address)
+                sockets.append(socket)
+                transports.append(try Self.transport(on: socket, secured, handshakes))
+            }
+        } catch {
+            for socket in sockets { socket.removeName() }
+            throw error
+        }
+        let builds = BuildRegistry()
+        let sessions = SessionRegistry()
+        let shutdown = ServerShutdown()
+        var services: [any RegistrableRPCService] = [
+            ControlService(
+                backend: backend, cache: cache, history: history, builds: builds, sessions: sessions,
+                shutdown: shutdown, telemetry: BuildTelemetry(telemetry: telemetry, cluster: cluster, logger: logger),
+                logger: logger),
+            ContentService(history: history),
+            GatewayService(backend: backend, builds: builds, shutdown: shutdown),
+            HealthService(gate: gate, isJoining: isJoining),
+            ClusterService(cluster: cluster),
+            BuildsService(
+                history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown),
+        ]
+        if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
+        records = DashboardHistory(history: history, running: running ?? builds)
+        running?.include(builds, at: sockets.map(\.address.description))
+        self.builds = builds
+        self.tls = secured
+        self.shutdown = shutdown
+        self.servers = transports.map {
+            GRPCServer(transport: $0, services: services, interceptors: [AdmissionInterceptor(gate: gate)])
+        }
+        self.sockets = sockets
+        self.addresses = sockets.map(\.address)
+    }
+
+    /// Reads the TLS files again for new connections; established ones are not affected.
+    ///
+    /// - Throws: `APIServerError` if a file cannot be used; the previous certificates stay in use.
+    package func reloadTLS() throws(APIServerError) { try tls?.reload() }
+
+    /// The Unix time at which the certificate in use expires; nil without TLS.
+    package var certificateExpiry: Int? { tls?.context.expiry }
+
+    /// Serves until the task is cancelled, or `stop` was called and the calls or the grace period have ended.
+    package func run() async throws {
+        defer { for socket in sockets { socket.removeName() } }
+        try await withThrowingTaskGroup(of: Finished.self) { group in
+            for (server, address) in zip(servers, addresses) {
+                group.addTask {
+                    do { try await server.serve() } catch {
+                        if !Task.isCancelled { throw APIServerError.stopped(address, reason: "\(error)") }
+                    }
+                    return .server
+                }
+            }
+            group.addTask {
+                await self.builds.run()
+                return .registry
+            }
+            group.addTask {
+                guard let grace = try? await self.shutdown.grace else { return .grace }
+                for server in self.servers { server.beginGracefulShutdown() }
+                try? await Task.sleep(for: grace)
+                return .grace
+            }
+            // A stopped server ends with its last call; the end of the grace period cancels the rest.
+            var serving = servers.count
+            while serving > 0, let finished = try await group.next() {
+                switch finished {
+                case .server: serving -= 1
+                case .grace: serving = 0
+                case .registry: break
+                }
+            }
+            group.cancelAll()
+        }
+    }
+
+    /// The child task of `run` that ended.
+    private enum Finished {
+        case server
+        case grace
+        case registry
+    }
+
+    /// Stops accepting connections, and ends `run` when the calls in progress are done, or after `grace` at the latest.
+    package func stop(grace: Duration) { shutdown.begin(grace: grace) }
+
+    /// The socket belongs to the transport, which closes it.
+    private static func transport(
+        on socket: ListeningSocket, _ tls: CurrentTLS?, _ handshakes: HandshakeLog
+    ) throws(APIServerError) -> HTTP2ServerTransport {
+        let isTCP = if case .tcp = socket.address { true } else { false }
+        var limits = Self.limits
+        if isTCP { limits.idleTimeout = idleTimeout }
+        var provider: HTTP2ServerTransport.TLSProvider?
+        if isTCP, let tls { provider = { tls.context } }
+        do throws(SocketError) {
+            return try HTTP2ServerTransport(
+                listening: socket.descriptor, isShared: socket.isInherited, tls: provider, limits: limits,
+                observer: { handshakes.log($0, client: $1, reason: $2) })
+        } catch {
+            throw .cannotListen(socket.address, call: error.call, reason: error.reason)
+        }
+    }
+}
+
+/// An error that prevents a node from serving clients.
+package enum APIServerError: Error, Hashable, Sendable, CustomStringConvertible {
+    case badAddress(String, reason: String)
+    case exposed(APIAddress)
+    case inUse(APIAddress)
+    case cannotListen(APIAddress, call: String, reason: String)
+    case unreadableTLSFile(option: String, path: String, reason: String)
+    case stopped(APIAddress, reason: String)
+
+    package var description: String {
+        switch self {
+        case .badAddress(let text, let reason): "address '\(text)' is not valid: \(reason)"
+        case .exposed(let address):
+            """
+            \(address) can be reached by other machines and would accept builds from anyone; give --tlscacert, --tlscert \
+            and --tlskey, or --insecure if the network is trusted
+            """
+        case .inUse(let address): "\(address) is in use by another process; stop that one or choose another --addr"
+        case .cannotListen(let address, let call, let reason): "cannot listen on \(address): \(call): \(reason)"
+        case .unreadableTLSFile(let option, let path, let reason): "\(option) '\(path)': \(reason)"
+        case .stopped(let address, let reason): "serving \(address) ended: \(reason)"
+        }
+    }
+}
+
+/// Logs failed TLS handshakes and dropped connections of clients, each reason at most once a minute.
+final class HandshakeLog: Sendable {
+    private static let logInterval = Duration.seconds(60)
+
+    private let logger: Logger
+    /// Bounded, because OpenSSL and the kernel have a fixed set of reasons.
+    private let reasons = Mutex<[String: (logged: ContinuousClock.Instant, suppressed: Int)]>([:])
+
+    init(logger: Logger) { self.logger = logger }
+
+    func log(_ event: String, client: String, reason: String) {
+        let suppressed = reasons.withLock { reasons -> Int? in
+            if let last = reasons[reason], .now < last.logged + Self.logInterval {
+                reasons[reason]?.suppressed += 1
+                return nil
+            }
+            return reasons.updateValue((.now, 0), forKey: reason)?.suppressed ?? 0
+        }
+        guard let suppressed else { return }
+        logger.warning(
+            "\(event)",
+            metadata: ["client": "\(client)", "reason": "\(reason)", "suppressed": "\(suppressed)"])
+    }
+}

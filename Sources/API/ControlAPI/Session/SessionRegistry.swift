@@ -1,0 +1,96 @@
+internal import GRPCCore
+internal import Interfaces
+internal import LLB
+internal import OCI
+
+/// The open sessions of this node, by the id that the client chose.
+final class SessionRegistry: Sendable {
+    /// The time that a build waits for its session.
+    static let timeout = Duration.seconds(5)
+
+    private let sessions = AwaitableRegistry<TunneledSession>()
+
+    /// Registers a session; an id that is in use is rejected.
+    func register(_ session: TunneledSession) throws(RPCError) {
+        guard sessions.insert(session, named: session.id) else {
+            throw RPCError(code: .alreadyExists, message: "session \(session.id) is already open")
+        }
+    }
+
+    func remove(_ session: TunneledSession) { sessions.remove(session, named: session.id) }
+
+    /// Waits for the session with an id.
+    ///
+    /// If it does not open in time, returns a `MissingSession`.
+    func session(_ id: String) async throws -> any ClientSession { try await open(id) ?? MissingSession(id: id) }
+
+    /// Waits for the session with an id; nil if it does not open in time.
+    func open(_ id: String) async throws -> (any ClientSession)? {
+        try await sessions.value(named: id, within: Self.timeout)
+    }
+}
+
+/// Replaces a session that a build names but its client never opened, so that builds which need no session still work.
+final class MissingSession: ClientSession {
+    let id: String
+    let sharedKey = ""
+
+    init(id: String) { self.id = id }
+
+    private var error: SessionError { .missing(id: id) }
+
+    func serves(_ method: String) -> Bool { false }
+    func secret(_ id: String) async throws -> [UInt8]? { throw error }
+    func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
+    func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { throw error }
+    func hasSSHAgent(_ id: String) async throws -> Bool { throw error }
+
+    func receiveDirectory(
+        _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> DirectoryChanges { throw error }
+
+    func sendFile(
+        exporter index: Int, metadata: [String: String],
+        _ write: @escaping @Sendable (any ByteSink) async throws -> Void
+    ) async throws { throw error }
+
+    func sendDirectory(
+        exporter index: Int, _ directory: SentDirectory, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws { throw error }
+
+    func relayDirectory(
+        exporter index: Int, metadata: [String: String], from sender: any ByteDuplex
+    ) async throws { throw error }
+
+    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest] {
+        throw error
+    }
+    func finishExport(_ response: [String: String]) async throws { throw error }
+
+    func checkPolicy(
+        of source: Pb_SourceOp, platform: Platform?, known: ResolvedSource?
+    ) async throws -> PolicyDecision { throw error }
+
+    func contentStore(_ store: String) -> any SessionContentStore { MissingStore(error: error) }
+
+    func openUpload(path: String, _ body: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
+        throw error
+    }
+
+    func waitUntilClosed() async {}
+}
+
+/// The content store of a `MissingSession`.
+private struct MissingStore: SessionContentStore {
+    let error: SessionError
+
+    func size(of digest: Digest) async throws -> Int64? { throw error }
+
+    func read(
+        _ digest: Digest, from offset: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
+    ) async throws { throw error }
+
+    func write(
+        _ digest: Digest, size: Int64, name: String, _ body: @escaping @Sendable (any ByteSink) async throws -> Void
+    ) async throws { throw error }
+}

@@ -1,0 +1,239 @@
+internal import FileSync
+internal import Foundation
+internal import FoundationEssentials
+internal import GRPCCore
+internal import GRPCTransport
+package import Interfaces
+internal import Protos
+internal import SwiftProtobuf
+internal import Tasks
+
+/// File transfers from and to the client.
+extension TunneledSession {
+    /// The largest chunk of a file per message.
+    private static var pieceBytesMax: Int { 64 << 10 }
+
+    func receiveDirectory(
+        _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> DirectoryChanges {
+        guard serves(Self.diffCopy) else { throw SessionError.notServed(method: Self.diffCopy) }
+        let comparison: DirectoryReceiver.Comparison = sharedKey.isEmpty ? .untrustedMetadata : .checkedMetadata
+        let receiver = DirectoryReceiver(
+            root: directory, comparison: request.comparison == .none ? .none : comparison,
+            wanted: request.contentPatterns, isPrivate: true)
+        do {
+            let received = try await withIdleTimeout(Self.filesTimeout) { [transport] recordActivity in
+                try await transport.withBulkCall(
+                    Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, metadata: SyncMetadata.of(request)
+                ) { call in
+                    let packets = PacketCall(call, recordActivity: recordActivity)
+                    do {
+                        let outcome = try await receiver.run(packets: packets, send: packets.send, progress: progress)
+                        // The client's FIN is the last packet; the stream's status after it is irrelevant.
+                        await call.finish()
+                        return outcome
+                    } catch {
+                        await packets.flush()
+                        throw error
+                    }
+                }
+            }
+            guard let outcome = received else {
+                throw SessionError.timedOut(
+                    "the directory \(request.name)", seconds: Self.filesTimeout.components.seconds)
+            }
+            guard !outcome.isDifferentDirectory else {
+                var whole = request
+                whole.comparison = .none
+                return try await receiveDirectory(whole, into: directory, progress: progress)
+            }
+            return DirectoryChanges(entries: outcome.entries, bytes: outcome.bytes)
+        } catch {
+            throw translated(error)
+        }
+    }
+
+    func sendFile(
+        exporter index: Int, metadata: [String: String],
+        _ write: @escaping @Sendable (any ByteSink) async throws -> Void
+    ) async throws {
+        typealias Call = DuplexCall<Moby_Filesync_V1_BytesMessage, Moby_Filesync_V1_BytesMessage>
+        do {
+            try await Call.run(
+                Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
+                metadata: SyncMetadata.of(exporter: index, metadata)
+            ) { call in
+                try await write(
+                    ChunkingSink(pieceBytesMax: Self.pieceBytesMax) { piece in
+                        try await call.send(.with { $0.data = Data(piece) })
+                    })
+            }
+        } catch let error as RPCError where error.code == .alreadyExists {
+            // The client already has the file.
+        } catch {
+            throw translated(error)
+        }
+    }
+
+    func sendDirectory(
+        exporter index: Int, _ directory: SentDirectory, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws {
+        let sender = DirectorySender(root: directory.path, times: directory.times)
+        do {
+            // The method is that of `sendFile`, with other messages; the client knows which from its exporter. It may
+            // respond to the end of the call with a cancellation, after everything has arrived.
+            try await DuplexCall<Fsutil_Types_Packet, Fsutil_Types_Packet>.run(
+                Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
+                metadata: SyncMetadata.ofDirectory(exporter: index, [:]), needsStatus: false
+            ) { call in
+                try await sender.run(packets: call.responses, send: { try await call.send($0) }, progress: progress)
+            }
+        } catch {
+            throw translated(error)
+        }
+    }
+}
+
+/// Sends directories in the fsutil protocol, over a stream with one packet per chunk.
+package struct FSUtilTreeSender: TreeSender {
+    package init() {}
+
+    package func send(
+        _ directory: SentDirectory, to client: any ByteDuplex, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws {
+        let packets = AsyncThrowingStream {
+            try await client.read().map { try Fsutil_Types_Packet(serializedBytes: $0) }
+        }
+        try await DirectorySender(root: directory.path, times: directory.times).run(
+            packets: packets, send: { try await client.write($0.serializedBytes()) }, progress: progress)
+    }
+}
+
+extension TunneledSession {
+    func relayDirectory(exporter index: Int, metadata: [String: String], from sender: any ByteDuplex) async throws {
+        do {
+            // As in `sendDirectory`, the client may respond to the end of the call with a cancellation.
+            try await DuplexCall<Fsutil_Types_Packet, Fsutil_Types_Packet>.run(
+                Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
+                metadata: SyncMetadata.ofDirectory(exporter: index, metadata), needsStatus: false
+            ) { call in
+                try await withThrowingTaskGroup(of: Bool.self) { group in
+                    group.addTask {
+                        while let packet = try await call.receive() {
+                            try await sender.write(packet.serializedBytes())
+                            // No packet follows these, and the client closes its side only after ours.
+                            if packet.type == .packetFin || packet.type == .packetErr { break }
+                        }
+                        return false
+                    }
+                    group.addTask {
+                        while let bytes = try await sender.read() {
+                            try await call.send(Fsutil_Types_Packet(serializedBytes: bytes))
+                        }
+                        return true
+                    }
+                    // The relay ends when the sender does.
+                    while try await group.next() == false {}
+                    group.cancelAll()
+                }
+            }
+        } catch {
+            throw translated(error)
+        }
+    }
+}
+
+/// The packets of a file sync, for the single task that reads and responds to them.
+///
+/// Outgoing packets are buffered until that task has read all received ones, and are then sent together.
+final class PacketCall: AsyncSequence, AsyncIteratorProtocol {
+    typealias Packet = Fsutil_Types_Packet
+
+    private let call: BulkCall
+    private let recordActivity: () -> Void
+    private var unread: ArraySlice<[UInt8]> = []
+    private var unsent: [[UInt8]] = []
+
+    /// Calls `recordActivity` whenever packets arrive.
+    init(_ call: BulkCall, recordActivity: @escaping () -> Void) {
+        self.call = call
+        self.recordActivity = recordActivity
+    }
+
+    func makeAsyncIterator() -> PacketCall { self }
+
+    func next() async throws -> Packet? {
+        if unread.isEmpty {
+            await flush()
+            unread = try await call.receive()?[...] ?? []
+            recordActivity()
+        }
+        guard let bytes = unread.popFirst() else { return nil }
+        do {
+            return try Packet(serializedBytes: bytes)
+        } catch {
+            throw RPCError(code: .invalidArgument, message: "invalid file sync packet: \(error)")
+        }
+    }
+
+    func send(_ packet: Packet) throws { unsent.append(try packet.serializedBytes()) }
+
+    /// Sends the buffered packets.
+    func flush() async {
+        await call.send(unsent)
+        unsent = []
+    }
+}
+
+/// The headers that tell a client which of its directories or exporters a call is for.
+enum SyncMetadata {
+    static func of(_ request: DirectoryRequest) -> Metadata {
+        var metadata = Metadata()
+        add([request.name], as: "dir-name", to: &metadata)
+        add(request.includePatterns, as: "include-patterns", to: &metadata)
+        add(request.excludePatterns, as: "exclude-patterns", to: &metadata)
+        add(request.followPaths, as: "followpaths", to: &metadata)
+        return metadata
+    }
+
+    static func of(exporter index: Int, _ entries: [String: String]) -> Metadata {
+        var metadata = Metadata()
+        metadata.addString(String(index), forKey: "buildkit-attachable-exporter-id")
+        for (key, value) in entries.sorted(by: { $0.key < $1.key }) {
+            // Headers must be printable, so other entries are skipped.
+            guard isPrintable(value), isPrintable(key), !key.contains(" ") else { continue }
+            metadata.addString(value, forKey: "exporter-md-" + key.lowercased())
+        }
+        return metadata
+    }
+
+    /// The headers for a directory export.
+    ///
+    /// All platforms are sent in one call. A client that deletes all other files requires this header.
+    static func ofDirectory(exporter index: Int, _ entries: [String: String]) -> Metadata {
+        var metadata = of(exporter: index, entries)
+        metadata.addString("1", forKey: "buildkit-exporter-multi-platform")
+        return metadata
+    }
+
+    /// Adds one header per value.
+    ///
+    /// If any value is not printable ASCII, all are escaped, which a second header indicates.
+    private static func add(_ values: [String], as key: String, to metadata: inout Metadata) {
+        guard !values.isEmpty else { return }
+        let isPlain = values.allSatisfy(isPrintable)
+        for value in values { metadata.addString(isPlain ? value : escaped(value), forKey: key) }
+        if !isPlain { metadata.addString("1", forKey: key + "-encoded") }
+    }
+
+    private static func isPrintable(_ text: String) -> Bool {
+        text.utf8.allSatisfy { (0x20...0x7E).contains($0) }
+    }
+
+    /// Escapes like Go's `url.QueryEscape`.
+    static func escaped(_ text: String) -> String {
+        let unreserved = CharacterSet(charactersIn: "a"..."z").union(CharacterSet(charactersIn: "A"..."Z"))
+            .union(CharacterSet(charactersIn: "0123456789-_.~ "))
+        return (text.addingPercentEncoding(withAllowedCharacters: unreserved) ?? text).replacing(" ", with: "+")
+    }
+}

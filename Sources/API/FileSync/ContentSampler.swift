@@ -1,0 +1,95 @@
+internal import Files
+
+/// Samples files that look unchanged, so that their content can be compared with the client's.
+///
+/// A client's key for a directory is little more than its base name, and `buildctl` sends none, so the local tree may
+/// come from a different directory. Files that a script generated together can have equal sizes and times. A sampled
+/// file that differs reveals such a mix-up.
+struct ContentSampler {
+    /// A file whose metadata equals the client's.
+    struct Candidate: Hashable {
+        /// The file's index in the client's list.
+        let id: UInt32
+        let path: String
+        let size: Int64
+        /// Unix nanoseconds.
+        let modified: Int64
+    }
+
+    /// Limits a sample's file count, file size and total size to a few milliseconds of work.
+    static let filesMax = 64
+    private static let fileBytesMax: Int64 = 16 << 10
+    private static let bytesMax: Int64 = 256 << 10
+    /// The factor by which the byte limits grow when the client sent no key.
+    private static let keylessFactor: Int64 = 16
+
+    /// Whether metadata is the only evidence that the local tree is the client's.
+    let isKeyless: Bool
+    private var candidates: [Candidate] = []
+    private var changed = 0
+
+    init(isKeyless: Bool) { self.isKeyless = isKeyless }
+
+    mutating func recordUnchanged(_ file: Candidate) { if file.size > 0 { candidates.append(file) } }
+    mutating func recordChanged() { changed += 1 }
+
+    /// The files to compare, once the list is complete.
+    ///
+    /// The sample contains the newest small files, because two copies of a project differ in the files written last.
+    /// Without a key, a whole-second time proves nothing, since archives and reproducible checkouts give it to many
+    /// files. If most files differ, the rest are assumed to match by chance.
+    var chosen: [Candidate] {
+        if isKeyless, changed >= candidates.count { return candidates }
+        let factor = isKeyless ? Self.keylessFactor : 1
+        let isUnproven = { (file: Candidate) in isKeyless && file.modified % 1_000_000_000 == 0 }
+        var remainingBytes = Self.bytesMax * factor
+        var sample: [Candidate] = []
+        let small = candidates.filter { $0.size <= Self.fileBytesMax * factor && !isUnproven($0) }
+        for file in small.sorted(by: { $0.modified > $1.modified }) where file.size <= remainingBytes {
+            guard sample.count < Self.filesMax else { break }
+            remainingBytes -= file.size
+            sample.append(file)
+        }
+        return sample + candidates.filter(isUnproven)
+    }
+}
+
+/// Compares local files with the content that the client sends for them, without modifying anything.
+struct SampleVerifier {
+    /// Limits outstanding requests, because a client stops reading requests while its responses go unread.
+    private static let requestedMax = 64
+
+    private let root: DirectoryHandle
+    private var waiting: ArraySlice<ContentSampler.Candidate>
+    private var requested: [UInt32: OpenFile] = [:]
+    /// Whether any file differed from its local copy.
+    private(set) var hasFailed = false
+
+    init(_ files: [ContentSampler.Candidate], in root: DirectoryHandle) {
+        self.root = root
+        waiting = files[...]
+    }
+
+    var isComplete: Bool { waiting.isEmpty && requested.isEmpty }
+
+    /// Returns the id of the next file to request, or nil if none can be requested now.
+    mutating func next() throws(FileSyncError) -> UInt32? {
+        guard requested.count < Self.requestedMax, let file = waiting.popFirst() else { return nil }
+        requested[file.id] = try root.openFile(file.path)
+        return file.id
+    }
+
+    /// Verifies a chunk of a file; an empty chunk ends the file.
+    ///
+    /// Returns false if the file is not in the sample.
+    mutating func receive(_ piece: UnsafeRawBufferPointer, for id: UInt32) throws(FileSyncError) -> Bool {
+        guard let file = requested[id] else { return false }
+        if piece.isEmpty { requested[id] = nil }
+        // At the end, reading one more byte detects a longer local file.
+        if try file.read(upTo: max(1, piece.count)) != Array(piece) {
+            hasFailed = true
+            waiting = []
+        }
+        return true
+    }
+}

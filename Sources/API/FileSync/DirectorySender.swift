@@ -1,0 +1,240 @@
+internal import DequeModule
+internal import Files
+internal import Foundation
+internal import Glibc
+package import Protos
+internal import Synchronization
+
+/// Sends a directory tree over the fsutil protocol: the list of entries, and the content of requested files.
+package struct DirectorySender: Sendable {
+    /// The number of files sent concurrently, the same as in Go's sender.
+    package static let concurrentFilesMax = 4
+    /// Bytes of content in one packet.
+    package static let chunkBytes = 32 * 1_024
+    /// Entries listed between two rounds of content, so that the list stays ahead.
+    private static let entriesPerRound = 32
+
+    package typealias Packet = Fsutil_Types_Packet
+
+    private let root: String
+    private let includes: [String]
+    private let excludes: [String]
+    private let followPaths: [String]
+    private let resetsOwner: Bool
+    private let times: [String: Int64]
+
+    /// Creates a sender for the tree below `root`.
+    ///
+    /// `include` and `exclude` are Moby patterns; an empty `include` selects everything. `followPaths` are additional
+    /// includes whose links are followed inside the root. `resetsOwner` sends every entry as owned by root, as clients
+    /// do. `times` overrides modification times (Unix nanoseconds) by first path component; the key "" covers all
+    /// others.
+    package init(
+        root: String, include: [String] = [], exclude: [String] = [], followPaths: [String] = [],
+        resetsOwner: Bool = false, times: [String: Int64] = [:]
+    ) {
+        self.root = root
+        includes = include
+        excludes = exclude
+        self.followPaths = followPaths
+        self.resetsOwner = resetsOwner
+        self.times = times
+    }
+
+    /// Serves one receiver until it has everything it requested.
+    ///
+    /// `send` is never called concurrently. `progress` receives the bytes of content sent so far. Local errors are
+    /// reported to the receiver before they are thrown.
+    package func run<Packets: AsyncSequence & Sendable>(
+        packets: Packets, send: @escaping @Sendable (Packet) async throws -> Void,
+        progress: @escaping @Sendable (Int64) -> Void = { _ in }
+    ) async throws where Packets.Element == Packet {
+        let requests = RequestQueue()
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask { await Self.read(packets, into: requests) }
+            defer { group.cancelAll() }
+            do {
+                try await sendAll(requests, send: send, progress: progress)
+            } catch let error as FileSyncError {
+                if !error.isRemote { try? await send(.failure(error.description)) }
+                throw error
+            }
+        }
+    }
+
+    private static func read<Packets: AsyncSequence>(_ packets: Packets, into requests: RequestQueue) async
+    where Packets.Element == Packet {
+        do {
+            for try await packet in packets {
+                switch packet.type {
+                case .packetReq: try requests.request(packet.id)
+                case .packetFin: return requests.finish()
+                case .packetErr: throw FileSyncError.remote(packet.failureText)
+                default: throw FileSyncError.protocolViolation("a receiver sent packet type \(packet.type.rawValue)")
+                }
+            }
+            throw FileSyncError.endedEarly
+        } catch {
+            requests.fail(error)
+        }
+    }
+
+    private func sendAll(
+        _ requests: RequestQueue, send: (Packet) async throws -> Void, progress: (Int64) -> Void
+    ) async throws {
+        let handle = try DirectoryHandle.openRoot(root)
+        let filter = try PathFilter(includes: includes, excludes: excludes, follow: followPaths, root: handle)
+        var list = EntryList(walk: try TreeWalk(root: handle, filter: filter, resetsOwner: resetsOwner), times: times)
+        var files: [Content] = []
+        var isFinished = false
+        var sent: Int64 = 0
+        while true {
+            try Task.checkCancellation()
+            if !list.isComplete { try await list.send(upTo: Self.entriesPerRound, requests, send) }
+            while files.count < Self.concurrentFilesMax, !isFinished, let item = try requests.poll() {
+                take(item, handle, &files, &isFinished)
+            }
+            if files.isEmpty, list.isComplete {
+                if isFinished { return try await send(.finish) }
+                take(try await requests.next(), handle, &files, &isFinished)
+            }
+            for index in files.indices.reversed() {
+                let chunk = try files[index].file?.read(upTo: Self.chunkBytes) ?? []
+                try await send(.content(id: files[index].id, chunk))
+                sent += Int64(chunk.count)
+                if chunk.isEmpty { files.remove(at: index) }
+            }
+            progress(sent)
+        }
+    }
+
+    private func take(_ item: RequestQueue.Item, _ root: DirectoryHandle, _ files: inout [Content], _ end: inout Bool) {
+        switch item {
+        case .finished: end = true
+        case .request(let request):
+            // Like fsutil, send a file that can no longer be opened as empty, since it is already listed.
+            let file = try? root.openFile(request.path)
+            if let file { posix_fadvise(file.descriptor.number, 0, 0, POSIX_FADV_WILLNEED) }
+            files.append(Content(id: request.id, file: file?.descriptor.status?.isRegularFile == true ? file : nil))
+        }
+    }
+
+    /// A file that is being sent; it is nil if it could not be opened.
+    private struct Content {
+        let id: UInt32
+        let file: OpenFile?
+    }
+
+    /// The entries listed so far.
+    private struct EntryList {
+        var walk: TreeWalk
+        let times: [String: Int64]
+        var nextID: UInt32 = 0
+        var isComplete = false
+
+        mutating func send(
+            upTo count: Int, _ requests: RequestQueue, _ send: (Packet) async throws -> Void
+        ) async throws {
+            for _ in 0..<count {
+                guard var entry = try walk.next() else {
+                    isComplete = true
+                    return try await send(Packet())
+                }
+                if !times.isEmpty {
+                    let first = entry.path.prefix { $0 != "/" }
+                    entry.modTime = times[String(first)] ?? times[""] ?? entry.modTime
+                }
+                if entry.mode & GoFileMode.typeBits == 0 { requests.announce(nextID, path: entry.path) }
+                nextID += 1
+                try await send(.entry(entry))
+            }
+        }
+    }
+}
+
+/// A FIFO queue of the files that the receiver requested and the sender has not started.
+///
+/// It holds at most one request per announced file, so the peer cannot grow it beyond the size of the list.
+final class RequestQueue: Sendable {
+    struct Request: Sendable {
+        let id: UInt32
+        let path: String
+    }
+
+    enum Item: Sendable {
+        case request(Request)
+        /// The receiver has everything.
+        case finished
+    }
+
+    private struct State {
+        var announced: [UInt32: String] = [:]
+        var items: Deque<Item> = []
+        var failure: (any Error)?
+        var waiter: CheckedContinuation<Void, Never>?
+    }
+
+    private let state = Mutex(State())
+
+    /// Allows one request for `id`.
+    func announce(_ id: UInt32, path: String) {
+        state.withLock { $0.announced[id] = path }
+    }
+
+    /// Queues a request; throws if the file was not announced or was already requested.
+    func request(_ id: UInt32) throws(FileSyncError) {
+        let (isKnown, waiter) = state.withLock { state -> (Bool, CheckedContinuation<Void, Never>?) in
+            guard let path = state.announced.removeValue(forKey: id) else { return (false, nil) }
+            state.items.append(.request(Request(id: id, path: path)))
+            return (true, state.waiter.take())
+        }
+        waiter?.resume()
+        guard isKnown else { throw .protocolViolation("invalid file id \(id)") }
+    }
+
+    func finish() {
+        let waiter = state.withLock { state in
+            state.items.append(.finished)
+            return state.waiter.take()
+        }
+        waiter?.resume()
+    }
+
+    func fail(_ error: any Error) {
+        let waiter = state.withLock { state in
+            state.failure = state.failure ?? error
+            return state.waiter.take()
+        }
+        waiter?.resume()
+    }
+
+    /// Returns the next item without waiting.
+    func poll() throws -> Item? {
+        try state.withLock { state in
+            if let failure = state.failure { throw failure }
+            return state.items.popFirst()
+        }
+    }
+
+    /// Waits for the next item.
+    ///
+    /// Supports one caller at a time.
+    func next() async throws -> Item {
+        while true {
+            if let item = try poll() { return item }
+            try Task.checkCancellation()
+            await withTaskCancellationHandler {
+                await withCheckedContinuation { continuation in
+                    let isReady = state.withLock { state in
+                        if !state.items.isEmpty || state.failure != nil || Task.isCancelled { return true }
+                        state.waiter = continuation
+                        return false
+                    }
+                    if isReady { continuation.resume() }
+                }
+            } onCancel: {
+                state.withLock { $0.waiter.take() }?.resume()
+            }
+        }
+    }
+}

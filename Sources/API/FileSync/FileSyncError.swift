@@ -1,0 +1,72 @@
+internal import Files
+internal import Foundation
+internal import Glibc
+internal import Protos
+
+/// An error in sending or receiving a tree.
+package enum FileSyncError: Error, Hashable, CustomStringConvertible {
+    /// A system call failed on a path relative to the root (or on the root itself).
+    case system(call: String, path: String, code: Int32)
+    /// The peer violated the protocol, so nothing that it sent can be trusted.
+    case protocolViolation(String)
+    /// The peer aborted with this message.
+    case remote(String)
+    /// The peer closed the stream before the transfer was complete.
+    case endedEarly
+    /// A file name that is not UTF-8, which the protocol's text fields cannot carry.
+    case nameNotUTF8(String)
+
+    package var description: String {
+        switch self {
+        case .system(let call, let path, let code):
+            "\(call) \(path): \(SystemError(call, code: code).rootlessLimitation ?? String(cString: strerror(code)))"
+        case .protocolViolation(let what): "file sync protocol violation: \(what)"
+        case .remote(let text): text
+        case .endedEarly: "the peer ended the file transfer early"
+        case .nameNotUTF8(let path): "file name \(path) is not UTF-8; rename it or exclude it in .dockerignore"
+        }
+    }
+
+    /// Wraps the error of a system call on a path in the tree.
+    init(_ error: SystemError) { self = .system(call: error.call, path: error.path, code: error.code) }
+
+    /// Returns the error in `errno` for the system call that just failed.
+    static func last(_ call: String, _ path: String) -> FileSyncError {
+        .system(call: call, path: path, code: errno)
+    }
+}
+
+extension Fsutil_Types_Packet {
+    /// The length at which a peer's error message is truncated.
+    private static let failureBytesMax = 4_096
+
+    private init(_ type: PacketType, id: UInt32 = 0, data: Data = Data()) {
+        self.init()
+        self.type = type
+        self.id = id
+        self.data = data
+    }
+
+    static func entry(_ stat: Fsutil_Types_Stat) -> Self {
+        var packet = Self()
+        packet.stat = stat
+        return packet
+    }
+
+    static func content(id: UInt32, _ bytes: [UInt8]) -> Self { Self(.packetData, id: id, data: Data(bytes)) }
+    static func request(_ id: UInt32) -> Self { Self(.packetReq, id: id) }
+    static func failure(_ text: String) -> Self { Self(.packetErr, data: Data(text.utf8.prefix(failureBytesMax))) }
+    static var finish: Self { Self(.packetFin) }
+
+    var failureText: String { String(decoding: data.prefix(Self.failureBytesMax), as: UTF8.self) }
+}
+
+extension FileSyncError {
+    /// Whether the peer already knows of the error or has disconnected.
+    var isRemote: Bool {
+        switch self {
+        case .remote, .endedEarly: true
+        case .system, .protocolViolation, .nameNotUTF8: false
+        }
+    }
+}

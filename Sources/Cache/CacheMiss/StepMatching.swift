@@ -1,0 +1,45 @@
+/// Pairs the steps of one build with the corresponding steps of another build.
+enum StepMatching {
+    /// Returns the index of the old step for each new step, or nil for an added step.
+    ///
+    /// No old step is used twice.
+    static func counterparts(of new: [StepRecord], in old: [StepRecord]) -> [Int?] {
+        var found = [Int?](repeating: nil, count: new.count)
+        var taken: Set<Int> = []
+        /// Pairs unmatched steps with equal signatures in order.
+        ///
+        /// A signature may depend on the pairs of earlier steps.
+        func pair(_ oldSignature: (StepRecord) -> String?, _ newSignature: (StepRecord, [Int?]) -> String?) {
+            var free: [String: [Int]] = [:]
+            for index in old.indices.reversed() where !taken.contains(index) {
+                if let signature = oldSignature(old[index]) { free[signature, default: []].append(index) }
+            }
+            for index in new.indices where found[index] == nil {
+                guard let signature = newSignature(new[index], found), let other = free[signature]?.popLast() else {
+                    continue
+                }
+                found[index] = other
+                taken.insert(other)
+            }
+        }
+        func pair(by signature: (StepRecord) -> String?) { pair(signature) { step, _ in signature(step) } }
+        func pairByBase() {
+            pair(
+                { step in base(of: step).map { "\(step.title.verb) \($0)" } },
+                { step, found in base(of: step).flatMap { found[$0] }.map { "\(step.title.verb) \($0)" } })
+        }
+        pair { $0.key.isEmpty ? nil : "\($0.key) \($0.title.text)" }
+        pair { "\($0.kind) \($0.title.stage)\0\($0.title.text)" }
+        pair { "\($0.kind) \($0.title.text)" }
+        // The text changed: match the same instruction on the same base, or else in the same stage.
+        pairByBase()
+        pair { "\($0.title.stage)\0\($0.title.verb)" }
+        pair { $0.inputs.isEmpty ? $0.kind : nil }
+        pairByBase()
+        return found
+    }
+
+    private static func base(of step: StepRecord) -> Int? {
+        (step.inputs.first { $0.role == "base" } ?? step.inputs.first)?.step
+    }
+}

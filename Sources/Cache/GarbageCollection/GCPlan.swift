@@ -1,0 +1,235 @@
+package import GoFormats
+package import Interfaces
+
+/// The cache entries that garbage collection evicts, in eviction order.
+///
+/// The least recently used entries are evicted first, and entries that other nodes also hold age faster. Children are
+/// evicted before their parents, so a record never outlives a layer that it needs. Entries in use are kept, with all
+/// their ancestors. Each policy applies to what the earlier ones have left.
+package struct GCPlan: Sendable {
+    /// The entries to evict, children before their parents.
+    package private(set) var removals: [CacheUsage] = []
+    /// The total size of the remaining entries.
+    package private(set) var total: Int64
+    /// The free disk space after the evictions.
+    package private(set) var free: Int64
+
+    /// An entry that another node also holds counts as idle for this many times as long.
+    ///
+    /// Missing it costs a transfer instead of a step. It is still not evicted first, because entries that every node
+    /// holds are those that every build needs.
+    private static let replicatedAgeFactor: Int64 = 4
+    /// The cap on idle times: 36 years in nanoseconds.
+    private static let idleMax: Int64 = 1 << 60
+
+    private let records: [CacheUsage]
+    private let graph: UsageGraph
+    /// The last-used time of each entry, adjusted for the eviction order.
+    private let effectiveLastUsed: [Int64]
+    private var isRemoved: [Bool]
+    /// Nanoseconds since 1970.
+    private let now: Int64
+
+    /// Creates an empty plan; `now` is in nanoseconds since 1970.
+    package init(_ report: DiskUsageReport, now: Int64) {
+        records = report.records
+        let graph = UsageGraph(report.records)
+        self.graph = graph
+        effectiveLastUsed = graph.propagatedToParents(
+            report.records.indices.map { index in
+                let idle = min(max(0, now - graph.lastUsed[index]), Self.idleMax)
+                return now - (report.records[index].isElsewhere ? Self.replicatedAgeFactor * idle : idle)
+            })
+        isRemoved = Array(repeating: false, count: report.records.count)
+        total = report.records.reduce(0) { $0 + $1.size }
+        free = report.freeBytes
+        self.now = now
+    }
+
+    /// Adds evictions until the policy is satisfied.
+    ///
+    /// - Throws: `FilterError` if one of its filters is invalid.
+    package mutating func apply(_ policy: GCPolicy) throws(FilterError) {
+        let filter = try UsageFilter(policy.filters)
+        guard !policy.isSatisfied(total: total, free: free) else { return }
+        let kept = graph.withAncestors(
+            of: records.indices.filter { !isRemoved[$0] && !isEvictable($0, policy, filter) })
+        let candidates = records.indices.filter { !isRemoved[$0] && !kept.contains($0) }
+        for index in candidates.sorted(by: isEvictedBefore) {
+            guard !policy.isSatisfied(total: total, free: free) else { return }
+            isRemoved[index] = true
+            removals.append(records[index])
+            total -= records[index].size
+            free += records[index].size
+        }
+    }
+
+    /// Applies a node's policies on a disk of `diskBytes`, then evicts more until `space` bytes fit within the hard
+    /// limit.
+    ///
+    /// Returns whether the space is available afterwards; entries in use and other programs may prevent that. Nothing
+    /// is evicted for space that cannot be freed, unless `isUrgent` says that work has already failed on a full disk.
+    /// Nothing is evicted from a disk of unknown size.
+    ///
+    /// - Throws: `FilterError` if a filter of a policy is invalid.
+    package mutating func enforce(
+        _ limits: DiskLimits, on diskBytes: Int64, for space: Int64, isUrgent: Bool = false
+    ) throws(FilterError) -> Bool {
+        guard diskBytes > 0 else { return true }
+        // The space that other programs leave, whether it is free or used by the cache.
+        let share = total + free
+        for policy in limits.policies(on: diskBytes) {
+            try apply(policy.within(share, isConfigured: limits.hasFreeSpaceTarget))
+        }
+        let hardLimit = limits.hardLimit(on: diskBytes, share: share)
+        for needed in isUrgent || space == 0 ? [space] : [space, 0]
+        where !hardLimit.admits(needed, total: total, free: free) {
+            var attempt = self
+            try attempt.apply(hardLimit.policy(for: needed))
+            if needed == 0 || isUrgent || hardLimit.admits(needed, total: attempt.total, free: attempt.free) {
+                self = attempt
+                break
+            }
+        }
+        return hardLimit.admits(space, total: total, free: free)
+    }
+
+    /// Returns the actual usage, given that the disk has `free` bytes after the evictions.
+    ///
+    /// It can exceed `total`: entries may have come into use meanwhile, and files shared with other entries still take
+    /// space.
+    package func total(whenFree free: Int64) -> Int64 { total + max(0, self.free - free) }
+
+    private func isEvictable(_ index: Int, _ policy: GCPolicy, _ filter: UsageFilter) -> Bool {
+        let record = records[index]
+        guard !record.isInUse, filter.matches(record) else { return false }
+        let isExempt = record.kind == "internal" || record.kind == "frontend" || record.isShared
+        guard policy.includesAll || !isExempt else { return false }
+        return policy.keepDuration == 0 || graph.lastUsed[index] <= now - policy.keepDuration
+    }
+
+    private func isEvictedBefore(_ one: Int, _ other: Int) -> Bool {
+        if effectiveLastUsed[one] != effectiveLastUsed[other] {
+            return effectiveLastUsed[one] < effectiveLastUsed[other]
+        }
+        if graph.depth[one] != graph.depth[other] { return graph.depth[one] > graph.depth[other] }
+        return records[one].id < records[other].id
+    }
+}
+
+/// The parent relation of usage records, by their index in a list.
+struct UsageGraph {
+    private var parents: [[Int]]
+    /// The number of generations of ancestors.
+    ///
+    /// Parents may form a cycle, because equal layers are stored once.
+    private(set) var depth: [Int]
+    /// The latest use of each record or any of its descendants.
+    private(set) var lastUsed: [Int64]
+
+    init(_ records: [CacheUsage]) {
+        let places = Dictionary(records.enumerated().map { ($1.id, $0) }) { first, _ in first }
+        parents = records.map { $0.parents.compactMap { places[$0] } }
+        depth = Array(repeating: -1, count: records.count)
+        lastUsed = []
+        for index in records.indices { measure(index) }
+        lastUsed = propagatedToParents(records.map { $0.lastUsed ?? $0.created })
+    }
+
+    /// Raises each record's time to the latest time of its descendants.
+    func propagatedToParents(_ times: [Int64]) -> [Int64] {
+        var times = times
+        for index in times.indices.sorted(by: { depth[$0] > depth[$1] }) {
+            for parent in parents[index] { times[parent] = max(times[parent], times[index]) }
+        }
+        return times
+    }
+
+    private mutating func measure(_ start: Int) {
+        // Iterative, because a chain may be as long as the list.
+        var path = [start]
+        while let last = path.last {
+            guard depth[last] < 0 else {
+                path.removeLast()
+                continue
+            }
+            let unknown = parents[last].filter { depth[$0] < 0 && !path.contains($0) }
+            if unknown.isEmpty {
+                depth[last] = (parents[last].map { depth[$0] }.max() ?? -1) + 1
+                path.removeLast()
+            } else {
+                path += unknown
+            }
+        }
+    }
+
+    /// Returns the given records and all their ancestors.
+    func withAncestors(of indices: [Int]) -> Set<Int> {
+        var done = Set(indices)
+        var rest = indices
+        while let next = rest.popLast() {
+            for parent in parents[next] where done.insert(parent).inserted { rest.append(parent) }
+        }
+        return done
+    }
+}
+
+/// Plans evictions, and relies on another node's replica only after that node has granted a lease on it.
+///
+/// Otherwise two nodes could evict the last two replicas of a result, each because the other one holds it.
+package struct EvictionPlanner: Sendable {
+    package enum Step: Sendable {
+        /// The caller requests leases on these entries from other nodes, and passes the result to `confirmed`.
+        case confirm([CacheUsage])
+        case done(GCPlan, hasSpace: Bool)
+    }
+
+    /// After this many rounds, entries without a lease count as the only replica, so that a full disk does not keep
+    /// waiting.
+    private static let queriesMax = 4
+
+    private var report: DiskUsageReport
+    private let limits: DiskLimits
+    private let space: Int64
+    private let isUrgent: Bool
+    /// Nanoseconds since 1970.
+    private let now: Int64
+    private var leased: Set<String> = []
+    private var queries = 0
+
+    /// Creates a planner; the arguments are those of `GCPlan.enforce`.
+    package init(_ report: DiskUsageReport, _ limits: DiskLimits, for space: Int64, isUrgent: Bool, now: Int64) {
+        self.report = report
+        self.limits = limits
+        self.space = space
+        self.isUrgent = isUrgent
+        self.now = now
+    }
+
+    /// Returns the next step.
+    ///
+    /// - Throws: `FilterError` if a filter of a policy is invalid.
+    package mutating func next() throws(FilterError) -> Step {
+        while true {
+            var plan = GCPlan(report, now: now)
+            let hasSpace = try plan.enforce(limits, on: report.diskBytes, for: space, isUrgent: isUrgent)
+            let unconfirmed = plan.removals.filter { $0.isElsewhere && !leased.contains($0.id) }
+            guard !unconfirmed.isEmpty else { return .done(plan, hasSpace: hasSpace) }
+            queries += 1
+            if queries <= Self.queriesMax { return .confirm(unconfirmed) }
+            clearHolders { [leased] in !leased.contains($0.id) }
+        }
+    }
+
+    /// Records the ids of the entries in `asked` that another node has leased.
+    package mutating func confirmed(_ requested: [CacheUsage], leased kept: Set<String>) {
+        leased.formUnion(kept)
+        let denied = Set(requested.map(\.id)).subtracting(kept)
+        clearHolders { denied.contains($0.id) }
+    }
+
+    /// Treats the matching entries as the only replica from now on.
+    private mutating func clearHolders(where isDenied: (CacheUsage) -> Bool) {
+        for index in report.records.indices where isDenied(report.records[index]) { report.records[index].keepers = [] }
+    }
+}

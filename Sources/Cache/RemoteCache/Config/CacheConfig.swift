@@ -1,0 +1,122 @@
+package import OCI
+
+/// The index of a remote cache, which maps cache keys to layers.
+///
+/// This is BuildKit's format `application/vnd.buildkit.cacheconfig.v0`. Layers and records refer to each other by
+/// index. `init(json:)` guarantees that all indices are in range and that there are no cycles.
+package struct CacheConfig: Sendable, Hashable {
+    package static let mediaType = "application/vnd.buildkit.cacheconfig.v0"
+
+    /// The maximum size of a config in bytes.
+    ///
+    /// BuildKit reads at most 1 MiB from a registry or directory.
+    package static let bytesMax = 8 << 20
+    package static let recordsMax = 100_000
+    package static let layersMax = 50_000
+    /// The maximum number of layers in one result.
+    package static let chainMax = 4096
+
+    /// A layer blob and its parent.
+    package struct Layer: Sendable, Hashable {
+        package var blob: Digest
+        /// The index of the parent layer; nil for a base layer.
+        package var parent: Int?
+        /// Set by the backends without a manifest: `s3` and `gha`.
+        package var annotations: Annotations?
+
+        package init(blob: Digest, parent: Int?, annotations: Annotations? = nil) {
+            self.blob = blob
+            self.parent = parent
+            self.annotations = annotations
+        }
+    }
+
+    /// The descriptor fields of a layer's blob.
+    package struct Annotations: Sendable, Hashable {
+        package var mediaType: String
+        package var diffID: Digest
+        package var size: Int64
+        /// Nanoseconds since 1970; nil if unknown.
+        package var created: Int64?
+
+        package init(mediaType: String, diffID: Digest, size: Int64, created: Int64?) {
+            self.mediaType = mediaType
+            self.diffID = diffID
+            self.size = size
+            self.created = created
+        }
+    }
+
+    /// One cache key and its results.
+    package struct Record: Sendable, Hashable {
+        package var digest: Digest
+        /// The alternative keys of each input of the operation; any of them may match.
+        package var inputs: [[Input]]
+        package var results: [Result]
+        /// Results whose layers do not form a parent chain in `layers`.
+        package var chains: [Chain]
+
+        package init(digest: Digest, inputs: [[Input]] = [], results: [Result] = [], chains: [Chain] = []) {
+            self.digest = digest
+            self.inputs = inputs
+            self.results = results
+            self.chains = chains
+        }
+    }
+
+    /// A key of an input.
+    package struct Input: Sendable, Hashable {
+        /// The selected part of the input; empty for all of it.
+        package var selector: String
+        /// The index of the key's record.
+        package var link: Int
+
+        package init(selector: String = "", link: Int) {
+            self.selector = selector
+            self.link = link
+        }
+    }
+
+    /// A snapshot, identified by its top layer.
+    package struct Result: Sendable, Hashable {
+        package var layer: Int
+        /// Nanoseconds since 1970; nil if unknown.
+        package var created: Int64?
+
+        package init(layer: Int, created: Int64?) {
+            self.layer = layer
+            self.created = created
+        }
+    }
+
+    /// A snapshot, identified by all its layers, lowest first.
+    package struct Chain: Sendable, Hashable {
+        package var layers: [Int]
+        /// Nanoseconds since 1970; nil if unknown.
+        package var created: Int64?
+
+        package init(layers: [Int], created: Int64?) {
+            self.layers = layers
+            self.created = created
+        }
+    }
+
+    package var layers: [Layer]
+    package var records: [Record]
+
+    package init(layers: [Layer] = [], records: [Record] = []) {
+        self.layers = layers
+        self.records = records
+    }
+
+    /// Returns the indices of a layer's ancestors and of the layer itself, lowest first.
+    package func chain(to layer: Int) -> [Int] {
+        var indices: [Int] = []
+        var next: Int? = layer
+        while let index = next, indices.count < Self.chainMax {
+            indices.append(index)
+            next = layers[index].parent
+        }
+        return indices.reversed()
+    }
+}

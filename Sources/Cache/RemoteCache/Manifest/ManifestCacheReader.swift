@@ -1,0 +1,118 @@
+internal import Foundation
+internal import ImageSource
+package import OCI
+
+/// Reads a `registry` or `local` cache through its manifest, including the inline caches of an image.
+struct ManifestCacheReader: CacheReader {
+    /// The maximum number of indexes and manifests read for one cache reference.
+    private static let documentsMax = 200
+    private static let documentBytesMax = 4 << 20
+
+    let blobs: any BlobProvider
+    /// Resolves the current root manifest.
+    let root: @Sendable () async throws -> Descriptor
+
+    var name: String { blobs.name }
+    var layerAnnotations: [String: String] { blobs.layerAnnotations }
+
+    func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
+        let bytes = try await blobs.document(descriptor, bytesMax: bytesMax)
+        guard Digest.of(bytes) == descriptor.digest else {
+            throw RemoteCacheError.digestMismatch(descriptor.digest, backend: name)
+        }
+        return bytes
+    }
+
+    func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
+        try await blobs.read(descriptor, piece)
+    }
+
+    /// Returns the caches at and below the root: cache manifests, and the inline caches of images.
+    ///
+    /// `docker buildx imagetools create` (0.34) wraps a cache manifest in an index when it adds a tag.
+    func caches() async throws -> [ImportedCache] {
+        let root = try await self.root()
+        var seen: Set<Digest> = [root.digest]
+        var waiting = [try await document(root, bytesMax: Self.documentBytesMax)]
+        var found: [ImportedCache] = []
+        while let next = waiting.popLast() {
+            let manifest = try CacheManifest(json: next, backend: name)
+            if let config = manifest.config {
+                found.append(
+                    ImportedCache(
+                        config: try CacheConfig(json: try await document(config, bytesMax: CacheConfig.bytesMax)),
+                        blobs: Dictionary(manifest.blobs.map { ($0.digest, $0) }) { first, _ in first }))
+            } else if manifest.images.isEmpty, let cache = try await inlineCache(next) {
+                found.append(cache)
+            }
+            for image in manifest.images where seen.insert(image.digest).inserted {
+                guard seen.count <= Self.documentsMax else {
+                    throw RemoteCacheError.malformed("it has more than \(Self.documentsMax) images", backend: name)
+                }
+                waiting.append(try await document(image, bytesMax: Self.documentBytesMax))
+            }
+        }
+        return found
+    }
+
+    private func inlineCache(_ manifest: [UInt8]) async throws -> ImportedCache? {
+        guard let image = try? JSONDecoder().decode(ImageManifest.self, from: Data(manifest)), !image.layers.isEmpty
+        else { return nil }
+        let config = try await document(image.config, bytesMax: CacheConfig.bytesMax)
+        return try InlineCache.read(config, layers: image.layers)
+    }
+}
+
+/// The cache stored in an image config under `moby.buildkit.cache.v0`.
+package enum InlineCache {
+    private struct Config: Decodable {
+        struct RootFilesystem: Decodable {
+            var diffIDs: [Digest]?
+
+            enum CodingKeys: String, CodingKey { case diffIDs = "diff_ids" }
+        }
+
+        struct Step: Decodable {
+            var created: String?
+            var isEmpty: Bool?
+
+            enum CodingKeys: String, CodingKey {
+                case created
+                case isEmpty = "empty_layer"
+            }
+        }
+
+        var rootfs: RootFilesystem?
+        var history: [Step]?
+        /// Encoded as base64.
+        var records: Data?
+
+        enum CodingKeys: String, CodingKey {
+            case rootfs, history
+            case records = "moby.buildkit.cache.v0"
+        }
+    }
+
+    /// Returns the inline cache of an image, or nil if it has none.
+    ///
+    /// `layers` are lowest first.
+    package static func read(_ config: [UInt8], layers: [Descriptor]) throws(CacheConfigError) -> ImportedCache? {
+        // The config of an attestation manifest is not always an image config.
+        guard let image = try? JSONDecoder().decode(Config.self, from: Data(config)), let records = image.records,
+            let diffIDs = image.rootfs?.diffIDs, diffIDs.count == layers.count
+        else { return nil }
+        let times = (image.history ?? []).filter { $0.isEmpty != true }.map(\.created)
+        var blobs: [Digest: Descriptor] = [:]
+        for (index, layer) in layers.enumerated() {
+            var layer = layer
+            layer.annotations = layer.annotations ?? [:]
+            layer.annotations?[ImportedCache.diffIDAnnotation] = diffIDs[index].description
+            if times.indices.contains(index), let time = times[index] {
+                layer.annotations?[ImportedCache.createdAnnotation] = time
+            }
+            blobs[layer.digest] = layer
+        }
+        return ImportedCache(
+            config: try CacheConfig(inlineRecords: [UInt8](records), layers: layers.map(\.digest)), blobs: blobs)
+    }
+}

@@ -1,0 +1,134 @@
+internal import Foundation
+internal import GoFormats
+internal import OCI
+
+/// Updates a frontend's image config to match the exported layers.
+///
+/// It replaces `rootfs`, `history` and `created`, and preserves all other fields.
+struct ConfigPatch: Sendable {
+    /// The facts of an exported layer that appear in the config.
+    struct Layer: Sendable {
+        var diffID: Digest
+        /// The RFC 3339 time for a history entry that has none.
+        var created: String
+    }
+
+    /// BuildKit's history comment for layers without an instruction.
+    private static let comment = "buildkit.exporter.image.v0"
+    private static let defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+    var platform: Platform
+    var layers: [Layer]
+    /// The number of `layers` that belong to the base image.
+    var baseLayerCount: Int
+    /// `SOURCE_DATE_EPOCH` in RFC 3339 format, or nil to keep timestamps.
+    var epoch: String?
+    /// The history of the base image, whose timestamps the epoch does not change.
+    var baseHistory: [ImageConfig.History] = []
+    /// The inline cache records as JSON.
+    var inlineCache: [UInt8]?
+
+    /// Returns the patched config as compact JSON, and its `created` time.
+    func apply(to config: [UInt8]?) throws(ExportError) -> (bytes: [UInt8], created: String?) {
+        if config == Array("null".utf8) { throw .result("invalid null image config for export") }
+        guard var object = RawJSONObject(config ?? emptyConfig) else {
+            throw .config("the frontend's containerimage.config is not a JSON object")
+        }
+        for key in ["os", "architecture"] where (Self.string(object.members[key]) ?? "").isEmpty {
+            throw .result("invalid image config for export: missing \(key)")
+        }
+        var history = try Self.history(object.members["history"])
+        balance(&history)
+        fillTimes(&history)
+        if let epoch {
+            let kept = zip(history, baseHistory).prefix { $0 == $1 }.count
+            for index in history.indices.dropFirst(kept) {
+                history[index].created = Self.earlier(history[index].created, epoch)
+            }
+        }
+        var created = Self.string(object.members["created"]) ?? history.compactMap(\.created).last
+        if let epoch, object.members["created"] != nil { created = Self.earlier(created, epoch) }
+        object.members["rootfs"] = rootfs.compact
+        object.members["history"] = JSONValue.array(history.map(Self.value)).compact
+        if let created { object.members["created"] = JSONValue.string(created).compact }
+        // Base64, because readers decode the field as Go's `[]byte`.
+        object.members["moby.buildkit.cache.v0"] = inlineCache.map {
+            JSONValue.string(Data($0).base64EncodedString()).compact
+        }
+        return (object.json.compact, created)
+    }
+
+    /// The default config for a result that has none.
+    private var emptyConfig: [UInt8] {
+        JSONValue([
+            "architecture": platform.architecture, "os": platform.os,
+            "config": JSONValue(["Env": [Self.defaultPath], "WorkingDir": "/"]), "variant": platform.variant,
+            "os.version": platform.osVersion,
+        ]).compact
+    }
+
+    private var rootfs: JSONValue { JSONValue(["type": "layers", "diff_ids": layers.map(\.diffID.description)]) }
+
+    private static func history(_ text: [UInt8]?) throws(ExportError) -> [ImageConfig.History] {
+        guard let text, text != Array("null".utf8) else { return [] }
+        do {
+            return try JSONDecoder().decode([ImageConfig.History].self, from: Data(text))
+        } catch {
+            throw .config("its history is malformed: \(error)")
+        }
+    }
+
+    private static func earlier(_ time: String?, _ epoch: String) -> String {
+        guard let time, let left = Timestamp(rfc3339: time), let right = Timestamp(rfc3339: epoch), left <= right else {
+            return epoch
+        }
+        return time
+    }
+
+    private static func string(_ text: [UInt8]?) -> String? {
+        text.flatMap { try? JSONDecoder().decode(String.self, from: Data($0)) }
+    }
+
+    /// Makes the number of non-empty history entries equal to the number of layers.
+    ///
+    /// Surplus entries come from instructions that changed no file. The base image's entries are consistent, so the
+    /// first entries after them are marked empty. Missing entries are appended.
+    private func balance(_ history: inout [ImageConfig.History]) {
+        let withLayer = history.indices.filter { history[$0].emptyLayer != true }
+        if withLayer.count > layers.count {
+            let surplus = withLayer.count - layers.count
+            let candidates = withLayer.dropFirst(min(baseLayerCount, layers.count))
+            for index in candidates.prefix(surplus) { history[index].emptyLayer = true }
+            return
+        }
+        for layer in layers.dropFirst(withLayer.count) {
+            history.append(ImageConfig.History(created: layer.created, createdBy: "", comment: Self.comment))
+        }
+    }
+
+    /// Sets each missing timestamp to that of the entry's layer, else of the next entry that has one, else of the last.
+    private func fillTimes(_ history: inout [ImageConfig.History]) {
+        var layer = 0
+        for index in history.indices where history[index].emptyLayer != true {
+            if history[index].created == nil, layer < layers.count { history[index].created = layers[layer].created }
+            layer += 1
+        }
+        let last = history.compactMap(\.created).last
+        var next: String?
+        for index in history.indices.reversed() {
+            if let created = history[index].created {
+                next = created
+            } else {
+                history[index].created = next ?? last
+            }
+        }
+    }
+
+    private static func value(_ entry: ImageConfig.History) -> JSONValue {
+        JSONValue(["created": entry.created])
+            + JSONValue(omittingEmpty: [
+                "created_by": entry.createdBy, "author": entry.author, "comment": entry.comment,
+                "empty_layer": entry.emptyLayer,
+            ])
+    }
+}

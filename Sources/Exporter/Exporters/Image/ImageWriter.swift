@@ -1,0 +1,225 @@
+internal import ClusterModel
+internal import ContentStore
+internal import Foundation
+internal import GoFormats
+package import ImageSource
+package import Interfaces
+internal import OCI
+package import Registry
+internal import Snapshots
+internal import Synchronization
+internal import Telemetry
+
+/// Assembles images on a node that holds their layers, for the `image`, `oci` and `docker` exporters.
+///
+/// The same input produces the same digests on every node: timestamps come from the layers, archives are canonical,
+/// compression is deterministic, and base layers keep their blobs.
+package struct ImageWriter: Sendable {
+    /// The attributes that all image exporters support.
+    static let attributes: Set = [
+        "name", "oci-mediatypes", "oci-artifact", "attestation-inline", "source-date-epoch", "compression",
+        "compression-level", "force-compression", "rewrite-timestamp", "prefer-nondist-layers",
+    ]
+
+    let loader: ImageLoader
+    let registry: RegistryClient
+    let credentials: any CredentialSource
+    let blobFetcher: BlobFetcher?
+    let progress: OperationContext.Progress
+    private let verified = VerifiedBlobs()
+
+    var content: ContentStore { loader.content }
+
+    /// Creates a writer for one client.
+    ///
+    /// The client's `credentials` are used for pushes and to pull missing base layers. `blobFetcher` is tried before
+    /// the registry.
+    package init(
+        loader: ImageLoader, registry: RegistryClient, credentials: any CredentialSource,
+        blobFetcher: BlobFetcher? = nil,
+        progress: @escaping OperationContext.Progress = { _ in }
+    ) {
+        self.loader = loader
+        self.registry = registry
+        self.credentials = credentials
+        self.blobFetcher = blobFetcher
+        self.progress = progress
+    }
+
+    /// Packs the layers and writes the configs, manifests and index to the content store.
+    ///
+    /// Blobs of base layers may still be missing afterwards; they are fetched when the image is pushed or sent.
+    func assemble(_ input: ExportInput, kind: ExporterType) async throws -> AssembledImage {
+        guard !input.items.isEmpty else { throw ExportError.unsupported("there is no result to export as an image") }
+        guard kind != .docker || !input.isMultiPlatform else {
+            throw ExportError.unsupported(
+                "docker exporter does not currently support exporting manifest lists; export one platform, or use type=oci"
+            )
+        }
+        let usesOCITypes = try input.flag("oci-mediatypes", default: true)
+        let compression = try LayerCompression(attributes: input.attributes)
+        guard usesOCITypes || compression.algorithm != .estargz else {
+            throw ExportError.unsupported(
+                "exporter option \"compression=estargz\" conflicts with \"oci-mediatypes=false\"; remove one of them")
+        }
+        let packer = LayerPacker(
+            loader: loader, compression: compression,
+            isForced: try input.flag("force-compression", default: false),
+            usesOCITypes: usesOCITypes, keepsForeignLayers: try input.flag("prefer-nondist-layers", default: false))
+        let hasIndex = try input.hasIndex(kind)
+        let annotations = try ImageAnnotations(input)
+        try annotations.check(input, usesOCITypes: usesOCITypes, hasIndex: hasIndex)
+        guard usesOCITypes || !hasIndex || input.items.allSatisfy(\.statements.isEmpty) else {
+            throw ExportError.result("cannot export attestations with \"oci-mediatypes=false\"")
+        }
+        let names = try input.names()
+        var parts: [AssembledImage.Part] = []
+        var created: String?
+        for item in input.items {
+            var made = try await part(item, of: input, packer: packer, annotations: annotations)
+            if hasIndex { made.part.attestation = try await attest(made.part, item, of: input, names: names) }
+            parts.append(made.part)
+            created = created ?? made.created
+        }
+        if !hasIndex {
+            var root = parts[0].manifest
+            root.annotations = Self.nonEmpty(annotations.annotations(.manifestDescriptor, for: input.items[0].platform))
+            return AssembledImage(root: root, parts: parts, isIndex: false, names: names, created: created)
+        }
+        let root = try writeIndex(parts, usesOCITypes: packer.usesOCITypes, annotations: annotations)
+        return AssembledImage(root: root, parts: parts, isIndex: true, names: names, created: created)
+    }
+
+    private func part(
+        _ item: ExportInput.Item, of input: ExportInput, packer: LayerPacker, annotations: ImageAnnotations
+    ) async throws -> (part: AssembledImage.Part, created: String?) {
+        progress(.started("exporting layers"))
+        let epoch = try input.epoch(for: item)
+        let rewritesTimes = try input.flag("rewrite-timestamp", default: false)
+        let base = item.baseConfig.flatMap { try? JSONDecoder().decode(ImageConfig.self, from: Data($0)) }
+        let diffIDs = base?.rootfs.diffIDs ?? []
+        let layers = try await Span.around("export layers") {
+            try await packer.pack(item.chain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
+        }
+        progress(.done("exporting layers"))
+        let patch = ConfigPatch(
+            platform: item.platform, layers: layers.map { ConfigPatch.Layer(diffID: $0.diffID, created: $0.created) },
+            baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp(seconds: $0).rfc3339 },
+            baseHistory: base?.history ?? [], inlineCache: input.inlineCache(for: item))
+        let patched = try patch.apply(to: item.config)
+        let oci = packer.usesOCITypes
+        let config = try store(
+            patched.bytes, mediaType: oci ? MediaType.ociConfig : MediaType.dockerConfig, label: "exporting config")
+        let manifestType = oci ? MediaType.ociManifest : MediaType.dockerManifest
+        let wanted = annotations.annotations(.manifest, for: item.platform)
+        let document = JSONValue([
+            "schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": layers.map(\.blob),
+            "annotations": wanted.isEmpty ? nil : JSONValue(sorting: wanted),
+        ])
+        var manifest = try store(document.indented, mediaType: manifestType, label: "exporting manifest")
+        manifest.platform = item.platform
+        let origins = Dictionary(layers.map { ($0.blob.digest, $0.origins) }) { first, _ in first }
+        return (
+            AssembledImage.Part(manifest: manifest, config: config, layers: layers.map(\.blob), origins: origins),
+            patched.created
+        )
+    }
+
+    private func writeIndex(
+        _ parts: [AssembledImage.Part], usesOCITypes: Bool, annotations: ImageAnnotations
+    ) throws -> Descriptor {
+        let type = usesOCITypes ? MediaType.ociIndex : MediaType.dockerIndex
+        let manifests = parts.map { part in
+            var descriptor = part.manifest
+            if let platform = descriptor.platform {
+                descriptor.annotations = Self.nonEmpty(annotations.annotations(.manifestDescriptor, for: platform))
+            }
+            return descriptor.json
+        }
+        let attestations = parts.compactMap(\.attestation?.manifest.json)
+        let wanted = annotations.annotations(.index)
+        let document = JSONValue([
+            "schemaVersion": 2, "mediaType": type, "manifests": manifests + attestations,
+            "annotations": wanted.isEmpty ? nil : JSONValue(sorting: wanted),
+        ])
+        var root = try store(document.indented, mediaType: type, label: "exporting manifest list")
+        root.annotations = Self.nonEmpty(annotations.annotations(.indexDescriptor))
+        return root
+    }
+
+    private func store(_ bytes: [UInt8], mediaType: String, label: String) throws -> Descriptor {
+        let digest = try content.put(bytes)
+        progress(.done("\(label) \(digest)"))
+        return Descriptor(mediaType: mediaType, digest: digest, size: Int64(bytes.count))
+    }
+
+    private static func nonEmpty(_ values: [String: String]) -> [String: String]? { values.isEmpty ? nil : values }
+
+    /// Ensures that the content store has a verified copy of a blob, fetching it from a peer or one of its `origins`.
+    func require(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
+        if verified.digests.withLock({ $0.contains(blob.digest) }), content.contains(blob.digest) { return }
+        if try await !content.hasIntact(blob.digest) { try await fetch(blob, origins: origins) }
+        verified.digests.withLock { _ = $0.insert(blob.digest) }
+    }
+
+    private func fetch(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
+        if let blobFetcher, try await blobFetcher(blob), content.contains(blob.digest) { return }
+        var failure: (any Error)?
+        var wanted = blob
+        for origin in origins {
+            let repository = registry.repository(
+                of: Reference(host: origin.host, repository: origin.repository, digest: blob.digest),
+                credentials: credentials)
+            wanted.urls = origin.urls.isEmpty ? nil : origin.urls
+            do {
+                return try await loader.fetch(
+                    wanted, from: RegistryBlobs(repository), blobFetcher: nil, progress: progress)
+            } catch let error as RegistryError {
+                failure = error
+            }
+        }
+        throw failure ?? ExportError.missingBlob(blob.digest)
+    }
+
+    /// Writes the attestation manifest of a platform; returns nil if it has no statements.
+    private func attest(
+        _ part: AssembledImage.Part, _ item: ExportInput.Item, of input: ExportInput, names: [Reference]
+    ) async throws -> AssembledImage.Attested? {
+        guard !item.statements.isEmpty else { return nil }
+        let named = names.map {
+            StatementDraft.Named(PackageURL(of: $0, platform: item.platform).description, part.manifest.digest)
+        }
+        var statements: [Descriptor] = []
+        for draft in item.statements {
+            try await require(draft.predicate, origins: [])
+            var predicate = try content.read(draft.predicate.digest)
+            if draft.isCoreSBOM, draft.predicateType == StatementDraft.spdx {
+                let layers = SBOMLayers(
+                    tree: try loader.snapshots.tree(of: item.chain), chain: item.chain, blobs: part.layers)
+                predicate = layers.added(to: predicate)
+            }
+            if draft.predicateType.hasPrefix(StatementDraft.provenance) {
+                predicate = ProvenanceLayers(chain: item.chain, blobs: part.layers).added(to: predicate)
+            }
+            let bytes = draft.statement(predicate, about: named).compact
+            statements.append(
+                AttestationManifest.layer(
+                    try content.put(bytes), size: bytes.count, predicateType: draft.predicateType))
+        }
+        let attestation = AttestationManifest(
+            image: part.manifest, statements: statements,
+            isArtifact: try input.flag("oci-artifact", default: true))
+        _ = try content.put(attestation.config)
+        let text = attestation.document.indented
+        let digest = try content.put(text)
+        progress(.done("exporting attestation manifest \(digest)"))
+        return AssembledImage.Attested(
+            manifest: attestation.descriptor(digest, size: text.count), config: attestation.configDescriptor,
+            statements: statements)
+    }
+}
+
+/// The blobs that an export has verified, so that none is verified twice.
+private final class VerifiedBlobs: Sendable {
+    let digests = Mutex<Set<Digest>>([])
+}

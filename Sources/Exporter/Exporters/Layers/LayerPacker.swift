@@ -1,0 +1,133 @@
+internal import ClusterModel
+internal import ContentStore
+internal import GoFormats
+internal import ImageSource
+internal import OCI
+internal import Snapshots
+internal import Tasks
+internal import Transfer
+
+/// Converts layers to blobs: the original blob of a pulled layer, or a deterministic archive.
+struct LayerPacker: Sendable {
+    /// A layer as an image manifest refers to it.
+    struct Packed: Sendable {
+        var blob: Descriptor
+        var diffID: Digest
+        /// The registries that already have the blob.
+        var origins: [BlobOrigin]
+        /// The creation time in RFC 3339 format.
+        var created: String
+    }
+
+    /// The annotation of layers whose timestamps were clamped to an epoch (util/converter in BuildKit v0.33).
+    static let epochAnnotation = "buildkit/rewritten-timestamp"
+
+    let loader: ImageLoader
+    let compression: LayerCompression
+    /// Whether base layers with another compression are recompressed (`force-compression`).
+    let isForced: Bool
+    let usesOCITypes: Bool
+    /// Whether non-distributable layers keep their media type and URLs (`prefer-nondist-layers`).
+    var keepsForeignLayers = false
+
+    /// Returns the blobs of a chain; base layers keep their original blobs, which need not be on this node.
+    ///
+    /// `epoch`, in Unix seconds, clamps the file timestamps of all other layers. `base` lists the diff ids of the base
+    /// image.
+    func pack(_ chain: LayerChain, epoch: Int64?, base: [Digest]) async throws -> [Packed] {
+        let baseCount = zip(chain.layers, base).prefix { $0.diffID == $1 }.count
+        let packed = try await ImageLoader.parallel(Array(chain.layers.indices)) { index in
+            try Task.checkCancellation()
+            return (index: index, layer: try await pack(chain.layers[index], epoch: index < baseCount ? nil : epoch))
+        }
+        return packed.sorted { $0.index < $1.index }.map(\.layer)
+    }
+
+    private func pack(_ layer: LayerDescriptor, epoch: Int64?) async throws -> Packed {
+        if epoch == nil, let blob = layer.blob, let diffID = layer.diffID, isKept(blob),
+            // A blob from a remote cache without a registry may have been evicted.
+            loader.content.contains(blob.digest) || !BlobOrigin.all(of: blob).isEmpty
+        {
+            return Packed(
+                blob: normalized(blob), diffID: diffID, origins: BlobOrigin.all(of: blob),
+                created: try created(layer))
+        }
+        var made: LayerBlobIndex.Packed
+        if let known = loader.index.packed(layer.id, compression, epoch: epoch),
+            loader.content.contains(known.blob.digest)
+        {
+            made = known
+        } else {
+            made = try await BlockingThread.run { try archive(layer.id, epoch) }
+            try loader.index.record(made, for: layer.id, compression, epoch: epoch)
+        }
+        made.blob = normalized(made.blob)
+        if let epoch {
+            made.blob.annotations = (made.blob.annotations ?? [:]).merging([Self.epochAnnotation: "\(epoch)"]) { $1 }
+        }
+        return Packed(blob: made.blob, diffID: made.diffID, origins: [], created: try created(layer))
+    }
+
+    private func isKept(_ blob: Descriptor) -> Bool {
+        !isForced || LayerCompression.algorithm(of: blob) == compression.algorithm
+    }
+
+    private func archive(_ layer: Digest, _ epoch: Int64?) throws -> LayerBlobIndex.Packed {
+        let writer = try loader.content.ingest()
+        defer { writer.abort() }
+        let archives = LayerArchives(of: loader.snapshots)
+        let diffID: Digest
+        var annotations: [String: String]?
+        if compression.algorithm == .estargz {
+            let estargz = EStargzWriter(level: compression.level) { try writer.write($0) }
+            _ = try archives.exportTar(layer, latest: epoch, to: estargz.write, headerWritten: estargz.begin)
+            let result = try estargz.finish()
+            diffID = result.diffID
+            annotations = result.annotations
+        } else {
+            var compressor = try StreamCompressor(compression)
+            diffID = try archives.exportTar(layer, latest: epoch) { bytes in
+                try compressor.write(bytes) { try writer.write($0) }
+            }
+            try compressor.finish { try writer.write($0) }
+        }
+        let size = writer.written
+        let blob = Descriptor(
+            mediaType: compression.mediaType(oci: true), digest: try writer.commit(), size: size,
+            annotations: annotations)
+        return LayerBlobIndex.Packed(diffID: diffID, blob: blob)
+    }
+
+    /// Removes internal annotations and converts the media type to the image's family, OCI or Docker.
+    private func normalized(_ blob: Descriptor) -> Descriptor {
+        let type: String
+        switch LayerCompression.algorithm(ofMediaType: blob.mediaType) {
+        case nil: type = blob.mediaType
+        case let algorithm?:
+            let compression = LayerCompression(algorithm)
+            let urls = keepsForeignLayers ? ForeignLayer.urls(of: blob) : []
+            if !urls.isEmpty, let foreign = compression.foreignMediaType(oci: usesOCITypes) {
+                var descriptor = Descriptor(mediaType: foreign, digest: blob.digest, size: blob.size)
+                descriptor.urls = urls
+                return descriptor
+            }
+            type = compression.mediaType(oci: usesOCITypes)
+        }
+        let annotations = usesOCITypes ? EStargz.annotations(of: blob) : [:]
+        return Descriptor(
+            mediaType: type, digest: blob.digest, size: blob.size, annotations: annotations.isEmpty ? nil : annotations)
+    }
+
+    /// Returns a layer's creation time, which is the same on every node.
+    ///
+    /// It is the time of the layer's step if that is recorded, and otherwise the time of its newest file.
+    private func created(_ layer: LayerDescriptor) throws -> String {
+        if let created = layer.created { return Timestamp(unixNanoseconds: created).rfc3339 }
+        var newest = FileTime()
+        for entry in try loader.snapshots.manifest(of: layer.id).entries
+        where !entry.isWhiteout && entry.modified > newest {
+            newest = entry.modified
+        }
+        return Timestamp(seconds: newest.seconds, nanoseconds: newest.nanoseconds).rfc3339
+    }
+}

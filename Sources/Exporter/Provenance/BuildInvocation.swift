@@ -1,0 +1,53 @@
+package import OCI
+
+/// The details of one build invocation that a predicate records.
+package struct BuildInvocation: Sendable {
+    /// The node that provided a step's result.
+    package struct StepPlacement: Sendable, Hashable {
+        /// The node's name.
+        package var node: String
+        /// Whether the node ran the step for this build, ran it for another build, or had it cached.
+        package var outcome: String
+
+        package init(node: String, outcome: String) {
+            self.node = node
+            self.outcome = outcome
+        }
+    }
+
+    package struct Layer: Sendable, Hashable {
+        /// The layer's ID in the cluster.
+        package var name: Digest
+        /// The compressed blob that the layer was imported from or exported as, if any.
+        package var blob: Descriptor?
+
+        package init(name: Digest, blob: Descriptor?) {
+            self.name = name
+            self.blob = blob
+        }
+    }
+
+    package var id: String
+    /// Nanoseconds since 1970.
+    package var started: Int64
+    package var finished: Int64
+    /// The coordinator's platform.
+    package var platform: Platform
+    /// Version of the built-in Dockerfile frontend.
+    package var dockerfileVersion: String
+    package var customFields = CustomProvenanceFields()
+    /// The BuildKit compatibility version whose defaults the build used.
+    package var compatibilityVersion: Int?
+    /// The known placements by vertex digest.
+    package var placements: [Digest: StepPlacement] = [:]
+    /// The layers of each vertex's outputs, lowest first; nil for an output that does not exist.
+    package var outputs: [Digest: [[Layer]?]] = [:]
+
+    package init(id: String, started: Int64, finished: Int64, platform: Platform, dockerfileVersion: String) {
+        self.id = id
+        self.started = started
+        self.finished = finished
+        self.platform = platform
+        self.dockerfileVersion = dockerfileVersion
+    }
+}

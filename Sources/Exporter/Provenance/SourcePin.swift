@@ -1,0 +1,106 @@
+internal import OCI
+
+/// A source policy rule that pins a source to the version that an earlier build used.
+package struct SourcePin: Sendable, Hashable {
+    /// The source identifier; with `isPattern`, `*` matches any text.
+    package var identifier: String
+    package var isPattern = false
+    /// The identifier to use instead; `${1}` is the text that the first `*` matched.
+    package var replacement: String
+    package var attributes: [String: String] = [:]
+
+    /// Returns the rules for a material; none if it has no digest or came from the client.
+    package static func pins(for material: Material) -> [SourcePin] {
+        if let image = PackageURL.image(named: material.uri) {
+            guard let digest = image.digest ?? material.digest?["sha256"].flatMap({ Digest(hex: $0) }), image.tag != nil
+            else { return [] }
+            let scheme = "docker-image://"
+            var (tagged, pinned) = (image, image)
+            tagged.digest = nil
+            pinned.digest = digest
+            return [SourcePin(identifier: scheme + tagged.description, replacement: scheme + pinned.description)]
+        }
+        guard !material.uri.hasPrefix("pkg:") else { return [] }
+        if let commit = commit(of: material) { return pins(repository: material.uri, commit: commit) }
+        guard let digest = material.digest?["sha256"].flatMap({ Digest(hex: $0) }) else { return [] }
+        return [
+            SourcePin(
+                identifier: material.uri, replacement: material.uri,
+                attributes: ["http.checksum": digest.description])
+        ]
+    }
+
+    /// Returns the commit of a Git material.
+    ///
+    /// A SHA-256 digest is a commit only if the URL ends in `.git`.
+    private static func commit(of material: Material) -> String? {
+        if let commit = material.digest?["sha1"] { return commit }
+        let location = material.uri.prefix { $0 != "#" }
+        return location.hasSuffix(".git") ? material.digest?["sha256"] : nil
+    }
+
+    /// Returns one rule for the whole repository and one for its subdirectories.
+    private static func pins(repository address: String, commit: String) -> [SourcePin] {
+        let parts = address.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
+        var location = parts[0]
+        if let scheme = location.firstRange(of: "://") {
+            location = location[scheme.upperBound...]
+        } else if let colon = location.firstIndex(of: ":") {
+            location = location[..<colon] + "/" + location[location.index(after: colon)...]
+        }
+        if let slash = location.firstIndex(of: "/"), let at = location[..<slash].lastIndex(of: "@") {
+            location = location[location.index(after: at)...]
+        }
+        let (name, ref) = ("git://" + location, parts.count > 1 ? String(parts[1]) : "")
+        let whole = SourcePin(identifier: name + (ref.isEmpty ? "" : "#" + ref), replacement: name + "#" + commit)
+        // Patterns and templates cannot escape these characters.
+        guard !(name + ref).contains(where: { "*$".contains($0) }) else { return [whole] }
+        let part = SourcePin(
+            identifier: name + "#" + ref + ":*", isPattern: true, replacement: name + "#" + commit + ":${1}")
+        return [whole, part]
+    }
+
+    /// Removes the redacted credentials from a URL.
+    ///
+    /// SSH needs a user name, so the conventional `git` is used.
+    static func withoutMask(_ address: String) -> String {
+        let mask = "xxxxx"
+        guard let scheme = address.firstRange(of: "://") else { return address }
+        let rest = address[scheme.upperBound...]
+        let authority = rest.prefix { !"/?#".contains($0) }
+        guard authority.hasPrefix(mask), let at = authority.lastIndex(of: "@") else { return address }
+        let user = address.hasPrefix("ssh://") ? "git@" : ""
+        return address[..<scheme.upperBound] + user + rest[rest.index(after: at)...]
+    }
+
+    /// Returns the digests of the sources that `steps` read, by a name that pinning does not change.
+    ///
+    /// Frontend and scanner images are skipped: they are materials, but contribute nothing to the result.
+    static func digests(of materials: [Material], readBy steps: [RecordedBuild.Step]) -> [String: Set<String>] {
+        let scheme = "docker-image://"
+        let images = Set(
+            steps.compactMap(\.source).filter { $0.hasPrefix(scheme) }.compactMap { source in
+                (try? Reference(parsing: String(source.dropFirst(scheme.count)))).map(name)
+            })
+        var digests: [String: Set<String>] = [:]
+        for material in materials {
+            var name = String(material.uri.prefix { $0 != "#" })
+            // The name of a client's OCI layout differs in every build.
+            if name.hasPrefix("pkg:oci/") { name = "OCI layouts of the client" }
+            if let image = PackageURL.image(named: material.uri) {
+                name = self.name(of: image)
+                guard images.contains(name) else { continue }
+            }
+            let values = (material.digest ?? [:]).map { $0.key + ":" + $0.value }
+            digests[name, default: []].formUnion(values)
+        }
+        return digests
+    }
+
+    /// An image's name and tag.
+    private static func name(of image: Reference) -> String {
+        var plain = image
+        plain.digest = nil
+        return plain.description
+    }
+}

@@ -1,0 +1,188 @@
+internal import GoFormats
+internal import LLB
+internal import OCI
+
+/// Loads the Dockerfile and its ignore file, and determines the kind of the build context.
+struct ContextLoader {
+    /// The loaded Dockerfile and context.
+    struct Loaded: Sendable {
+        var dockerfile: DockerfileSource
+        /// The vertex that read the Dockerfile, to which warnings are attached.
+        var vertex: Digest
+        var context: ContextSource
+        var excludes: [String]
+        /// The error from reading the ignore file; reported only if the build uses the context.
+        var ignoreFileError: DockerfileError?
+    }
+
+    let options: DockerfileOptions
+    let environment: any FrontendEnvironment
+    let inputs: [String: Pb_Definition]
+
+    func load() async throws -> Loaded {
+        let context = try await mainContext()
+        let (dockerfile, vertex, ownIgnore) = try await readDockerfile(context)
+        var loaded = Loaded(dockerfile: dockerfile, vertex: vertex, context: context, excludes: [])
+        if let ownIgnore {
+            loaded.excludes = try IgnoreFile.patterns(ownIgnore)
+        } else if case .local(let name) = context {
+            do {
+                loaded.excludes = try await readIgnoreFile(
+                    local: name, label: "[internal] load .dockerignore", hint: name)
+            } catch let error where !(error is CancellationError) {
+                // Defer the error, because many builds have no context.
+                loaded.ignoreFileError = error as? DockerfileError ?? DockerfileError(.fileNotFound, "\(error)")
+            }
+        }
+        return loaded
+    }
+
+    /// Returns the patterns of a local directory's `.dockerignore`; empty if it has none.
+    func readIgnoreFile(local name: String, label: String, hint: String) async throws -> [String] {
+        var builder = DefinitionBuilder()
+        let edge = builder.addLocal(
+            name, name: label, hint: hint + "-.dockerignore", sessionID: sessionID(for: name),
+            attributes: ["local.followpaths": [".dockerignore"].json.text, "local.differ": "none"])
+        guard let bytes = try await environment.readFile(".dockerignore", in: builder.definition(of: edge)) else {
+            return []
+        }
+        return try IgnoreFile.patterns(bytes)
+    }
+
+    func sessionID(for local: String) -> String {
+        options.attributes["local-sessionid:" + local] ?? environment.sessionID
+    }
+
+    private func mainContext() async throws -> ContextSource {
+        let text = options.contextAddress
+        guard !text.isEmpty else {
+            return try inputs["context"].map { .definition(try Self.checked($0)) } ?? .local("context")
+        }
+        let isGit = try GitReference(text) != nil
+        if isGit || text.hasPrefix("input:") || Self.isURL(text) {
+            return try await source(text, name: "context")
+        }
+        throw DockerfileError(
+            .invalidAttribute,
+            "unknown context \(GoText.quoted(text)): expected a git or http(s) URL or input:NAME")
+    }
+
+    /// Parses the value of a context attribute that is not an image.
+    func source(_ text: String, name: String) async throws -> ContextSource {
+        if text.hasPrefix("local:") { return .local(String(text.dropFirst("local:".count))) }
+        if text.hasPrefix("input:") {
+            let key = String(text.dropFirst("input:".count))
+            guard let definition = inputs[key] else {
+                throw DockerfileError(.invalidAttribute, "invalid input \(key) for \(name)")
+            }
+            return .definition(try Self.checked(definition))
+        }
+        if var reference = try GitReference(text) {
+            guard name == "context" else { return .git(reference) }
+            let keeps = options.buildArguments["BUILDKIT_CONTEXT_KEEP_GIT_DIR"]
+            if keeps.flatMap(GoBool.parse) == true { reference.keepsGitDirectory = true }
+            // For a reproducible build, date all files to the commit.
+            let hasEpoch = options.buildArguments[SourceDateEpoch.argument]?.isEmpty == false
+            if hasEpoch, reference.fileTimes.isEmpty { reference.fileTimes = "commit" }
+            return .git(reference)
+        }
+        guard Self.isURL(text) else {
+            throw DockerfileError(.invalidAttribute, "unsupported context source \(text) for \(name)")
+        }
+        // Only the main context is unpacked; a named context is the file itself.
+        guard name == "context" else { return .file(text) }
+        var builder = DefinitionBuilder()
+        let edge = ContextSource.addFile(text, to: &builder)
+        let definition = try builder.definition(of: edge)
+        guard
+            let start = try await environment.readFile(
+                ContextSource.fileName, bytesMax: Self.archiveHeaderBytes, in: definition)
+        else {
+            throw DockerfileError(.fileNotFound, "failed to read the downloaded context \(text)")
+        }
+        return Self.isArchive(start) ? .archive(text) : .file(text)
+    }
+
+    /// Throws for an input that the client declared but left empty.
+    private static func checked(_ definition: Pb_Definition) throws(DockerfileError) -> Pb_Definition {
+        guard !definition.metadata.isEmpty else {
+            throw DockerfileError(.invalidAttribute, "invalid nil input definition to definition op")
+        }
+        return definition
+    }
+
+    static func isURL(_ text: String) -> Bool { text.hasPrefix("http://") || text.hasPrefix("https://") }
+
+    /// The number of leading bytes needed to detect an archive.
+    static let archiveHeaderBytes = 1024
+
+    /// Returns whether the bytes start a tar file, plain or compressed with gzip, bzip2, xz or zstd.
+    static func isArchive(_ bytes: [UInt8]) -> Bool {
+        if ArchiveCompression(startOf: bytes) != nil { return true }
+        let ustar = 257
+        return bytes.count > ustar + 5 && bytes[ustar...].starts(with: Array("ustar".utf8))
+    }
+
+    private func readDockerfile(
+        _ context: ContextSource
+    ) async throws -> (DockerfileSource, Digest, ignore: [UInt8]?) {
+        var builder = DefinitionBuilder()
+        let edge: DefinitionBuilder.Edge?
+        var names = [options.filename]
+        let label = "[internal] load build definition from \(GoPath.base(options.filename))"
+        let isLocal = options.attributes["dockerfilekey"] != nil
+        if let named = options.attributes["context:dockerfile"] {
+            edge = try await source(named, name: "dockerfile").add(
+                to: &builder, name: label, hint: "dockerfile", excludes: [], sessionID: environment.sessionID)
+        } else if !isLocal, let input = inputs["dockerfile"], options.contextAddress.isEmpty {
+            edge = try ContextSource.definition(try Self.checked(input)).add(
+                to: &builder, name: label, hint: "dockerfile", excludes: [], sessionID: environment.sessionID)
+        } else if case .file = context, !isLocal {
+            names = [ContextSource.fileName]
+            edge = try add(context, to: &builder, label)
+        } else if !isLocal, context.isRemote {
+            edge = try add(context, to: &builder, label)
+        } else {
+            var follow = [options.filename, options.filename + ".dockerignore"]
+            if options.filename == "Dockerfile" { follow.append("dockerfile") }
+            edge = builder.addLocal(
+                options.dockerfileName, name: label, hint: options.dockerfileName,
+                sessionID: sessionID(for: options.dockerfileName),
+                attributes: ["local.followpaths": follow.json.text, "local.differ": "none"])
+        }
+        if options.filename == "Dockerfile", names == ["Dockerfile"] { names.append("dockerfile") }
+        guard let edge else { throw missing() }
+        let definition = try builder.definition(of: edge)
+        let vertex = try builder.digest(of: edge)
+        for name in names {
+            guard let bytes = try await environment.readFile(name, in: definition) else { continue }
+            let ignore = try await environment.readFile(name + ".dockerignore", in: definition)
+            let displayText = name == ContextSource.fileName ? "Dockerfile" : name
+            return (DockerfileSource(filename: displayText, bytes: bytes, definition: definition), vertex, ignore)
+        }
+        throw missing()
+    }
+
+    private func add(
+        _ context: ContextSource, to builder: inout DefinitionBuilder, _ label: String
+    ) throws(DockerfileError) -> DefinitionBuilder.Edge? {
+        try context.add(to: &builder, name: label, hint: "dockerfile", excludes: [], sessionID: environment.sessionID)
+    }
+
+    private func missing() -> DockerfileError {
+        DockerfileError(
+            .fileNotFound, "failed to read dockerfile: open \(options.filename): no such file or directory")
+    }
+}
+
+extension ContextSource {
+    var isLocal: Bool { if case .local = self { true } else { false } }
+
+    /// Whether the context is a URL, and so may contain its own Dockerfile.
+    var isRemote: Bool {
+        switch self {
+        case .local, .definition: false
+        case .git, .archive, .file: true
+        }
+    }
+}

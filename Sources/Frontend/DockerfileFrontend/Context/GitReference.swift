@@ -1,0 +1,134 @@
+internal import GoFormats
+
+/// A Git repository URL with the options from its fragment and query.
+struct GitReference: Hashable, Sendable {
+    /// The URL without fragment and query.
+    var remote: String
+    /// Branch, tag or commit; empty is the default branch.
+    var ref = ""
+    var directory = ""
+    var checksum = ""
+    var keepsGitDirectory: Bool?
+    var includesSubmodules: Bool?
+    /// `commit` dates files to the commit; empty uses the time of the checkout.
+    var fileTimes = ""
+    /// Whether `checksum` is fetched directly, without resolving the ref.
+    var fetchesByCommit = false
+
+    /// Parses `git://…`, `ssh://…`, `user@host:path`, `github.com/…` and `http(s)://….git`; returns nil for other text.
+    ///
+    /// Throws for an invalid query, so that a mistyped repository URL is not downloaded as a file.
+    init?(_ text: String) throws(DockerfileError) {
+        var rest = text[...]
+        let isShort = rest.hasPrefix("github.com/")
+        if isShort { rest = "https://" + rest }
+        let fragment = Self.cut(&rest, at: "#")
+        let query = Self.cut(&rest, at: "?")
+        guard isShort || Self.isRemote(String(rest)) else { return nil }
+        remote = String(rest)
+        if let fragment {
+            let parts = fragment.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false)
+            ref = String(parts[0])
+            if parts.count == 2 { directory = String(parts[1]) }
+        }
+        var values: [String: String] = [:]
+        for item in query?.split(separator: "&") ?? [] {
+            let parts = item.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
+            guard values.updateValue(parts.count == 2 ? parts[1] : "", forKey: parts[0]) == nil else {
+                throw Self.failure("query \(GoText.quoted(parts[0])) has multiple values")
+            }
+        }
+        for key in values.keys.sorted() { try read(key, values[key] ?? "") }
+        if values["branch"] != nil, values["tag"] != nil { throw Self.failure("branch conflicts with tag") }
+    }
+
+    private static func failure(_ message: String) -> DockerfileError { DockerfileError(.invalidInstruction, message) }
+
+    private mutating func read(_ key: String, _ value: String) throws(DockerfileError) {
+        let flags = ["keep-git-dir", "submodules", "fetch-by-commit"]
+        guard !value.isEmpty || flags.contains(key) else {
+            throw Self.failure("query \(GoText.quoted(key)) has no value")
+        }
+        switch key {
+        case "ref": try Self.set(&ref, value, "ref")
+        // Use the full ref, because a name can be both a branch and a tag.
+        case "branch": try Self.set(&ref, value.hasPrefix("refs/heads/") ? value : "refs/heads/" + value, "ref")
+        case "tag": try Self.set(&ref, value.hasPrefix("refs/tags/") ? value : "refs/tags/" + value, "ref")
+        case "subdir": try Self.set(&directory, value, "subdir")
+        case "checksum", "commit": checksum = value
+        case "mtime" where ["checkout", "commit"].contains(value): fileTimes = value
+        case _ where flags.contains(key):
+            guard let flag = value.isEmpty ? true : GoBool.parse(value) else {
+                throw Self.failure("invalid \(key) value: \(GoText.quoted(value))")
+            }
+            switch key {
+            case "keep-git-dir": keepsGitDirectory = flag
+            case "submodules": includesSubmodules = flag
+            default: fetchesByCommit = flag
+            }
+        case "mtime": throw Self.failure("invalid \(key) value: \(GoText.quoted(value))")
+        default:
+            let known = flags + ["ref", "branch", "tag", "subdir", "checksum", "commit", "mtime"]
+            throw Self.failure("unexpected query \(GoText.quoted(key))" + GoText.hint(for: key, among: known))
+        }
+    }
+
+    private static func set(_ location: inout String, _ value: String, _ name: String) throws(DockerfileError) {
+        guard location.isEmpty || location == value else {
+            throw Self.failure("\(name) conflicts: \(GoText.quoted(location)) vs \(GoText.quoted(value))")
+        }
+        location = value
+    }
+
+    private static func cut(_ text: inout Substring, at mark: Character) -> Substring? {
+        guard let index = text.firstIndex(of: mark) else { return nil }
+        defer { text = text[..<index] }
+        return text[text.index(after: index)...]
+    }
+
+    private static func isRemote(_ text: String) -> Bool {
+        for scheme in ["git://", "ssh://"] where text.hasPrefix(scheme) { return text.count > scheme.count }
+        if text.hasPrefix("http://") || text.hasPrefix("https://") { return text.hasSuffix(".git") }
+        guard !text.contains("://"), let at = text.firstIndex(of: "@"), let colon = text.firstIndex(of: ":") else {
+            return false
+        }
+        let user = text[..<at]
+        return at < colon && !user.isEmpty && !user.contains("/") && text.index(after: colon) < text.endIndex
+    }
+
+    var usesSSH: Bool { remote.hasPrefix("ssh://") || !remote.contains("://") }
+
+    /// The source identifier: host and path, then `#ref[:directory]`.
+    var identifier: String {
+        var location = remote[...]
+        if let scheme = location.firstRange(of: "://") {
+            location = location[scheme.upperBound...]
+        } else if let colon = location.firstIndex(of: ":") {
+            location = location[..<colon] + "/" + location[location.index(after: colon)...]
+        }
+        if let slash = location.firstIndex(of: "/"), let at = location[..<slash].lastIndex(of: "@") {
+            location = location[location.index(after: at)...]
+        }
+        var text = "git://" + location
+        if !ref.isEmpty || !directory.isEmpty { text += "#" + ref }
+        if !directory.isEmpty { text += ":" + directory }
+        return text
+    }
+
+    /// The attributes of the source op.
+    func attributes(keepsGitDirectory: Bool) -> [String: String] {
+        var result = ["git.fullurl": remote]
+        if self.keepsGitDirectory ?? keepsGitDirectory { result["git.keepgitdir"] = "true" }
+        if includesSubmodules == false { result["git.skipsubmodules"] = "true" }
+        if !checksum.isEmpty { result["git.checksum"] = checksum }
+        if !fileTimes.isEmpty { result["git.mtime"] = fileTimes }
+        if fetchesByCommit { result["git.fetchbycommit"] = "true" }
+        if usesSSH {
+            result["git.mountsshsock"] = "default"
+        } else if remote.hasPrefix("http") {
+            result["git.authtokensecret"] = "GIT_AUTH_TOKEN"
+            result["git.authheadersecret"] = "GIT_AUTH_HEADER"
+        }
+        return result
+    }
+}

@@ -1,0 +1,62 @@
+internal import OCI
+
+/// The images of a build, each resolved once.
+struct ResolvedImages {
+    /// A request for an image, identified by its reference and platform.
+    struct Request: Sendable {
+        var reference: Reference
+        var platform: Platform
+        /// The step name that clients display.
+        var logName: String
+        /// The reference as written, for error messages.
+        var written: String
+        var lines: LineRange
+    }
+
+    private struct Key: Hashable, Sendable {
+        var reference: String
+        var platform: Platform
+
+        init(_ request: Request) {
+            reference = request.reference.description
+            platform = request.platform
+        }
+    }
+
+    private var images: [Key: BaseImage] = [:]
+
+    subscript(request: Request) -> BaseImage? { images[Key(request)] }
+
+    /// Resolves the distinct images concurrently.
+    ///
+    /// Throws the error of the first failed request.
+    mutating func resolve(
+        _ requests: [Request], resolveMode: String, _ environment: any FrontendEnvironment
+    ) async throws {
+        var keys: Set<Key> = []
+        let pending = requests.filter { keys.insert(Key($0)).inserted }
+        let results = await withTaskGroup(of: (Key, Result<BaseImage, any Error>).self) { group in
+            for request in pending {
+                group.addTask {
+                    do {
+                        let image = try await environment.resolveImage(
+                            request.reference, platform: request.platform, resolveMode: resolveMode,
+                            logName: request.logName)
+                        return (Key(request), .success(image))
+                    } catch let error where error is CancellationError || error is SourceReplacedError {
+                        return (Key(request), .failure(error))
+                    } catch {
+                        let text = "\(request.written): \(error)"
+                        return (
+                            Key(request), .failure(DockerfileError(.imageNotResolved, text, lines: [request.lines]))
+                        )
+                    }
+                }
+            }
+            var results: [Key: Result<BaseImage, any Error>] = [:]
+            for await (key, result) in group { results[key] = result }
+            return results
+        }
+        for request in pending { images[Key(request)] = try results[Key(request)]?.get() }
+    }
+}

@@ -1,0 +1,135 @@
+internal import FoundationEssentials
+internal import GoFormats
+internal import LLB
+internal import OCI
+
+extension StageConversion {
+    /// Adds the exec op of RUN.
+    mutating func convertRun(_ run: Instruction.Run, _ step: StagePlan.Step) throws(DockerfileError) {
+        let instruction = step.instruction
+        // A command may read anything.
+        stages.use("/", of: number)
+        var execOp = ExecOpBuilder()
+        var words = run.command.words
+        var title = instruction.original
+        if !run.heredocs.isEmpty { (words, title) = try inlined(run, instruction, &execOp) }
+        if run.command.isShellForm { words = stage.shell + [words.joined(separator: " ")] }
+
+        var mounts: [RunMount] = []
+        for text in run.mountTexts { mounts.append(try mount(text, instruction)) }
+        for (mount, source) in zip(mounts, step.sources) {
+            stage.outline.record(mount, instruction.lines)
+            try add(mount, source, &execOp)
+        }
+        if options.shmBytes > 0 {
+            execOp.mounts.append(ExecOpBuilder.Mount(target: "/dev/shm", kind: .tmpfs(options.shmBytes)))
+        }
+        execOp.meta.args = words
+        execOp.meta.env = stage.variables.environment.texts
+        execOp.meta.cwd = stage.directory
+        execOp.meta.user = stage.user
+        execOp.set(run, options)
+        let secrets = mounts.compactMap { $0.kind == .secret ? $0.env : nil }
+        let name = stepName(stage.variables.displayText(title, asShell: true, masking: secrets))
+        var metadata = Pb_OpMetadata.named(
+            name, command: instruction.original, ignoresCache: stage.ignoresCache)
+        if let resources = options.resources { metadata.linuxResources = resources }
+        stage.root = execOp.add(
+            to: &draft.builder, root: stage.root, platform: stage.platform ?? target, metadata: metadata,
+            locations: draft.locations(instruction.lines))
+        let text = (stage.variables.argumentTexts + words).joined(separator: " ")
+        history("RUN " + text, makesLayer: true, isBuildKitStep: true)
+    }
+
+    /// Returns the command and the display name of a RUN with heredocs.
+    private mutating func inlined(
+        _ run: Instruction.Run, _ instruction: Instruction, _ execOp: inout ExecOpBuilder
+    ) throws(DockerfileError) -> ([String], String) {
+        guard run.command.isShellForm, let line = run.command.words.first, let first = run.heredocs.first else {
+            throw DockerfileError(
+                .invalidInstruction, "parsing produced an invalid run command: \(GoText.listed(run.command.words))")
+        }
+        guard Heredoc(word: line) != nil else {
+            // The shell interprets the heredocs itself.
+            return ([line + run.heredocs.map { "\n" + $0.content + $0.name }.joined()], instruction.original)
+        }
+        let title = instruction.original + " (" + Self.summary(first.content) + ")"
+        guard stage.image.os != "windows", first.text.hasPrefix("#!") else { return ([first.text], title) }
+        let directory = "/dev/pipes/"
+        let script = draft.builder.addInlineFile("/" + first.name, mode: 0o755, text: first.text)
+        execOp.mounts.append(
+            ExecOpBuilder.Mount(target: directory, kind: .bind, source: script, selector: "/", isReadOnly: true))
+        return ([directory + first.name], title)
+    }
+
+    private static func summary(_ text: String) -> String {
+        let lines = text.trimmed.split(whereSeparator: \.isNewline)
+        return String(lines.first ?? "") + (lines.count > 1 ? "..." : "")
+    }
+
+    private mutating func mount(_ text: String, _ instruction: Instruction) throws(DockerfileError) -> RunMount {
+        // Expand each value separately, after the fields are split at commas.
+        let variables = stage.variables
+        var unknown: [String] = []
+        let mount = try RunMount(text) { (value) throws(DockerfileError) in
+            let outcome = try variables.expand(value)
+            unknown += outcome.unknown
+            return outcome.text
+        }
+        variables.reportUndefined(unknown, instruction.lines, &draft.linter)
+        return mount
+    }
+
+    private mutating func add(
+        _ mount: RunMount, _ source: StagePlan.StepSource, _ execOp: inout ExecOpBuilder
+    ) throws(DockerfileError) {
+        switch mount.kind {
+        case .secret: return execOp.addSecret(mount)
+        case .ssh: return execOp.addSSHAgent(mount)
+        default: break
+        }
+        // An empty target resolves to the working directory.
+        let isAbsolute = mount.target.hasPrefix("/")
+        let target = isAbsolute ? mount.target : GoPath.resolve(mount.target, in: stage.directory)
+        guard target != "/" else {
+            throw DockerfileError(.invalidInstruction, "invalid mount target \(GoText.quoted(target))")
+        }
+        var exec = ExecOpBuilder.Mount(target: target, kind: .bind, isReadOnly: mount.isReadOnly)
+        let path = GoPath.rooted(mount.source)
+        switch mount.kind {
+        case .tmpfs:
+            exec.kind = .tmpfs(mount.size)
+            execOp.mounts.append(exec)
+            return
+        case .cache:
+            let id = mount.id.isEmpty ? GoPath.clean(mount.target) : mount.id
+            exec.kind = .cache(options.cacheNamespace + "/" + id, mount.sharing ?? .shared)
+            if !mount.from.isEmpty { exec.source = try edge(of: source, mount, path) }
+        default: exec.source = try edge(of: source, mount, path)
+        }
+        if path != "/" {
+            exec.selector = path
+        } else if mount.uid != nil || mount.gid != nil || mount.mode != nil {
+            var directory = Pb_FileActionMkDir()
+            directory.path = "/cache"
+            directory.mode = Int32(mount.mode ?? 0o755)
+            directory.timestamp = -1
+            directory.owner.user.byID = mount.uid ?? 0
+            directory.owner.group.byID = mount.gid ?? 0
+            exec.source = draft.builder.addFile(
+                [.makeDirectory(directory)], over: exec.source,
+                metadata: .named("[internal] setting cache mount permissions"))
+            exec.selector = "/cache"
+        }
+        execOp.mounts.append(exec)
+    }
+
+    private mutating func edge(
+        of source: StagePlan.StepSource, _ mount: RunMount, _ path: String
+    ) throws(DockerfileError) -> DefinitionBuilder.Edge? {
+        try edge(
+            of: source, reading: path,
+            failure: "cannot mount from stage \(GoText.quoted(mount.from)) to \(GoText.quoted(mount.target)), "
+                + "stage needs to be defined before current command")
+    }
+}

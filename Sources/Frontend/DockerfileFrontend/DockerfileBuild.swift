@@ -1,0 +1,170 @@
+package import LLB
+internal import OCI
+
+/// The built-in frontend `dockerfile.v0`, which converts a build's attributes to LLB and image configs.
+package struct DockerfileBuild {
+    /// The supported release of `docker/dockerfile`, as reported to clients and in provenance.
+    package static let version = "1.26"
+
+    private let options: DockerfileOptions
+    private let environment: any FrontendEnvironment
+    private let inputs: [String: Pb_Definition]
+
+    /// Creates an LLB definition for each requested platform, without running any step.
+    ///
+    /// - Parameters:
+    ///   - attributes: `FrontendAttrs` of the request.
+    ///   - environment: Reads files and resolves images.
+    ///   - inputs: The definitions that `input:NAME` contexts refer to.
+    /// - Returns: One unevaluated definition per platform.
+    /// - Throws: `DockerfileError` for errors that the user can fix; otherwise what `environment` throws.
+    package static func run(
+        attributes: [String: String], environment: any FrontendEnvironment, inputs: [String: Pb_Definition]
+    ) async throws -> FrontendOutput {
+        let build = DockerfileBuild(
+            options: try DockerfileOptions(attributes), environment: environment, inputs: inputs)
+        return try await build.run()
+    }
+
+    /// Validates the attributes of a request without its Dockerfile.
+    ///
+    /// Returns the error message, if any.
+    package static func problem(in attributes: [String: String]) -> String? {
+        do throws(DockerfileError) { _ = try DockerfileOptions(attributes) } catch { return error.message }
+        return nil
+    }
+
+    private func run() async throws -> FrontendOutput {
+        let loader = ContextLoader(options: options, environment: environment, inputs: inputs)
+        let loaded = try await loader.load()
+        do {
+            try await rejectPolicy(beside: loaded.dockerfile)
+            // Check this first: another frontend may support subrequests and capabilities that this one lacks.
+            try checkSyntax(loaded.dockerfile.bytes)
+            try DockerfileOptions.checkCapabilities(options.attributes, includingForwarded: true)
+            let request = try Subrequest.of(options)
+            return request == .describe ? try Subrequest.description() : try await answer(request, loader, loaded)
+        } catch var error as DockerfileError {
+            error.source = loaded.dockerfile
+            throw error
+        }
+    }
+
+    private func answer(
+        _ request: Subrequest?, _ loader: ContextLoader, _ loaded: ContextLoader.Loaded
+    ) async throws -> FrontendOutput {
+        guard request != .targets else {
+            return try Subrequest.targets(try ParsedDockerfile(loaded.dockerfile.bytes), loaded.dockerfile)
+        }
+        // A check covers all stages unless a target is set.
+        let isCheck = request == .lint
+        var linter = try linter(loaded, coversAllStages: isCheck && options.target.isEmpty)
+        do {
+            let (output, last) = try await convert(loader, loaded, request == nil ? options.platforms : [], &linter)
+            switch request {
+            case .outline:
+                let target = last.stages.plans[last.stages.target]
+                return try Subrequest.outline(
+                    try last.outline(), of: target.name, comments: target.comments, loaded.dockerfile)
+            case .lint: return try Subrequest.lint(linter.violations, failure: nil, source: loaded.dockerfile)
+            default: return output
+            }
+        } catch var error as DockerfileError {
+            guard !isCheck else {
+                return try Subrequest.lint(linter.violations, failure: error, source: loaded.dockerfile)
+            }
+            error.warnings = linter.violations.map { warning($0, loaded) }
+            throw error
+        }
+    }
+
+    /// Throws if the context has a Rego policy that the client can neither evaluate nor detect, as in a Git context.
+    private func rejectPolicy(beside source: DockerfileSource) async throws {
+        let name = source.filename + ".rego"
+        guard options.attributes["peerbuild.refuse-policy"] != nil,
+            try await environment.readFile(name, in: source.definition) != nil
+        else { return }
+        throw DockerfileError(
+            .invalidAttribute,
+            "the context has the build policy \(name), which `peerbuild build` cannot evaluate; build with "
+                + "`docker buildx build`, or skip the policy with --policy disabled=true")
+    }
+
+    private func checkSyntax(_ bytes: [UInt8]) throws(DockerfileError) {
+        // `cmdline` means that this frontend was selected explicitly.
+        guard options.attributes["cmdline"] == nil else { return }
+        let written = SyntaxDirective(in: bytes)
+        let named = options.buildArguments["BUILDKIT_SYNTAX"] ?? written?.value
+        guard let named, let image = named.split(separator: " ").first else { return }
+        let name = (try? Reference(parsing: String(image)))?.name ?? ""
+        guard ["docker.io/docker/dockerfile", "docker.io/docker/dockerfile-upstream"].contains(name) else {
+            throw DockerfileError(
+                .unsupportedFrontend(named),
+                "the frontend image \(image) can't be used: only the built-in Dockerfile frontend is; "
+                    + "remove the syntax line or name docker/dockerfile",
+                lines: written.map { [LineRange($0.line, $0.line)] } ?? [])
+        }
+    }
+
+    private func linter(
+        _ loaded: ContextLoader.Loaded, coversAllStages: Bool
+    ) throws(DockerfileError) -> Linter {
+        let given = options.buildArguments["BUILDKIT_DOCKERFILE_CHECK"]
+        let written = try LineReader.directives(loaded.dockerfile.bytes)
+        do throws(DockerfileError) {
+            return Linter(try LintConfiguration(given ?? written.check ?? ""), coversAllStages: coversAllStages)
+        } catch {
+            let line = given == nil ? written.lines["check"] : nil
+            throw error.located(at: line.map { [LineRange($0, $0)] } ?? [])
+        }
+    }
+
+    /// Converts the Dockerfile for each platform.
+    ///
+    /// `linter` keeps its violations even if this throws.
+    private func convert(
+        _ loader: ContextLoader, _ loaded: ContextLoader.Loaded, _ wanted: [Platform], _ linter: inout Linter
+    ) async throws -> (output: FrontendOutput, last: PlatformConversion) {
+        let read = try LineReader.read(loaded.dockerfile.bytes)
+        let file = try ParsedDockerfile(read, &linter)
+        let platforms = wanted.isEmpty ? [environment.buildPlatforms.first ?? .host] : wanted
+        var output = FrontendOutput(results: [], isMultiPlatform: options.isMultiPlatform, metadata: [:], warnings: [])
+        var conversion = PlatformConversion(
+            file: file, options: options, loader: loader, loaded: loaded, target: platforms[0],
+            isImplicitTarget: wanted.isEmpty, linter: linter, images: ResolvedImages())
+        defer { linter = conversion.draft.linter }
+        output.results.append(try await conversion.convert())
+        for platform in platforms.dropFirst() {
+            var silent = conversion.draft.linter
+            silent.isSilent = true
+            var other = PlatformConversion(
+                file: file, options: options, loader: loader, loaded: loaded, target: platform,
+                isImplicitTarget: false, linter: silent, images: conversion.images)
+            output.results.append(try await other.convert())
+            conversion.images = other.images
+        }
+        output.metadata = ResultMetadata.of(output.results, isMultiPlatform: options.isMultiPlatform)
+        output.warnings = conversion.draft.linter.violations.map { warning($0, loaded) }
+        output.warnings += unknownNoCacheStages(of: file).map { name in
+            FrontendWarning(
+                vertex: loaded.vertex,
+                short: "--no-cache-filter \(name): \(loaded.dockerfile.filename) has no such stage",
+                detail: "The filter has no effect. `--call targets` lists the stages.", url: "",
+                source: loaded.dockerfile, lines: [])
+        }
+        try conversion.draft.linter.check()
+        return (output, conversion)
+    }
+
+    private func unknownNoCacheStages(of file: ParsedDockerfile) -> [String] {
+        let names = file.stages.enumerated().map { $1.name.isEmpty ? "stage-\($0)" : $1.name.lowercased() }
+        return (options.noCacheStages ?? []).filter { !names.contains($0.lowercased()) }
+    }
+
+    private func warning(_ violation: Linter.Violation, _ loaded: ContextLoader.Loaded) -> FrontendWarning {
+        let line = violation.lines.first?.start ?? 0
+        return FrontendWarning(
+            vertex: loaded.vertex, short: "\(violation.rule.rawValue): \(violation.message) (line \(line))",
+            detail: violation.rule.detail, url: violation.rule.url, source: loaded.dockerfile, lines: violation.lines)
+    }
+}

@@ -1,0 +1,65 @@
+/// An error in a Dockerfile or its build options, with the lines that caused it.
+///
+/// Messages match BuildKit's where it has one. Programs should use `code`.
+package struct DockerfileError: Error, Hashable, CustomStringConvertible {
+    /// The category of the error.
+    package enum Code: Hashable, Sendable {
+        /// The text cannot be parsed.
+        case syntax
+        /// An instruction parses but cannot be converted.
+        case invalidInstruction
+        case stageNotFound
+        case invalidAttribute
+        case fileNotFound
+        case limitExceeded
+        case imageNotResolved
+        /// A lint rule was violated and `error=true` is set.
+        case lint
+        /// The request needs a feature that this frontend lacks.
+        case unsupportedSubrequest(String)
+        case unsupportedCapability(String)
+        /// The file selects another frontend; the value is the image with its arguments.
+        case unsupportedFrontend(String)
+    }
+
+    package var code: Code
+    package var message: String
+    /// The lines of the Dockerfile that caused the error, if any.
+    package var lines: [LineRange]
+    /// The lint warnings from before the failure.
+    package var warnings: [FrontendWarning] = []
+    /// The Dockerfile, for clients that show an excerpt.
+    ///
+    /// `DockerfileBuild` sets it.
+    package var source: DockerfileSource?
+
+    package init(_ code: Code, _ message: String, lines: [LineRange] = []) {
+        self.code = code
+        self.message = message
+        self.lines = lines
+    }
+
+    package var description: String { message }
+
+    /// Returns the error with `lines`, unless it already has a location.
+    func located(at lines: [LineRange]) -> DockerfileError {
+        var copy = self
+        if copy.lines.isEmpty { copy.lines = lines }
+        return copy
+    }
+
+    static func syntax(_ message: String, line: Int, lines: [LineRange]) -> DockerfileError {
+        DockerfileError(.syntax, "dockerfile parse error on line \(line): \(message)", lines: lines)
+    }
+}
+
+/// Lines of a file, 1-based, both ends included.
+package struct LineRange: Hashable, Sendable {
+    package var start: Int
+    package var end: Int
+
+    package init(_ start: Int, _ end: Int) {
+        self.start = start
+        self.end = end
+    }
+}

@@ -1,0 +1,149 @@
+/// Splits a Dockerfile into raw instructions, handling directives, comments, continuation lines and heredocs.
+struct LineReader {
+    /// The raw instructions, with the layout details that the linter needs.
+    struct Result: Sendable {
+        var directives: ParserDirectives
+        var instructions: [RawInstruction]
+        /// Last lines of the instructions that have empty lines among their continuation lines.
+        var emptyContinuations: [LineRange]
+    }
+
+    private let lines: [Substring]
+    private let directives: ParserDirectives
+    private var next = 0
+
+    private init(lines: [Substring]) throws(DockerfileError) {
+        self.lines = lines
+        directives = try ParserDirectives(lines)
+    }
+
+    /// Reads a whole file.
+    ///
+    /// Throws if it is too large or has no instructions.
+    static func read(_ bytes: [UInt8]) throws(DockerfileError) -> Result {
+        var reader = try LineReader(lines: try lines(of: bytes))
+        return try reader.readAll()
+    }
+
+    /// Reads only the parser directives.
+    static func directives(_ bytes: [UInt8]) throws(DockerfileError) -> ParserDirectives {
+        try ParserDirectives(try lines(of: bytes))
+    }
+
+    private static func lines(of bytes: [UInt8]) throws(DockerfileError) -> [Substring] {
+        guard bytes.count <= DockerfileLimits.dockerfileBytesMax else {
+            throw DockerfileError(
+                .limitExceeded,
+                "the Dockerfile has \(bytes.count) bytes, at most \(DockerfileLimits.dockerfileBytesMax) are allowed")
+        }
+        let hasBOM = bytes.starts(with: [0xEF, 0xBB, 0xBF])
+        let text = String(decoding: hasBOM ? bytes[3...] : bytes[...], as: UTF8.self)
+        var lines: [Substring] = []
+        var start = text.startIndex
+        let view = text.utf8
+        while let end = view[start...].firstIndex(of: UInt8(ascii: "\n")) {
+            lines.append(text[start...end])
+            start = view.index(after: end)
+        }
+        if start < text.endIndex { lines.append(text[start...]) }
+        return lines
+    }
+
+    private mutating func readAll() throws(DockerfileError) -> Result {
+        var result = Result(directives: directives, instructions: [], emptyContinuations: [])
+        var comments: [String] = []
+        while let line = pop() {
+            let start = next
+            let stripped = line.drop(while: \.isWhitespace)
+            if stripped.hasPrefix("#") {
+                let comment = String(stripped.dropFirst().trimmed)
+                // An empty comment detaches the comments above it from the instruction; an empty line does not.
+                if comment.isEmpty {
+                    comments = []
+                } else if !directives.lines.values.contains(start) {
+                    comments.append(comment)
+                }
+                continue
+            }
+            guard !stripped.isEmpty else { continue }
+            var (joined, continues) = Self.withoutContinuation(Self.withoutLineEnd(stripped), directives.escape)
+            var hasEmptyLine = false
+            while continues, let more = pop() {
+                let visible = more.drop(while: \.isWhitespace)
+                if visible.hasPrefix("#") { continue }
+                guard !visible.isEmpty else {
+                    hasEmptyLine = true
+                    continue
+                }
+                let piece = Self.withoutContinuation(Self.withoutLineEnd(more), directives.escape)
+                joined += piece.text
+                continues = piece.continues
+            }
+            guard !joined.trimmed.isEmpty else { continue }
+            let range = LineRange(start, next)
+            if hasEmptyLine { result.emptyContinuations.append(LineRange(next, next)) }
+            result.instructions.append(try instruction(joined, range, comments))
+            comments = []
+            guard result.instructions.count <= DockerfileLimits.instructionsMax else {
+                throw DockerfileError(
+                    .limitExceeded,
+                    "the Dockerfile has more than \(DockerfileLimits.instructionsMax) instructions", lines: [range])
+            }
+        }
+        guard !result.instructions.isEmpty else { throw DockerfileError(.syntax, "file with no instructions") }
+        return result
+    }
+
+    private mutating func instruction(
+        _ line: String, _ range: LineRange, _ comments: [String]
+    ) throws(DockerfileError) -> RawInstruction {
+        var raw = try RawInstruction(line: line, lines: range, comments: comments, escape: directives.escape)
+        guard raw.allowsHeredocs else { return raw }
+        for var heredoc in Heredoc.all(in: line) {
+            var isTerminated = false
+            while let content = pop() {
+                var candidate = Self.withoutLineEnd(content)[...]
+                if heredoc.stripsTabs { candidate = candidate.drop { $0 == "\t" } }
+                if candidate == heredoc.name {
+                    isTerminated = true
+                    break
+                }
+                heredoc.content += content
+            }
+            guard isTerminated else {
+                throw DockerfileError(.syntax, "unterminated heredoc", lines: [LineRange(range.start, next)])
+            }
+            raw.heredocs.append(heredoc)
+        }
+        raw.lines.end = next
+        return raw
+    }
+
+    /// Returns the next line.
+    ///
+    /// Afterwards `next` is its 1-based number.
+    private mutating func pop() -> Substring? {
+        guard next < lines.count else { return nil }
+        next += 1
+        return lines[next - 1]
+    }
+
+    private static func withoutLineEnd(_ line: Substring) -> String {
+        var bytes = line.utf8[...]
+        while let last = bytes.last, last == UInt8(ascii: "\n") || last == UInt8(ascii: "\r") { bytes.removeLast() }
+        return String(Substring(bytes))
+    }
+
+    /// Removes a trailing escape character, which spaces may follow.
+    ///
+    /// A doubled escape does not continue the line.
+    private static func withoutContinuation(_ line: String, _ escape: Unicode.Scalar) -> (text: String, continues: Bool)
+    {
+        var scalars = line.unicodeScalars[...]
+        while let last = scalars.last, last == " " || last == "\t" { scalars.removeLast() }
+        guard scalars.last == escape else { return (line, false) }
+        scalars.removeLast()
+        if scalars.last == escape { return (line, false) }
+        return (String(scalars), true)
+    }
+}

@@ -1,0 +1,33 @@
+/// The failover state that `peerbuild build` sends with `Solve`.
+///
+/// Other clients send none.
+package struct ClientTraits: Sendable, Hashable {
+    /// The request header, which has one value per trait.
+    package static let header = "peerbuild-client"
+
+    /// Whether the client keeps the build's reference when it fails over.
+    package var keepsReference = false
+    /// Whether the client knows another node to fail over to.
+    package var hasOtherNodes = false
+    /// Whether the build had another coordinator before.
+    package var hasFailedOver = false
+    /// Whether the user learns the result only from the history record.
+    package var isDetached = false
+    /// The time that the build has run at earlier coordinators.
+    package var elapsed = Duration.zero
+    /// Attempts of the build's steps whose nodes crashed, as earlier coordinators reported them.
+    package var crashes: [StepAttempt] = []
+
+    /// Parses the header's values and ignores unknown ones.
+    package init(headerValues: [String] = []) {
+        keepsReference = headerValues.contains("keeps-reference")
+        hasOtherNodes = headerValues.contains("has-other-nodes")
+        hasFailedOver = headerValues.contains("has-moved")
+        isDetached = headerValues.contains("detached")
+        func values(_ prefix: String) -> [Substring] {
+            headerValues.filter { $0.hasPrefix(prefix) }.map { $0.dropFirst(prefix.count) }
+        }
+        elapsed = .seconds(values("elapsed-seconds=").first.flatMap { UInt32($0) } ?? 0)
+        crashes = values("crash=").compactMap { StepAttempt(text: $0) }
+    }
+}

@@ -1,0 +1,295 @@
+package import ClusterModel
+
+/// The node's side of `peerbuild status`, `explain`, `drain`, `du` and related commands.
+///
+/// ControlAPI serves it as `peerbuild.v1.Cluster`; `Node` implements it.
+package protocol ClusterView: Sendable {
+    func members() async -> [MemberView]
+    func builds() async -> [BuildView]
+    func counters() async -> NodeCounters
+    func gossip() async -> GossipView
+    func links() async -> LinksView
+    /// Changes the cluster keys on all live members, and returns the key ring once all have the change.
+    func changeKeys(_ change: KeyChange) async throws -> [KeyView]
+    /// Returns the report of a build that this node coordinated, by default the last one.
+    ///
+    /// Nil if it is unknown.
+    func report(ofBuild reference: String?) async -> BuildReport?
+    /// Cordons or uncordons a member.
+    ///
+    /// Throws if no member has that name or it does not respond.
+    func setDraining(node: String, _ draining: Bool) async throws
+    /// Drains a member, by default this node, and reports progress.
+    ///
+    /// Without `timeout`, the member's own drain timeout applies.
+    ///
+    /// Throws like `setDraining`, and also if the member is uncordoned in the meantime or `onProgress` throws.
+    func drain(
+        node: String?, within timeout: Duration?, onProgress: @escaping @Sendable (DrainProgress) async throws -> Void
+    ) async throws
+    /// Has every member check its machine and its connections to other members.
+    ///
+    /// Takes seconds if something is broken.
+    func diagnose() async -> [Finding]
+    /// Leaves the cluster and stops this node.
+    func leave() async
+    /// Sends the request concurrently to the nodes, by name or id, or to all if `nodes` is empty.
+    ///
+    /// Throws if a name matches no member or `onEvent` throws. A node that fails is reported as an event.
+    func usage(
+        _ request: UsageRequest, at nodes: [String],
+        onEvent: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
+    ) async throws
+}
+
+/// One member as this node sees it.
+package struct MemberView: Sendable, Hashable {
+    package var name: String
+    package var id: String
+    package var address: String
+    /// `alive`, `suspect`, `left` or `dead`.
+    package var state: String
+    package var incarnation: UInt64 = 0
+    package var slots = 0
+    package var running = 0
+    package var queued = 0
+    package var labels: [String: String] = [:]
+    package var platforms: [String] = []
+    package var cacheKeys = 0
+    package var cacheBytes: Int64 = 0
+    package var version = ""
+    package var isSelf = false
+    /// The age of the reported load in seconds; nil before the first report.
+    package var loadAgeSeconds: Double?
+    package var alternatives: [String] = []
+    /// Such as `stalled` or `udp-blocked`.
+    package var conditions: [String] = []
+    /// CPU utilisation, from 0 to 1.
+    package var cpuBusy = 0.0
+    /// Available memory in bytes; 0 if unknown.
+    package var memoryFree: UInt64 = 0
+    /// Free bytes on the file system of its root directory; 0 if unknown.
+    package var diskFree: UInt64 = 0
+
+    package init(name: String, id: String, address: String, state: String) {
+        self.name = name
+        self.id = id
+        self.address = address
+        self.state = state
+    }
+}
+
+/// The gossip counters, seeds, keys and warnings of a node.
+package struct GossipView: Sendable, Hashable {
+    /// Dots in the names separate levels of the JSON output.
+    package var counters: [String: UInt64] = [:]
+    package var seeds: [SeedView] = []
+    package var keys: [KeyView] = []
+    /// Warnings for the operator.
+    package var warnings: [String] = []
+
+    package init() {}
+}
+
+/// The counters and the open links of the peer transport.
+package struct LinksView: Sendable, Hashable {
+    /// Dots in the names separate levels of the JSON output.
+    package var counters: [String: UInt64] = [:]
+    package var links: [Link] = []
+
+    package init() {}
+
+    /// One link, with counts since it was established.
+    package struct Link: Sendable, Hashable {
+        package var peer: String
+        package var address: String
+        package var isDialer: Bool
+        package var cipher: String
+        package var ageSeconds: Double
+        package var openStreams: Int
+        /// Bytes of encrypted records.
+        package var bytesOut: UInt64
+        package var bytesIn: UInt64
+
+        package init(
+            peer: String, address: String, isDialer: Bool, cipher: String, ageSeconds: Double, openStreams: Int,
+            bytesOut: UInt64, bytesIn: UInt64
+        ) {
+            self.peer = peer
+            self.address = address
+            self.isDialer = isDialer
+            self.cipher = cipher
+            self.ageSeconds = ageSeconds
+            self.openStreams = openStreams
+            self.bytesOut = bytesOut
+            self.bytesIn = bytesIn
+        }
+    }
+}
+
+/// A configured seed, with the result of its last resolution.
+package struct SeedView: Sendable, Hashable {
+    package var name: String
+    package var addresses: [String]
+    package var error: String?
+
+    package init(name: String, addresses: [String] = [], error: String? = nil) {
+        self.name = name
+        self.addresses = addresses
+        self.error = error
+    }
+}
+
+/// A cluster key without its secret.
+package struct KeyView: Sendable, Hashable {
+    package enum State: String, Sendable { case seals, opens, retired }
+
+    package var fingerprint: String
+    package var state: State
+    package var generation: UInt64
+    /// Unix seconds.
+    package var retiredUntil: UInt64?
+
+    package init(fingerprint: String, state: State, generation: UInt64, retiredUntil: UInt64?) {
+        self.fingerprint = fingerprint
+        self.state = state
+        self.generation = generation
+        self.retiredUntil = retiredUntil
+    }
+}
+
+/// An operation on the cluster keys.
+package enum KeyChange: Sendable {
+    case list
+    /// Adds a key (32 bytes in base64), which is accepted for decryption from now on.
+    case install(String)
+    /// Encrypts with the key that has this fingerprint prefix.
+    case use(String)
+    case remove(String)
+    /// Encrypts with a new key and retires all others.
+    case rotate
+}
+
+/// A running build.
+package struct BuildView: Sendable, Hashable {
+    package var reference: String
+    package var coordinator: String
+    package var vertices = 0
+    package var completed = 0
+    package var cached = 0
+    package var running = 0
+    /// Nanoseconds since 1970.
+    package var started: Int64
+
+    package init(reference: String, coordinator: String, started: Int64) {
+        self.reference = reference
+        self.coordinator = coordinator
+        self.started = started
+    }
+}
+
+/// Counts since the node started.
+package struct NodeCounters: Sendable, Hashable {
+    package var verticesExecuted: UInt64 = 0
+    /// Bytes of content pulled from other nodes.
+    package var layerBytesPulled: UInt64 = 0
+    /// Bytes of content served to other nodes.
+    package var layerBytesServed: UInt64 = 0
+    /// Bytes of images pulled from registries.
+    package var registryBytesPulled: UInt64 = 0
+    /// Bytes of pulled layers that other local layers already had.
+    package var layerBytesDeduplicated: UInt64 = 0
+    /// Bytes of pulled layers that an interrupted pull had already fetched.
+    package var layerBytesResumed: UInt64 = 0
+    /// Bytes of pulled layers that were skipped because no local step reads them.
+    package var layerBytesLeftOut: UInt64 = 0
+    /// The part of `layerBytesPulled` that arrived before a step waited for it.
+    package var layerBytesPrefetched: UInt64 = 0
+    package var bloomHits: UInt64 = 0
+    package var bloomHitsDenied: UInt64 = 0
+
+    package init() {}
+}
+
+/// The placement of each vertex of a build, with its reasons.
+package struct BuildReport: Sendable, Hashable {
+    package var reference: String
+    package var coordinator: String
+    package var vertices: [Vertex]
+    /// The bytes transferred for the export.
+    package var exportMoved = TransferredBytes()
+    /// Names of the nodes that served bytes.
+    package var servers: [PeerID: String] = [:]
+
+    /// The bytes transferred for all vertices and the export.
+    package var moved: TransferredBytes { vertices.reduce(exportMoved) { $0 + $1.moved } }
+
+    package init(reference: String, coordinator: String, vertices: [Vertex] = []) {
+        self.reference = reference
+        self.coordinator = coordinator
+        self.vertices = vertices
+    }
+
+    /// One vertex of the report.
+    package struct Vertex: Sendable, Hashable {
+        package var digest: String
+        package var name: String
+        /// The node that executed it or held its cache record.
+        package var node: String
+        package var outcome: Outcome
+        package var seconds: Double = 0
+        package var moved = TransferredBytes()
+        package var candidates: [Candidate] = []
+        /// The number of placements; more than 1 if an executor was lost.
+        package var attempts = 1
+
+        package init(digest: String, name: String, node: String, outcome: Outcome) {
+            self.digest = digest
+            self.name = name
+            self.node = node
+            self.outcome = outcome
+        }
+    }
+
+    package enum Outcome: String, Sendable {
+        case executed
+        /// Read by the coordinator from its client or the web: a directory, an OCI layout or a download.
+        case loaded
+        case cachedLocal = "cached-local"
+        case cachedPeer = "cached-peer"
+        /// Another build of this node, or another node, was already running it.
+        case merged
+    }
+
+    /// A node that was considered, with the terms of its score in seconds.
+    package struct Candidate: Sendable, Hashable {
+        package var node: String
+        package var queueDelaySeconds: Double
+        package var bytesToPull: Int64
+        package var scoreSeconds: Double
+
+        package init(node: String, queueDelaySeconds: Double, bytesToPull: Int64, scoreSeconds: Double) {
+            self.node = node
+            self.queueDelaySeconds = queueDelaySeconds
+            self.bytesToPull = bytesToPull
+            self.scoreSeconds = scoreSeconds
+        }
+    }
+}
+
+/// The progress of a node's drain.
+package struct DrainProgress: Sendable, Hashable {
+    /// Whether the drain continues and, once it has ended, whether the node can stop without losing anything.
+    package enum State: Int, Sendable {
+        case underWay, complete, incomplete
+    }
+
+    package var state: State
+    /// One line for the user, which names the node.
+    package var text: String
+
+    package init(_ state: State, _ text: String) {
+        self.state = state
+        self.text = text
+    }
+}

@@ -1,0 +1,25 @@
+/// The stream of lines that the dashboard and `peerbuild top` display; see docs/dev/dashboard-stream.md.
+package protocol DashboardStream: Sendable {
+    /// Writes the current state and then each change, until the task is cancelled.
+    ///
+    /// Each chunk has whole lines. Changes that a slow `write` has missed are coalesced.
+    ///
+    /// - Throws: if there are too many subscribers, or `write` throws.
+    func watch(_ write: @escaping @Sendable ([UInt8]) async throws -> Void) async throws
+}
+
+/// Reads the history of all nodes in the line format of `DashboardStream`.
+package protocol DashboardHistoryReader: Sendable {
+    /// Returns a line for each of the newest finished builds.
+    func newest() async -> [UInt8]
+    /// Returns the lines of a finished build and its steps; nil if no live node has its record.
+    func timeline(of reference: String) async -> [UInt8]?
+    /// Returns the reasons for a step's cache miss as a JSON object, which has an `error` member if they are unknown.
+    func why(of reference: String, step: String) async -> [UInt8]
+    /// Writes the output of the step whose digest starts with the hex digits `step`, until its build has ended.
+    ///
+    /// - Throws: if no live node has the build, or `write` throws.
+    func log(
+        of reference: String, step: String, _ write: @escaping @Sendable ([UInt8]) async throws -> Void
+    ) async throws
+}

@@ -1,0 +1,32 @@
+/// The running builds of one node or of the cluster, for `peerbuild attach` and `peerbuild cancel`.
+package protocol RunningBuilds: Sendable {
+    /// Receives the next chunk of a build's log, in the format of the history record.
+    typealias LogWriter = @Sendable ([UInt8]) async throws -> Void
+
+    /// Writes a build's log from the start, and returns when the build has ended and has its record.
+    ///
+    /// After a failover, a build continues under the same reference at another coordinator. `created`, from its
+    /// `HistoryEntry`, selects the coordinator.
+    ///
+    /// - Throws: if no coordinator has that build, the coordinator is lost, or `write` throws.
+    func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws
+
+    /// Asks every coordinator of that reference to cancel the build.
+    ///
+    /// The history record shows the outcome.
+    func cancel(_ reference: String) async
+}
+
+/// The running builds of all nodes.
+package protocol ClusterBuilds: RunningBuilds {
+    /// Registers this node's builds and client addresses.
+    ///
+    /// Call it once, before serving clients.
+    func include(_ own: any RunningBuilds, at addresses: [String])
+
+    /// Stops, on all nodes, the steps of a build that has lost its coordinator; false if there are none.
+    func stopOrphans(of reference: String) async -> Bool
+
+    /// Returns the client addresses of some other nodes that are not draining, each with the node's id.
+    func otherCoordinators() async -> [(id: String, address: String)]
+}

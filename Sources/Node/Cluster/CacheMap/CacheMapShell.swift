@@ -1,0 +1,346 @@
+package import CacheMap
+package import ClusterModel
+internal import Foundation
+package import Gossip
+package import Logging
+internal import Tasks
+internal import Wire
+
+/// The shell of the cache map: it feeds gossip records, datagrams, streams and a timer to `MapExchange` and performs
+/// the effects.
+package actor CacheMapShell {
+    /// Answers a peer's query for exact keys.
+    package typealias QueryHandler = @Sendable (HaveQuery) async -> HaveResponse
+
+    /// Creates this node's `MapExchange` from the map key, the epoch, the cluster size and the last run's position.
+    package typealias ExchangeMaker = @Sendable ([UInt8], UInt32, Int, SavedPosition?) throws -> MapExchange
+
+    /// A message for the membership protocol; they are delivered in the order of the effects.
+    private enum Outgoing: Sendable {
+        case publish([UInt8], isUrgent: Bool)
+        case direct([UInt8], PeerID)
+        case root(UInt32)
+    }
+
+    private static let fetchTimeout = Duration.seconds(60)
+    private static let timer = "cache-map-timer"
+    /// The capacity of the queue to the membership protocol, which drains it within milliseconds.
+    private static let outgoingMax = 16_384
+
+    private var exchange: MapExchange
+    private let makeExchange: ExchangeMaker
+    /// The boot IDs of the live members, which are replayed to a new exchange after a rekey.
+    private var live: [PeerID: UInt64] = [:]
+    private var clusterSize = 1
+    private var queries: KeyQueryBatcher
+    private let cluster: ClusterShell
+    private let jobs: TaskRegistry
+    private let savePath: String
+    private let logger: Logger
+    private let origin: ContinuousClock.Instant
+    private let loadChanged: @Sendable () async -> Void
+    private var queryHandler: QueryHandler?
+    private var warnings = RateLimitedLog<String>()
+    private let (outgoing, outgoingFeed) = AsyncStream.makeStream(
+        of: Outgoing.self, bufferingPolicy: .bufferingOldest(outgoingMax))
+
+    package init(
+        exchange: MapExchange, makeExchange: @escaping ExchangeMaker, queries: KeyQueryBatcher, cluster: ClusterShell,
+        jobs: TaskRegistry, savePath: String,
+        origin: ContinuousClock.Instant, logger: Logger, loadChanged: @escaping @Sendable () async -> Void
+    ) {
+        self.exchange = exchange
+        self.makeExchange = makeExchange
+        self.queries = queries
+        self.cluster = cluster
+        self.jobs = jobs
+        self.savePath = savePath
+        self.origin = origin
+        self.logger = logger
+        self.loadChanged = loadChanged
+    }
+
+    private var now: MonotonicInstant { MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds) }
+
+    /// Starts the background task, which runs until the jobs are stopped.
+    ///
+    /// `queryHandler` answers peers' queries.
+    package func start(_ queryHandler: @escaping QueryHandler) {
+        self.queryHandler = queryHandler
+        outgoingFeed.yield(.root(exchange.mapRoot))
+        jobs.start { [outgoing, cluster] in
+            for await item in outgoing {
+                switch item {
+                case .publish(let bytes, let isUrgent): await cluster.publish(bytes, isUrgent: isUrgent)
+                case .direct(let bytes, let peer): await cluster.sendDirect(bytes, to: peer)
+                case .root(let root): await cluster.setMapRoot(root)
+                }
+            }
+        }
+    }
+
+    // MARK: View
+
+    /// The number of keys that this node holds.
+    package var keyCount: Int { exchange.own.count }
+
+    /// The position of this node's digest and its key count at that position, for the cache summary.
+    package var position: (epoch: UInt32, sequence: UInt32, count: Int) {
+        (exchange.own.epoch, exchange.own.sequence, exchange.own.announcedKeyCount)
+    }
+
+    /// Counts the live peers whose digest is ahead of this node's copy, so that their newest results are not found yet.
+    package func digestsBehind(_ members: [Member]) -> Int {
+        members.count { member in
+            guard member.isUp, member.id != cluster.selfID, member.cacheSummary.cacheKeys > 0 else { return false }
+            guard let known = exchange.digests.position(of: member.id) else { return true }
+            return (known.epoch, known.sequence) < (member.cacheSummary.mapEpoch, member.cacheSummary.mapSequence)
+        }
+    }
+
+    package var counters: MapCounters { exchange.counters }
+
+    /// The peers whose digest contains the key.
+    ///
+    /// Each is only a hint and must be confirmed.
+    package func holders(of key: CacheKey) -> [PeerID] { exchange.digests.holders(of: key) }
+
+    /// The holders of each of `keys`, in order.
+    package func holders(of keys: [CacheKey]) -> [[PeerID]] { exchange.digests.holders(of: keys) }
+
+    /// Returns the peers whose digest has not arrived yet, as after a start or a join.
+    ///
+    /// Each of them may hold any key.
+    package func withoutDigest(among peers: [PeerID]) -> [PeerID] {
+        peers.filter { exchange.digests.position(of: $0) == nil }
+    }
+
+    // MARK: Own keys
+
+    /// Announces keys whose records are durable.
+    package func add(_ entries: [MapEntry]) async {
+        handle(.added(entries))
+        await loadChanged()
+    }
+
+    /// Records that these local results were just used, without waiting.
+    package nonisolated func used(_ entries: [MapEntry]) {
+        jobs.start { await self.recordUse(entries) }
+    }
+
+    private func recordUse(_ entries: [MapEntry]) { handle(.used(entries)) }
+
+    /// Withdraws keys.
+    ///
+    /// Call it at least one protocol period before their records are deleted.
+    package func remove(_ keys: [CacheKey]) async {
+        handle(.removed(keys))
+        await loadChanged()
+    }
+
+    // MARK: Cluster
+
+    /// Handles an announcement that arrived by gossip.
+    package func received(_ record: [UInt8], from peer: PeerID) { handle(.delivered(record, from: peer)) }
+    /// Handles a datagram that a member sent only to this node.
+    package func receivedDirect(_ record: [UInt8], from peer: PeerID) { handle(.direct(record, from: peer)) }
+    /// Compares digests with a member whose map root differs.
+    package func rootDiffers(_ peer: PeerID) { handle(.rootDiffers(peer)) }
+
+    /// Updates the live members, and drops the digest of one that is down.
+    ///
+    /// `clusterSize` includes this node.
+    package func memberChanged(_ change: MemberChange, clusterSize: Int) {
+        guard change.member.id != cluster.selfID else { return }
+        self.clusterSize = clusterSize
+        live[change.member.id] = change.member.isUp ? change.member.bootID : nil
+        handle(
+            .member(
+                change.member.id, isLive: change.member.isUp, bootID: change.member.bootID, clusterSize: clusterSize))
+    }
+
+    /// Switches to another map key, which changes the hashes of all digests.
+    ///
+    /// This node fetches its peers' digests again, and they fetch its digest under a new epoch.
+    package func rekey(_ mapKey: [UInt8]) async {
+        do {
+            let fresh = try makeExchange(mapKey, exchange.own.epoch &+ 1, clusterSize, nil)
+            // This cancels the fetches of the old exchange.
+            for (peer, boot) in live.sorted(by: { $0.key < $1.key }) {
+                handle(.member(peer, isLive: false, bootID: boot, clusterSize: clusterSize))
+            }
+            exchange = fresh.continuing(exchange)
+        } catch {
+            return logger.error("the cache map cannot use the new key", metadata: ["error": "\(error)"])
+        }
+        outgoingFeed.yield(.root(exchange.mapRoot))
+        save(exchange.own.saved)
+        for (peer, boot) in live.sorted(by: { $0.key < $1.key }) {
+            handle(.member(peer, isLive: true, bootID: boot, clusterSize: clusterSize))
+        }
+        logger.notice("rebuilt the cache map with the cluster's map key")
+        await loadChanged()
+    }
+
+    /// Serves a peer that lacks parts of the digests.
+    package nonisolated func serve(_ stream: any PeerStream) async throws {
+        guard let message = try await stream.receive() else { return }
+        guard let parts = await answer(message) else {
+            throw PeerCallError.malformed("a digest message of the wrong kind")
+        }
+        for part in parts { try await stream.send(part) }
+        await stream.finish()
+    }
+
+    private func answer(_ message: [UInt8]) -> [[UInt8]]? {
+        var answer: [[UInt8]]?
+        for effect in exchange.handle(.requested(token: 0, message), at: now) {
+            if case .answer(_, let parts) = effect { answer = parts } else { perform(effect) }
+        }
+        return answer
+    }
+
+    // MARK: Exact queries
+
+    /// Asks `peer` whether it holds a key, in a datagram that is shared with other queries.
+    ///
+    /// Returns nil on timeout.
+    package func sendQuery(_ key: CacheKey, at peer: PeerID) async -> KeyQueryBatcher.Answer? {
+        await withCheckedContinuation { continuation in
+            guard queries.add(key, peer, continuation) else { return }
+            // The solver queries many keys at once; yielding lets them be batched.
+            jobs.start {
+                await Task.yield()
+                await self.sendQueries(to: peer)
+            }
+        }
+    }
+
+    private func sendQueries(to peer: PeerID) {
+        perform(queries.send(to: peer, at: now))
+    }
+
+    private func perform(_ effects: [HaveExchange.Effect]) {
+        for effect in effects {
+            switch effect {
+            case .send(let request, let peer):
+                outgoingFeed.yield(.direct(DigestMessage.have(request).encoded(), peer))
+                wakeForAnswer()
+            case .answered(let id, let answer, let peer):
+                let (confirmed, denied) = queries.finish(id, answer)
+                handle(.answered(peer, confirmed: confirmed, denied: denied))
+            case .unanswered(let id, _): queries.giveUp(id)
+            }
+        }
+    }
+
+    private func wakeForAnswer() {
+        jobs.start {
+            do {
+                try await Task.sleep(for: HaveExchange.responseTimeout)
+            } catch {
+                // The node is stopping; the waiters are still resumed.
+            }
+            await self.expireQueries()
+        }
+    }
+
+    private func expireQueries() { perform(queries.expire(at: now)) }
+
+    private func answer(_ request: HaveQuery, to peer: PeerID) {
+        guard let queryHandler else { return }
+        jobs.start {
+            let answer = await queryHandler(request)
+            await self.send(answer, to: peer)
+        }
+    }
+
+    private func send(_ answer: HaveResponse, to peer: PeerID) {
+        outgoingFeed.yield(.direct(DigestMessage.haveResponse(answer).encoded(), peer))
+    }
+
+    // MARK: Effects
+
+    private func handle(_ event: MapExchange.Event) {
+        for effect in exchange.handle(event, at: now) { perform(effect) }
+    }
+
+    private func perform(_ effect: MapExchange.Effect) {
+        switch effect {
+        case .publish(let bytes, let isUrgent): outgoingFeed.yield(.publish(bytes, isUrgent: isUrgent))
+        case .direct(let bytes, let peer): outgoingFeed.yield(.direct(bytes, peer))
+        case .rootChanged(let root): outgoingFeed.yield(.root(root))
+        case .fetch(let id, let peer, let message):
+            jobs.start(Self.name(id)) { await self.fetch(id, from: peer, message) }
+        case .abandon(let id): jobs.cancel(Self.name(id))
+        case .answer: break
+        case .save(let position): save(position)
+        case .wake(let instant): wake(at: instant)
+        case .asked(let request, let peer): answer(request, to: peer)
+        case .answered(let answer, let peer): perform(queries.answered(answer, by: peer))
+        case .notice(let notice): log(notice)
+        }
+    }
+
+    private func log(_ notice: MapWarning) {
+        func log(_ level: Logger.Level, _ text: String, _ metadata: Logger.Metadata) {
+            warnings.log(text, to: logger, level, text, metadata)
+        }
+        switch notice {
+        case .malformed(let peer, let error):
+            log(.warning, "dropped a malformed cache announcement", ["from": "\(peer)", "error": "\(error)"])
+        case .refused(let peer):
+            log(.warning, "refused a cache digest with missing or too many pages", ["from": "\(peer)"])
+        case .damaged(let peer):
+            log(.info, "fetching a cache digest again: it differs from its owner's", ["of": "\(peer)"])
+        case .unreliable(let peer):
+            log(.info, "fetching a cache digest again: its owner denied too many keys", ["of": "\(peer)"])
+        }
+    }
+
+    private static func name(_ id: MapExchange.FetchID) -> String { "cache-map-fetch-\(id.rawValue)" }
+
+    private func fetch(_ id: MapExchange.FetchID, from peer: PeerID, _ message: [UInt8]) async {
+        do {
+            try await cluster.withStream(.digests, to: peer, timeout: Self.fetchTimeout) { stream in
+                try await stream.send(message)
+                await stream.finish()
+                while let part = try await stream.receive() { await self.fetched(id, part) }
+            }
+        } catch {
+            logger.debug("cannot fetch a cache digest", metadata: ["from": "\(peer)", "error": "\(error)"])
+        }
+        handle(.fetchEnded(id))
+    }
+
+    private func fetched(_ id: MapExchange.FetchID, _ part: [UInt8]) { handle(.fetched(id, part)) }
+
+    private func wake(at instant: MonotonicInstant) {
+        let deadline = origin + .nanoseconds(instant.nanoseconds)
+        jobs.cancel(Self.timer)
+        jobs.start(Self.timer) {
+            do {
+                try await Task.sleep(until: deadline, clock: .continuous)
+                await self.woke()
+            } catch {
+                // Another wake replaced this one.
+            }
+        }
+    }
+
+    private func woke() { handle(.timer) }
+
+    private func save(_ position: SavedPosition) {
+        do {
+            try Data(position.encoded()).write(to: URL(fileURLWithPath: savePath), options: .atomic)
+        } catch {
+            // The next start begins a new epoch, which costs a fetch by each peer.
+            logger.warning("cannot write the cache map's position", metadata: ["error": "\(error)"])
+        }
+    }
+
+    /// Reads the last run's position; nil starts a new epoch.
+    package static func saved(_ path: String) -> SavedPosition? {
+        FileManager.default.contents(atPath: path).flatMap { try? SavedPosition(decoding: [UInt8]($0)) }
+    }
+}

@@ -1,0 +1,380 @@
+package import ClusterModel
+package import Gossip
+package import Logging
+internal import Synchronization
+internal import Telemetry
+package import Wire
+
+/// Connects the membership protocol to the rest of the node: it forwards events, logs notices and opens streams to
+/// peers.
+///
+/// Like `MembershipShell`, it runs on the event loop of the peer links.
+package actor ClusterShell: ClusterMembership {
+    /// The callbacks through which the rest of the node receives cluster events.
+    package struct Listener: Sendable {
+        var changed: @Sendable (MemberChange) async -> Void
+        var delivered: @Sendable ([UInt8], PeerID) async -> Void
+        /// Receives a datagram that a member sent only to this node.
+        var deliveredDirect: @Sendable ([UInt8], PeerID) async -> Void
+        /// Receives a member whose cache maps differ from this node's.
+        var mapRootDiffers: @Sendable (PeerID) async -> Void
+        var persist: @Sendable ([MemberSnapshot]) -> Void
+
+        package init(
+            changed: @escaping @Sendable (MemberChange) async -> Void,
+            delivered: @escaping @Sendable ([UInt8], PeerID) async -> Void,
+            deliveredDirect: @escaping @Sendable ([UInt8], PeerID) async -> Void,
+            mapRootDiffers: @escaping @Sendable (PeerID) async -> Void,
+            persist: @escaping @Sendable ([MemberSnapshot]) -> Void
+        ) {
+            self.changed = changed
+            self.delivered = delivered
+            self.deliveredDirect = deliveredDirect
+            self.mapRootDiffers = mapRootDiffers
+            self.persist = persist
+        }
+    }
+
+    /// The capacity of the event queue: a few minutes' worth in a cluster of hundreds.
+    static let eventsMax = 65_536
+
+    /// The time for which a departed member is still listed; an autoscaler replaces many nodes a day.
+    private static let leftMemberTTL = Duration.seconds(300)
+
+    /// An event for the listener; events are delivered in order.
+    enum Event: Sendable {
+        case changed(MemberChange)
+        case delivered([UInt8], PeerID)
+        case deliveredDirect([UInt8], PeerID)
+        case mapRootDiffers(PeerID)
+    }
+
+    package nonisolated let selfID: PeerID
+    private let shell: MembershipShell
+    private let links: PeerLinks
+    private let logger: Logger
+    private var listener: Listener?
+    private let (events, eventFeed) = AsyncStream.makeStream(
+        of: Event.self, bufferingPolicy: .bufferingOldest(eventsMax))
+    private var causes = RateLimitedLog<Cause>()
+    /// A condition that `status` shows for as long as it lasts.
+    private enum WarningKind: Int { case identity, address, blocked }
+    private var activeWarnings: [WarningKind: String] = [:]
+    private let view = Mutex(KnownMembers())
+    private let draining = Mutex(false)
+    private let stalled = Mutex(StalledPeers())
+    /// The peers to which a stream could not be opened since the last `takeFailedDials`.
+    private let failedDials = Mutex<Set<PeerID>>([])
+    /// Whether a clone kept this node's identity, which makes the member table stale.
+    private var hasRelinquishedIdentity = false
+
+    package init(selfID: PeerID, own: Member, shell: MembershipShell, links: PeerLinks, logger: Logger) {
+        self.selfID = selfID
+        self.shell = shell
+        self.links = links
+        self.logger = logger
+        view.withLock { $0.update(own) }
+    }
+
+    package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
+
+    /// Runs the protocol until the task is cancelled.
+    package func run(seeds: [PeerAddress], listener: Listener) async {
+        self.listener = listener
+        do {
+            try await shell.begin(seeds: seeds) { [weak self] output in self?.assumeIsolated { $0.receive(output) } }
+        } catch {
+            logger.error("gossip cannot start", metadata: ["error": "\(error)"])
+            return
+        }
+        await withTaskGroup(of: Void.self) { group in
+            group.addTask { [events] in
+                // Strictly in order: a reordered death and return would leave a member in the wrong state.
+                for await item in events {
+                    switch item {
+                    case .changed(let change): await listener.changed(change)
+                    case .delivered(let bytes, let peer): await listener.delivered(bytes, peer)
+                    case .deliveredDirect(let bytes, let peer): await listener.deliveredDirect(bytes, peer)
+                    case .mapRootDiffers(let peer): await listener.mapRootDiffers(peer)
+                    }
+                }
+            }
+            // Ends when the links stop or the task is cancelled; datagrams go to their handler instead.
+            for await _ in links.datagrams {}
+            group.cancelAll()
+        }
+    }
+
+    /// Announces that this node leaves and waits until that is broadcast; returns at once if it has already left.
+    package func leave() async { await shell.leave() }
+
+    /// Gossips this node's load; a change of its class is pushed at once.
+    package func setLoad(_ load: LoadRecord) { handle(.loadChanged(load)) }
+
+    /// Gossips how many cache keys and bytes this node holds.
+    package func setCacheSummary(_ cacheSummary: CacheSummary) { handle(.cacheSummaryChanged(cacheSummary)) }
+
+    /// The protocol's counters since the start.
+    package var counters: GossipCounters { state.report }
+    /// The local health score, from 0 (healthy) to 7.
+    package var localHealth: Int { state.localHealthScore }
+    /// The number of events that were dropped because the queue was full.
+    package private(set) var eventsDropped: UInt64 = 0
+    /// The number of wall-clock jumps since the start.
+    package var clockJumps: UInt64 { shell.assumeIsolated { $0.clockJumps } }
+    /// The current warnings for the operator.
+    package var warnings: [String] {
+        let flags = state.own.load.flags
+        return activeWarnings.keys.sorted { $0.rawValue < $1.rawValue }.compactMap { cause in
+            switch cause {
+            case .address where !flags.contains(.addressMismatch): nil
+            case .blocked where !flags.contains(.udpBlocked): nil
+            default: activeWarnings[cause]
+            }
+        }
+    }
+
+    /// Announces whether this node is draining.
+    package func setDraining(_ isDraining: Bool) {
+        draining.withLock { $0 = isDraining }
+        handle(.draining(isDraining))
+    }
+
+    package nonisolated var isDraining: Bool { draining.withLock { $0 } }
+
+    func publish(_ record: [UInt8], isUrgent: Bool = true) { handle(.publish(record, isUrgent: isUrgent)) }
+
+    /// Applies `change` to this node's metadata, announces the result, and returns the closure's value.
+    package func announce<Value: Sendable>(_ change: @Sendable (inout MemberMetadata) -> Value) -> Value {
+        var metadata = state.own.metadata
+        let value = change(&metadata)
+        handle(.metadataChanged(metadata))
+        return value
+    }
+
+    /// Sends one datagram to one member, best effort.
+    package func sendDirect(_ record: [UInt8], to peer: PeerID) { handle(.sendDirect(record, to: peer)) }
+
+    /// The maximum size of a record for `sendDirect`.
+    package var directBytesMax: Int { state.directBytesMax }
+
+    /// Replaces the addresses of the seeds.
+    package func seedsResolved(_ addresses: [PeerAddress]) { handle(.seedsResolved(addresses)) }
+
+    /// Sets the root hash over the cache maps that this node knows.
+    func setMapRoot(_ root: UInt32) { handle(.mapRootChanged(root)) }
+
+    /// All members in the table, including this node, sorted by ID.
+    package var allMembers: [Member] { hasRelinquishedIdentity ? [state.own] : state.members }
+
+    /// All members except those that left long ago, and the current time for computing the age of their load.
+    package var membersNow: ([Member], MonotonicInstant) {
+        let now = shell.assumeIsolated { $0.now }
+        return (hasRelinquishedIdentity ? [state.own] : state.members(leftWithin: Self.leftMemberTTL, at: now), now)
+    }
+
+    /// Serves a member's push/pull.
+    package func serveExchange(_ stream: any PeerStream) async throws { try await shell.serveExchange(stream) }
+
+    private var state: Membership { shell.assumeIsolated { $0.state } }
+
+    private func handle(_ event: Membership.Event) { shell.assumeIsolated { $0.handle(event) } }
+
+    private func receive(_ output: MembershipShell.Output) {
+        switch output {
+        case .changed(let change): report(change)
+        case .notice(let notice): log(notice)
+        case .delivered(let bytes, let peer): enqueue(.delivered(bytes, peer))
+        case .deliveredDirect(let bytes, let peer): enqueue(.deliveredDirect(bytes, peer))
+        case .mapRootDiffers(let peer): enqueue(.mapRootDiffers(peer))
+        case .persist(let members): listener?.persist(members)
+        case .clockJumped(let step): logClockJump(step)
+        }
+    }
+
+    private func report(_ change: MemberChange) {
+        let member = change.member
+        let before = view.withLock { known in
+            defer { known.update(member) }
+            return known.members[member.id]
+        }
+        if !member.isUp || change.kind == .restarted { stalled.withLock { _ = $0.peers.remove(member.id) } }
+        if let before, before.isUp { reportStall(of: member, wasAllowed: stalls.allows(before)) }
+        if change.kind != .load, change.kind != .cacheSummary {
+            logger.info(
+                "member \(change.kind.rawValue)",
+                metadata: ["member": "\(change.member.name)", "address": "\(change.member.address)"])
+        }
+        enqueue(.changed(change))
+    }
+
+    // MARK: Stalled transfers
+
+    /// The nodes whose transfers stall; `livePeers` omits them.
+    package nonisolated var stalls: StalledPeers { stalled.withLock { $0 } }
+
+    func changeStalls(_ change: @Sendable (inout StalledPeers) -> Void) {
+        let before = stalls
+        stalled.withLock { change(&$0) }
+        for member in upPeers { reportStall(of: member, wasAllowed: before.allows(member)) }
+    }
+
+    /// Reports the start and the end of a stall like those of a partition, so that both sides reconcile their results.
+    private func reportStall(of member: Member, wasAllowed: Bool) {
+        guard member.isUp, member.id != selfID, stalls.allows(member) != wasAllowed else { return }
+        enqueue(.changed(MemberChange(kind: wasAllowed ? .suspected : .returned, member: member)))
+    }
+
+    nonisolated func takeFailedDials() -> Set<PeerID> {
+        failedDials.withLock { peers in
+            defer { peers = [] }
+            return peers
+        }
+    }
+
+    func enqueue(_ item: Event) {
+        guard case .dropped = eventFeed.yield(item) else { return }
+        eventsDropped += 1
+        log(.overload, .error, "this node is overloaded and dropped gossip events")
+    }
+
+    // MARK: Logging
+
+    /// The causes of log lines, each of which is logged at most once a minute.
+    private enum Cause: Hashable {
+        case seed(PeerAddress)
+        case ownSeed(PeerAddress)
+        case refusal(PeerAddress)
+        case stall, clock, records, malformed, identity, givenUp, address, blocked, members, overload
+    }
+
+    private func log(_ cause: Cause, _ level: Logger.Level, _ text: String, _ metadata: Logger.Metadata = [:]) {
+        causes.log(cause, to: logger, level, text, metadata)
+    }
+
+    /// Explains why a seed accepts connections but refuses the link; nil if it does not.
+    ///
+    /// A node reveals nothing to an unauthenticated peer, so a wrong key is a guess.
+    package func refusal(by seed: PeerAddress) -> String? {
+        let failure = links.assumeIsolated { $0.dialFailure(at: seed) }
+        if let failure, case .incompatibleVersion = failure { return "cannot join a seed: \(failure)" }
+        guard case .handshakeFailed(_, let reason) = failure,
+            reason != WireError.selfDialed, !reason.hasPrefix(WireError.handshakeTimedOut)
+        else { return nil }
+        return "seed \(seed) refuses this node: it probably has another cluster key or cluster name (\(reason)); "
+            + "give both the same --cluster-key-file and --cluster-name, and --join the seed's --bind address"
+    }
+
+    private func logClockJump(_ step: Duration) {
+        let seconds = (step.inSeconds * 10).rounded() / 10
+        log(.clock, .warning, "the wall clock jumped by \(seconds) s; gossip uses the monotonic clock")
+    }
+
+    private func log(_ notice: GossipNotice) {
+        switch notice {
+        case .seedUnreachable(let address):
+            if case .handshakeFailed(_, WireError.selfDialed) = links.assumeIsolated({ $0.dialFailure(at: address) }) {
+                return log(.ownSeed(address), .info, "seed \(address) resolves to this node itself; retrying")
+            }
+            let refusal = refusal(by: address)
+            let noAnswer = "seed \(address) does not answer; check that a node runs there with that --bind"
+            log(refusal == nil ? .seed(address) : .refusal(address), .warning, "\(refusal ?? noAnswer); retrying")
+        case .seedReached(let address, let peer): logger.info("seed \(address) answers", metadata: ["id": "\(peer)"])
+        case .identityConflict(let address):
+            let text =
+                "\(address) uses this node's identity: its root directory is a copy; give one of the two a new root"
+            activeWarnings[.identity] = text
+            log(.identity, .error, text)
+        case .identityRelinquished(let address):
+            hasRelinquishedIdentity = true
+            let text =
+                "\(address) had this node's identity first: this node is a copy and has stopped gossiping; give it a new root"
+            activeWarnings[.identity] = text
+            log(.givenUp, .error, text)
+        case .eventLoopStalled(let duration):
+            log(.stall, .warning, "this node was stopped or overloaded for \(duration.inSeconds) s")
+        case .userRecordsDropped(let count):
+            log(.records, .warning, "\(count) cache announcements were dropped: too many at once")
+        case .advertisedAddressDiffers(let seen):
+            let text = "members see this node at \(seen), which it does not advertise; see --advertise"
+            activeWarnings[.address] = text
+            log(.address, .warning, text)
+        case .datagramsBlocked:
+            let text = "this node's datagrams do not get through; is UDP blocked? streams are used instead"
+            activeWarnings[.blocked] = text
+            log(.blocked, .warning, text)
+        case .tableFull(let members):
+            log(
+                .members, .warning,
+                "cannot add a member: \(members) members are up, the maximum; divide the cluster")
+        case .malformed(let address, let error):
+            log(
+                .malformed, .warning, "dropped malformed gossip",
+                ["from": "\(address.map(\.description) ?? "-")", "error": "\(error)"])
+        }
+    }
+
+    // MARK: PeerDialer
+
+    package nonisolated var livePeers: [Member] { upPeers.filter(stalls.allows) }
+
+    /// The live peers and those whose transfers stall, sorted by ID.
+    package nonisolated var upPeers: [Member] {
+        view.withLock { known in known.members.values.filter { $0.isUp && $0.id != selfID } }.sorted { $0.id < $1.id }
+    }
+
+    /// All remembered members, including this node and those that are down.
+    package nonisolated var knownMembers: [Member] { view.withLock { Array($0.members.values) } }
+
+    package nonisolated func open(
+        _ service: PeerService, to peer: PeerID, priority: StreamPriority
+    ) async throws -> any PeerStream {
+        guard let member = view.withLock({ $0.members[peer] }), member.isUp else {
+            throw PeerCallError.unknownPeer(peer)
+        }
+        let traceparent = BuildScope.traceparent
+        return try await openUnlessCancelled { [self, links] in
+            do {
+                return try await links.open(
+                    service.name, to: member.address, expecting: peer, priority: priority, traceparent: traceparent)
+            } catch let error as WireError {
+                failedDials.withLock { _ = $0.insert(peer) }
+                throw error
+            }
+        }
+    }
+
+    package nonisolated func name(of peer: PeerID) -> String {
+        view.withLock { $0.members[peer]?.name } ?? "\(peer)"
+    }
+}
+
+/// All members that are up, and those that went down most recently.
+///
+/// The latter are kept for their names in reports. They are bounded because nodes may have a new identity at each
+/// start.
+struct KnownMembers: Sendable {
+    /// The maximum number of remembered members that are down.
+    static let downMax = 4_096
+
+    private(set) var members: [PeerID: Member] = [:]
+    /// The order in which the members went down.
+    private var downTurns: [PeerID: UInt64] = [:]
+    private var turns: UInt64 = 0
+
+    /// Stores a member's current state, and evicts the one that has been down the longest if there are too many.
+    mutating func update(_ member: Member) {
+        members[member.id] = member
+        guard !member.isUp else {
+            downTurns[member.id] = nil
+            return
+        }
+        guard downTurns[member.id] == nil else { return }
+        turns += 1
+        downTurns[member.id] = turns
+        guard downTurns.count > Self.downMax else { return }
+        guard let oldest = downTurns.min(by: { $0.value < $1.value })?.key else { return }
+        downTurns[oldest] = nil
+        members[oldest] = nil
+    }
+}

@@ -1,0 +1,255 @@
+internal import ClusterKeys
+package import ClusterModel
+internal import Gossip
+package import Interfaces
+package import Logging
+package import Sodium
+internal import Tasks
+package import Wire
+
+/// The shell of `KeyRotation`: it exchanges rings with peers, persists the ring and applies it to the links.
+package actor KeyShell {
+    private typealias Rotation = KeyRotation<ClusterKey>
+
+    private struct Exchange: Sendable {
+        var number: UInt64
+        var peer: PeerID
+        var address: PeerAddress
+        var message: [UInt8]
+    }
+
+    /// The causes of log lines, each of which is logged at most once a minute.
+    private enum Cause: Hashable { case ringRefused }
+
+    private static let exchangeTimeout = Duration.seconds(5)
+
+    private let links: PeerLinks
+    private let cluster: ClusterShell
+    private let path: String
+    private let logger: Logger
+    private let loadChanged: @Sendable () async -> Void
+    private let mapKeyChanged: @Sendable ([UInt8]) async -> Void
+    private let origin = ContinuousClock.now
+    private var rotation: Rotation
+    /// The ring that the links use.
+    private var used: ClusterKeyRing
+    /// The task that applies the newest ring to the links, while it runs.
+    private var applying: Task<Void, Never>?
+    private var wakeAt = MonotonicInstant.zero
+    private var sleep: Task<Void, Never>?
+    private let (exchanged, exchangeFeed) = AsyncStream.makeStream(of: Exchange.self)
+    private var tokens: UInt64 = 0
+    /// The answers for peers' exchanges, while their event is handled.
+    private var answers: [UInt64: ClusterKeyRing] = [:]
+    private var isOver = false
+    private var causes = RateLimitedLog<Cause>()
+    /// The callers that wait for a command, by its token.
+    private var waiting: [UInt64: CheckedContinuation<Void, any Error>] = [:]
+
+    /// `ring` is the ring that the links use now; changes are persisted at `path`.
+    package init(
+        ring: ClusterKeyRing, links: PeerLinks, cluster: ClusterShell, path: String, graceSeconds: UInt64,
+        logger: Logger, loadChanged: @escaping @Sendable () async -> Void,
+        mapKeyChanged: @escaping @Sendable ([UInt8]) async -> Void
+    ) {
+        rotation = Rotation(ring: ring, settings: Rotation.Settings(graceSeconds: graceSeconds))
+        used = ring
+        self.links = links
+        self.cluster = cluster
+        self.path = path
+        self.logger = logger
+        self.loadChanged = loadChanged
+        self.mapKeyChanged = mapKeyChanged
+    }
+
+    /// The hash of the ring for the load record.
+    package var keySet: UInt16 { rotation.keySet }
+    /// The number of completed and failed ring exchanges since the start.
+    package var exchanges: UInt64 { rotation.exchangesDone }
+    package var exchangesFailed: UInt64 { rotation.exchangesFailed }
+
+    package var view: [KeyView] {
+        rotation.ring.entries.enumerated().map { index, entry in
+            KeyView(
+                fingerprint: "\(entry.fingerprint)", state: entry.isRetired ? .retired : index == 0 ? .seals : .opens,
+                generation: entry.generation, retiredUntil: entry.retiredUntil)
+        }
+    }
+
+    // MARK: Lifecycle
+
+    /// Keeps the ring equal to those of the peers until the task is cancelled.
+    package func run() async {
+        await withDiscardingTaskGroup { group in
+            group.addTask {
+                for await other in self.links.keyMismatches {
+                    await self.handle(.keyMismatch(other.peer, other.address))
+                }
+            }
+            group.addTask { await self.runTimer() }
+            for await exchange in exchanged { group.addTask { await self.perform(exchange) } }
+        }
+        isOver = true
+        for (_, operators) in waiting { operators.resume(throwing: CancellationError()) }
+        waiting = [:]
+    }
+
+    private func runTimer() async {
+        // A node without a cluster key exchanges no rings.
+        while !Task.isCancelled, rotation.ring.hasClusterKey {
+            handle(.timer(await peers()))
+            let duration = wakeAt - moment.now
+            guard duration > .zero else { continue }
+            let sleep = Task { _ = try? await Task.sleep(for: duration) }
+            self.sleep = sleep
+            await withTaskCancellationHandler {
+                await sleep.value
+            } onCancel: {
+                sleep.cancel()
+            }
+        }
+    }
+
+    private func peers() async -> [Rotation.Peer] {
+        await cluster.allMembers.filter { $0.id != cluster.selfID && $0.state != .left }.map {
+            Rotation.Peer(
+                id: $0.id, address: $0.address, name: $0.name, isUp: $0.isUp, keySet: $0.load.keySet)
+        }
+    }
+
+    private var moment: Rotation.Moment {
+        Rotation.Moment(
+            now: MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds),
+            unixSeconds: PeerLinks.unixSeconds)
+    }
+
+    private func handle(_ event: Rotation.Event) {
+        let refused = rotation.ringsRefused
+        let effects = rotation.handle(event, at: moment)
+        if rotation.ringsRefused > refused { logRefusal() }
+        for effect in effects {
+            switch effect {
+            case .exchange(let number, let peer, let address, let ring):
+                exchangeFeed.yield(
+                    Exchange(number: number, peer: peer, address: address, message: ring.encoded()))
+            case .answer(let token, let ring): answers[token] = ring
+            case .adopt(let ring, let cause):
+                // The remaining effects assume a ring that was not persisted.
+                guard keep(ring, cause) else { return handle(.notPersisted) }
+            case .agreed(let address): Task { await links.keyRingMatched(at: address) }
+            case .finish(let token, let error):
+                guard let requester = waiting.removeValue(forKey: token) else { break }
+                if let error { requester.resume(throwing: error) } else { requester.resume() }
+            case .wake(let instant):
+                if instant < wakeAt { sleep?.cancel() }
+                wakeAt = instant
+            }
+        }
+    }
+
+    // MARK: Effects
+
+    private func keep(_ ring: ClusterKeyRing, _ cause: Rotation.Cause) -> Bool {
+        do {
+            try ring.keep(at: path)
+        } catch {
+            logger.error("cannot store the key ring", metadata: ["path": "\(path)", "error": "\(error)"])
+            return false
+        }
+        rotation.didPersist()
+        logger.notice(
+            "the cluster keys changed: \(describe(cause))",
+            metadata: [
+                "primary": "\(ring.entries[0].fingerprint)", "installed": "\(ring.installed.count)",
+                "retired": "\(ring.entries.count - ring.installed.count)",
+            ])
+        if applying == nil { applying = Task { await applyRing() } }
+        return true
+    }
+
+    private func logRefusal() {
+        causes.log(
+            .ringRefused, to: logger, .warning,
+            "refused a peer's key ring, which would remove all keys of this node; "
+                + "find the node that makes such rings, stop it, then `peerbuild keys rotate`")
+    }
+
+    private func describe(_ cause: Rotation.Cause) -> String {
+        switch cause {
+        case .gracePeriodEnded: "a retired key expired"
+        case .ordered(let step): "an operator's \(step.rawValue) command"
+        case .learned(let peer): peer.map { "node \(cluster.name(of: $0)) had newer keys" } ?? "a peer had newer keys"
+        }
+    }
+
+    /// Applies the newest ring to the links and notifies the rest of the node.
+    ///
+    /// Only one such task runs at a time, so an older ring never overwrites a newer one.
+    private func applyRing() async {
+        while used != rotation.ring {
+            let (fresh, before) = (rotation.ring, used)
+            used = fresh
+            do {
+                try await links.replaceKeys(fresh)
+            } catch {
+                logger.error("cannot apply the key ring to the peer links", metadata: ["error": "\(error)"])
+            }
+            if fresh.mapKey != before.mapKey { await mapKeyChanged(fresh.mapKey) }
+            await loadChanged()
+        }
+        applying = nil
+    }
+
+    private func perform(_ exchange: Exchange) async {
+        let links = links
+        do {
+            let timedOut = PeerCallError.timedOut(.keys, exchange.peer)
+            let answer = try await withTimeout(Self.exchangeTimeout, orThrow: timedOut) {
+                try await links.open(PeerService.keys.name, to: exchange.address, expecting: exchange.peer)
+                    .exchange(exchange.message)
+            }
+            handle(.exchangeAnswered(number: exchange.number, try ClusterKeyRing(decoding: answer)))
+        } catch {
+            logger.debug("a key ring exchange failed", metadata: ["peer": "\(exchange.peer)", "error": "\(error)"])
+            let wasReached = if case WireError.handshakeFailed = error { true } else { false }
+            handle(.exchangeFailed(number: exchange.number, wasReached: wasReached))
+        }
+    }
+
+    /// Serves a peer's exchange: merges its ring and replies with the result.
+    package func serve(_ stream: any PeerStream) async throws {
+        guard let message = try await stream.receive() else { return }
+        let theirs = try ClusterKeyRing(decoding: message)
+        tokens += 1
+        let token = tokens
+        handle(.exchangeRequested(token: token, theirs))
+        // The links must accept the keys that the peer may use once it has the reply.
+        await applying?.value
+        // No reply if the ring could not be persisted, because a restart would forget it.
+        if let ring = answers.removeValue(forKey: token) { try await stream.send(ring.encoded()) }
+        await stream.finish()
+    }
+
+    // MARK: Commands
+
+    /// Runs an operator's command on this node and all live members.
+    package func change(_ change: KeyChange) async throws {
+        let order: KeyCommand<ClusterKey>
+        switch change {
+        case .list: return
+        case .install(let text): order = .install(try ClusterKey(base64: text, place: "the key to install"))
+        case .use(let name): order = .use(try rotation.ring.key(named: name))
+        case .remove(let name): order = .remove(try rotation.ring.key(named: name))
+        case .rotate: order = .rotate(fresh: try .generate())
+        }
+        guard !isOver else { throw CancellationError() }
+        tokens += 1
+        let token = tokens
+        try await withCheckedThrowingContinuation { requester in
+            waiting[token] = requester
+            handle(.ordered(token: token, order))
+        }
+        // The links must use the new ring before the command returns.
+        await applying?.value
+    }
+}

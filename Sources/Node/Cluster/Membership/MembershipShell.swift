@@ -1,0 +1,311 @@
+package import ClusterModel
+internal import Glibc
+package import Gossip
+package import Logging
+internal import Tasks
+package import Wire
+
+/// The shell of the membership protocol: it feeds it datagrams, timers and streams, and performs its effects.
+///
+/// It runs on the event loop of the peer links, so a datagram is handled and answered without an actor hop. Nodes and
+/// the gossip benchmark share it.
+package actor MembershipShell {
+    /// An output of the protocol for the rest of the node.
+    package enum Output: Sendable {
+        case changed(MemberChange)
+        case notice(GossipNotice)
+        /// A record that a member published.
+        case delivered([UInt8], from: PeerID)
+        /// A datagram that a member sent only to this node.
+        case deliveredDirect([UInt8], from: PeerID)
+        /// This member's cache maps differ from this node's.
+        case mapRootDiffers(PeerID)
+        case persist([MemberSnapshot])
+        /// The wall clock jumped by this amount, which is negative for a jump back.
+        case clockJumped(Duration)
+    }
+
+    /// The clocks, resolver and task runner that the shell uses.
+    package struct Dependencies: Sendable {
+        /// The origin of the protocol's monotonic time.
+        package var origin: ContinuousClock.Instant
+        /// The time since 1970, which may jump.
+        package var wallClock: @Sendable () -> Duration
+        /// Resolves the seeds to their current addresses.
+        package var lookUpSeeds: @Sendable () async -> [PeerAddress]
+        /// Persists and returns a boot ID that is higher than the argument and than all earlier ones.
+        package var advanceBootID: @Sendable (UInt64) throws -> UInt64
+        /// Starts a task of the node.
+        package var start: @Sendable (@escaping @Sendable () async -> Void) -> Void
+
+        package init(
+            origin: ContinuousClock.Instant, wallClock: @escaping @Sendable () -> Duration,
+            lookUpSeeds: @escaping @Sendable () async -> [PeerAddress],
+            advanceBootID: @escaping @Sendable (UInt64) throws -> UInt64,
+            start: @escaping @Sendable (@escaping @Sendable () async -> Void) -> Void
+        ) {
+            self.origin = origin
+            self.wallClock = wallClock
+            self.lookUpSeeds = lookUpSeeds
+            self.advanceBootID = advanceBootID
+            self.start = start
+        }
+    }
+
+    /// The timeout of an exchange, so that a stalled member cannot hold it open.
+    private static let exchangeTimeout = Duration.seconds(10)
+    /// The delay before retrying a boot ID that could not be persisted.
+    private static let bootIDRetryDelay = Duration.seconds(10)
+
+    private let links: PeerLinks
+    private let logger: Logger
+    private let dependencies: Dependencies
+    private var membership: Membership
+    private var output: (@Sendable (Output) -> Void)?
+    /// The time of the protocol's outstanding wake.
+    private var wakeAt: MonotonicInstant?
+    private var wallClock: ClockJumpDetector
+    private var restore = SnapshotRestoreDetector()
+    /// Counts while the machine runs, unlike `ContinuousClock`.
+    private let awakeSince = SuspendingClock.now
+    private var hasLeft = false
+    private var answers: [UInt64: CheckedContinuation<[UInt8]?, Never>] = [:]
+    private var answerCount: UInt64 = 0
+    private var leaving: [CheckedContinuation<Void, Never>] = []
+
+    package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
+
+    package init(membership: Membership, links: PeerLinks, dependencies: Dependencies, logger: Logger) {
+        self.membership = membership
+        self.links = links
+        self.dependencies = dependencies
+        self.logger = logger
+        wallClock = ClockJumpDetector()
+    }
+
+    /// The system's wall clock, as the time since 1970.
+    package static var systemWallClock: Duration {
+        var time = timespec()
+        clock_gettime(CLOCK_REALTIME, &time)
+        return .seconds(time.tv_sec) + .nanoseconds(time.tv_nsec)
+    }
+
+    /// The protocol's current time.
+    package var now: MonotonicInstant {
+        MonotonicInstant(nanoseconds: (ContinuousClock.now - dependencies.origin).nanoseconds)
+    }
+
+    /// The current state of the protocol.
+    package var state: Membership { membership }
+
+    /// The number of wall-clock jumps since the start.
+    package var clockJumps: UInt64 { wallClock.jumps }
+
+    // MARK: Lifecycle
+
+    /// Starts the protocol; `output` is called on the event loop's thread.
+    package func begin(seeds: [PeerAddress], _ output: @escaping @Sendable (Output) -> Void) throws {
+        self.output = output
+        try links.assumeIsolated { links in
+            try links.setWakeHandler { [weak self] in self?.assumeIsolated { $0.woke() } }
+            links.setDatagramHandler { [weak self] datagram in self?.assumeIsolated { $0.received(datagram) } }
+        }
+        readWallClock()
+        handle(.join(seeds: seeds))
+    }
+
+    /// Announces that this node leaves and waits until that is broadcast; returns at once if it has already left.
+    package func leave() async {
+        guard !hasLeft else { return }
+        await withCheckedContinuation { continuation in
+            leaving.append(continuation)
+            handle(.leave)
+        }
+    }
+
+    // MARK: Events
+
+    package func handle(_ event: Membership.Event) {
+        for effect in membership.handle(event, at: now) { apply(effect) }
+    }
+
+    private func apply(_ effect: Membership.Effect) {
+        switch effect {
+        case .send(let bytes, let address): send(bytes, to: address)
+        case .wake(let instant): wake(at: instant)
+        case .lookUpSeeds: dependencies.start { await self.lookUpSeeds() }
+        case .connect(let token, let address, let peer, let within):
+            dependencies.start { await self.connect(token, address, peer, within) }
+        case .exchange(let id, let address, let peer, let message):
+            dependencies.start { await self.exchange(id, address, peer, message) }
+        case .answerExchange(let token, let answer): answers.removeValue(forKey: token)?.resume(returning: answer)
+        case .report(let change): report(change)
+        case .notice(let notice): forward(notice)
+        case .deliver(let bytes, let peer): output?(.delivered(bytes, from: peer))
+        case .deliverDirect(let bytes, let peer): output?(.deliveredDirect(bytes, from: peer))
+        case .mapRootDiffers(let peer): output?(.mapRootDiffers(peer))
+        case .persist(let members): output?(.persist(members))
+        case .bootIDNeeded(let above):
+            dependencies.start {
+                await self.advanceBootID(
+                    above: above, "this node reclaims its identity from a copy of its root directory")
+            }
+        case .leaveFinished:
+            hasLeft = true
+            for continuation in leaving { continuation.resume() }
+            leaving = []
+        }
+    }
+
+    private func received(_ datagram: ReceivedDatagram) {
+        handle(
+            .datagram(datagram.bytes, from: datagram.source, sender: datagram.sender, bootID: datagram.senderBootID))
+    }
+
+    private func send(_ bytes: [UInt8], to address: PeerAddress) {
+        do {
+            if try links.assumeIsolated({ try $0.sendDatagram(bytes, to: address) }) { return }
+        } catch {
+            logger.debug("cannot send a datagram", metadata: ["to": "\(address)", "error": "\(error)"])
+        }
+        // Deferred, because the effects of another event are being performed.
+        dependencies.start { await self.handle(.sendFailed(to: address)) }
+    }
+
+    private func report(_ change: MemberChange) {
+        let member = change.member
+        links.assumeIsolated { links in
+            guard member.id != links.peerID else { return }
+            if member.isUp {
+                links.know(member.id, bootID: member.bootID, at: member.address)
+            } else if change.kind == .died {
+                links.giveUp(member.id, at: member.address)
+            }
+        }
+        output?(.changed(change))
+    }
+
+    private func forward(_ notice: GossipNotice) {
+        output?(.notice(notice))
+        guard case .identityRelinquished = notice else { return }
+        // Peers treat the clone as this node, so this process must stop using them.
+        for member in membership.members where member.isUp && member.id != links.peerID {
+            links.assumeIsolated { $0.giveUp(member.id, at: member.address) }
+            output?(.changed(MemberChange(leaving: member)))
+        }
+    }
+
+    /// Switches to a higher boot ID, as after a restart; `reason` is logged.
+    private func advanceBootID(above: UInt64, _ reason: String) async {
+        while !Task.isCancelled {
+            do {
+                return resume(under: try dependencies.advanceBootID(above), reason)
+            } catch {
+                logger.error("cannot store a higher boot ID; retrying", metadata: ["error": "\(error)"])
+            }
+            do {
+                try await Task.sleep(for: Self.bootIDRetryDelay)
+            } catch {
+                return
+            }
+        }
+    }
+
+    private func resume(under bootID: UInt64, _ reason: String) {
+        // The links must use the new boot ID before the protocol announces it.
+        links.assumeIsolated { $0.advanceBootID(bootID) }
+        handle(.bootIDAdvanced(bootID))
+        logger.notice("\(reason)", metadata: ["boot": "\(bootID)"])
+    }
+
+    private func lookUpSeeds() async { handle(.seedsResolved(await dependencies.lookUpSeeds())) }
+
+    /// Probes a member that does not answer datagrams over TCP.
+    private func connect(_ token: UInt64, _ address: PeerAddress, _ peer: PeerID, _ within: Duration) async {
+        let outcome: Membership.ConnectOutcome =
+            switch await links.probeTCP(at: address, within: within) {
+            case .refused: .refused
+            case .accepted: .accepted
+            // If another node has the address now, the member itself is gone.
+            case .answered(let found, let bootID): found == peer ? .answered(bootID: bootID) : .refused
+            case .silent: .silent
+            case .unreachable: .unreachable
+            }
+        handle(.connectFinished(token: token, outcome))
+    }
+
+    // MARK: Time
+
+    /// Sets the protocol's single timer.
+    ///
+    /// The loop's timers cost no system call, but a needless firing wakes a CPU.
+    private func wake(at instant: MonotonicInstant) {
+        wakeAt = instant
+        let delay = max(.zero, instant - now)
+        links.assumeIsolated { $0.wake(after: delay) }
+    }
+
+    private func woke() {
+        readWallClock()
+        guard let wakeAt else { return }
+        // The loop's time does not advance within an iteration, so a timer that was set late in one may fire early.
+        guard wakeAt <= now else { return wake(at: wakeAt) }
+        self.wakeAt = nil
+        handle(.timer)
+    }
+
+    /// Passes wall-clock changes to the protocol, by which all nodes number the periods alike.
+    private func readWallClock() {
+        let awake = awakeSince.duration(to: SuspendingClock.now)
+        if let gap = restore.read(dependencies.wallClock(), awake: awake) { advanceBootIDAfterRestore(after: gap) }
+        guard let change = wallClock.read(dependencies.wallClock(), at: now) else { return }
+        handle(.wallClockRead(offset: change.offset))
+        if let jump = change.jump { output?(.clockJumped(jump)) }
+    }
+
+    /// Switches to a new boot ID, because a restored process may already have used its next nonces.
+    private func advanceBootIDAfterRestore(after gap: Duration) {
+        guard !hasLeft, leaving.isEmpty else { return }
+        let (bootID, seconds) = (membership.own.bootID, gap.components.seconds)
+        dependencies.start {
+            await self.advanceBootID(
+                above: bootID,
+                "the wall clock is \(seconds) s ahead of this machine's running time, as after a restored snapshot: "
+                    + "this node switches to a new boot ID")
+        }
+    }
+
+    // MARK: Exchanges
+
+    private func exchange(
+        _ id: Membership.ExchangeID, _ address: PeerAddress, _ peer: PeerID?, _ message: [UInt8]
+    ) async {
+        do {
+            // A seed may be a load balancer, which routes each new connection to another node.
+            if peer == nil { await links.redialNext(address) }
+            let stream = try await links.open(PeerService.gossip.name, to: address, expecting: peer)
+            let answer = try await withTimeout(Self.exchangeTimeout) { try await stream.exchange(message) }
+            handle(answer.map { .exchangeAnswered(id, $0) } ?? .exchangeFailed(id))
+        } catch {
+            logger.debug(
+                "a state exchange with a member failed", metadata: ["address": "\(address)", "error": "\(error)"])
+            handle(.exchangeFailed(id))
+        }
+    }
+
+    /// Serves a member's push/pull.
+    package func serveExchange(_ stream: any PeerStream) async throws {
+        guard let message = try await stream.receive() else { return }
+        let answer: [UInt8]? = await withCheckedContinuation { continuation in
+            answerCount += 1
+            answers[answerCount] = continuation
+            handle(.exchangeRequested(token: answerCount, message))
+        }
+        guard let answer else {
+            stream.reset()
+            return
+        }
+        try await stream.send(answer)
+        await stream.finish()
+    }
+}

@@ -1,0 +1,269 @@
+package import CacheMap
+package import ClusterModel
+package import Foundation
+package import Interfaces
+package import OCI
+package import Solver
+internal import SwiftProtobuf
+
+/// Converts between the cluster's values and their protobuf messages, and validates what peers send.
+package enum PeerMessage {
+    /// The maximum number of layers in a chain; overlayfs allows 500.
+    package static let layersMax = 512
+    package static let outputsMax = 256
+    /// The maximum number of holders of one result; only a few are ever contacted.
+    static let holdersMax = 1_024
+
+    /// Decodes a digest and checks its length.
+    package static func digest(_ bytes: Data) throws(PeerCallError) -> Digest {
+        guard let digest = Digest(bytes: bytes) else { throw .malformed("a digest of \(bytes.count) bytes") }
+        return digest
+    }
+
+    /// Checks that a peer's text has at most `bytesMax` bytes and no control characters.
+    package static func text(_ text: String, bytesMax: Int) throws(PeerCallError) -> String {
+        guard text.utf8.count <= bytesMax, !text.utf8.contains(where: { $0 < 0x20 || $0 == 0x7F }) else {
+            throw .malformed("a text with control characters or more than \(bytesMax) bytes")
+        }
+        return text
+    }
+
+    /// Encodes a layer with its blob, if it has one.
+    package static func layer(_ layer: LayerDescriptor) -> Peerbuild_Peer_V1_Layer {
+        .with {
+            $0.id = Data(layer.id.bytes)
+            $0.bytes = layer.bytes
+            if let diffID = layer.diffID { $0.diffID = Data(diffID.bytes) }
+            if let blob = layer.blob {
+                $0.blob.mediaType = blob.mediaType
+                $0.blob.digest = Data(blob.digest.bytes)
+                $0.blob.size = blob.size
+                $0.blob.annotations = blob.annotations ?? [:]
+            }
+            $0.created = layer.created ?? 0
+        }
+    }
+
+    /// Decodes a layer and checks its sizes.
+    package static func layer(_ message: Peerbuild_Peer_V1_Layer) throws(PeerCallError) -> LayerDescriptor {
+        guard (0...LayerDescriptor.bytesMax).contains(message.bytes) else {
+            throw .malformed("a layer of \(message.bytes) bytes; \(LayerDescriptor.bytesMax) is the limit")
+        }
+        var blob: Descriptor?
+        if message.hasBlob {
+            guard (0...LayerDescriptor.bytesMax).contains(message.blob.size) else {
+                throw .malformed("a blob of \(message.blob.size) bytes; \(LayerDescriptor.bytesMax) is the limit")
+            }
+            blob = Descriptor(
+                mediaType: message.blob.mediaType, digest: try digest(message.blob.digest), size: message.blob.size,
+                annotations: message.blob.annotations.isEmpty ? nil : message.blob.annotations)
+        }
+        var layer = LayerDescriptor(
+            id: try digest(message.id), bytes: message.bytes,
+            diffID: message.diffID.isEmpty ? nil : try digest(message.diffID), blob: blob)
+        if message.created > 0 { layer.created = message.created }
+        return layer
+    }
+
+    /// Encodes a snapshot's layers.
+    ///
+    /// Nil is an output that the step did not produce, which differs from an empty snapshot.
+    package static func chain(_ chain: LayerChain?) -> Peerbuild_Peer_V1_Chain {
+        .with {
+            $0.absent = chain == nil
+            $0.layers = chain?.layers.map(layer) ?? []
+        }
+    }
+
+    /// Decodes a chain of at most `layersMax` layers.
+    package static func chain(_ message: Peerbuild_Peer_V1_Chain) throws(PeerCallError) -> LayerChain? {
+        guard !message.absent else { return nil }
+        guard message.layers.count <= layersMax else { throw .malformed("a chain of \(message.layers.count) layers") }
+        var layers: [LayerDescriptor] = []
+        for entry in message.layers { layers.append(try layer(entry)) }
+        return LayerChain(layers)
+    }
+
+    /// Encodes a result with its canonical key.
+    package static func record(_ record: FoundRecord) -> Peerbuild_Peer_V1_Record {
+        .with {
+            $0.canonicalKey = Data(record.canonicalKey.digest.bytes)
+            $0.outputs = record.result.outputs.map(chain)
+            $0.holders = record.result.holders.map(\.rawValue)
+            $0.lineage = Data(record.result.lineage.encoded)
+            $0.reads = Data(record.reads.encoded)
+        }
+    }
+
+    /// Decodes a record with at most `outputsMax` outputs and `holdersMax` holders.
+    package static func record(_ message: Peerbuild_Peer_V1_Record) throws(PeerCallError) -> FoundRecord {
+        guard message.outputs.count <= outputsMax else { throw .malformed("\(message.outputs.count) outputs") }
+        var outputs: [LayerChain?] = []
+        for output in message.outputs { outputs.append(try chain(output)) }
+        return FoundRecord(
+            canonicalKey: CacheKey(try digest(message.canonicalKey)),
+            result: VertexResult(
+                outputs: outputs, holders: try holders(message.holders), lineage: try lineage(message.lineage)),
+            reads: try lineage(message.reads))
+    }
+
+    /// Decodes a lineage; throws if it is truncated.
+    package static func lineage(_ bytes: Data) throws(PeerCallError) -> Lineage {
+        do { return try Lineage(decoding: [UInt8](bytes)) } catch {
+            throw .malformed("a lineage of \(bytes.count) bytes")
+        }
+    }
+
+    private static func holders(_ ids: [UInt64]) throws(PeerCallError) -> [PeerID] {
+        guard ids.count <= holdersMax else { throw .malformed("\(ids.count) holders") }
+        return ids.map(PeerID.init(rawValue:))
+    }
+
+    /// Encodes the bearer challenge of a registry.
+    package static func tokenRequest(_ request: RegistryTokenRequest) -> Peerbuild_Peer_V1_RegistryTokenRequest {
+        .with {
+            ($0.host, $0.realm, $0.service, $0.scopes) = (request.host, request.realm, request.service, request.scopes)
+        }
+    }
+
+    /// Decodes the bearer challenge of a registry.
+    package static func tokenRequest(_ message: Peerbuild_Peer_V1_RegistryTokenRequest) -> RegistryTokenRequest {
+        RegistryTokenRequest(host: message.host, realm: message.realm, service: message.service, scopes: message.scopes)
+    }
+
+    /// Encodes the part of a snapshot that an op reads.
+    package static func selection(_ selection: ContentSelection) -> Peerbuild_Peer_V1_Selection {
+        .with {
+            $0.path = selection.path
+            $0.wildcards = selection.allowsWildcards
+            $0.followsSymlinks = selection.followsSymlinks
+            $0.include = selection.includePatterns
+            $0.exclude = selection.excludePatterns
+            $0.required = selection.requiredPaths
+        }
+    }
+
+    /// Decodes a selection; its patterns are validated where they are used.
+    package static func selection(_ message: Peerbuild_Peer_V1_Selection) -> ContentSelection {
+        ContentSelection(
+            path: message.path, allowsWildcards: message.wildcards, followsSymlinks: message.followsSymlinks,
+            includePatterns: message.include, excludePatterns: message.exclude, requiredPaths: message.required)
+    }
+
+    /// Encodes a prefetch request; no selections means the whole snapshot.
+    package static func prefetch(_ reading: SnapshotSelection) -> Peerbuild_Peer_V1_Prefetch {
+        .with {
+            $0.input = input(reading.tree)
+            $0.selections = (reading.selections ?? []).map(selection)
+        }
+    }
+
+    /// Decodes a prefetch request, with the checks of `input`.
+    package static func prefetch(_ message: Peerbuild_Peer_V1_Prefetch) throws(PeerCallError) -> SnapshotSelection {
+        SnapshotSelection(
+            tree: try input(message.input),
+            selections: message.selections.isEmpty ? nil : message.selections.map(selection))
+    }
+
+    /// Adds a step's transfer statistics to its final message.
+    package static func set(_ moved: TransferredBytes, in message: inout Peerbuild_Peer_V1_ExecuteEvent.Finished) {
+        message.pulledBytes = moved.pulled
+        message.deduplicatedBytes = moved.deduplicated
+        message.resumedBytes = moved.resumed
+        message.leftOutBytes = moved.leftOut
+        message.registryBytes = moved.registry
+        message.prefetchedBytes = moved.prefetched
+        message.servedBytes = served(moved)
+    }
+
+    /// Decodes a step's transfer statistics, which are only informational.
+    package static func moved(_ message: Peerbuild_Peer_V1_ExecuteEvent.Finished) -> TransferredBytes {
+        var moved = TransferredBytes()
+        moved.pulled = max(0, message.pulledBytes)
+        moved.deduplicated = max(0, message.deduplicatedBytes)
+        moved.resumed = max(0, message.resumedBytes)
+        moved.leftOut = max(0, message.leftOutBytes)
+        moved.registry = max(0, message.registryBytes)
+        moved.prefetched = max(0, message.prefetchedBytes)
+        moved.served = served(message.servedBytes)
+        return moved
+    }
+
+    /// Adds an export's transfer statistics to its final message.
+    package static func set(_ moved: TransferredBytes, in message: inout Peerbuild_Peer_V1_ExportEvent.Done) {
+        message.pulledBytes = moved.pulled
+        message.deduplicatedBytes = moved.deduplicated
+        message.resumedBytes = moved.resumed
+        message.registryBytes = moved.registry
+        message.servedBytes = served(moved)
+    }
+
+    /// Decodes an export's transfer statistics, which are only informational.
+    package static func moved(_ message: Peerbuild_Peer_V1_ExportEvent.Done) -> TransferredBytes {
+        var moved = TransferredBytes()
+        moved.pulled = max(0, message.pulledBytes)
+        moved.deduplicated = max(0, message.deduplicatedBytes)
+        moved.resumed = max(0, message.resumedBytes)
+        moved.registry = max(0, message.registryBytes)
+        moved.served = served(message.servedBytes)
+        return moved
+    }
+
+    private static func served(_ moved: TransferredBytes) -> [UInt64: Int64] {
+        Dictionary(moved.served.map { ($0.rawValue, $1) }) { $0 &+ $1 }
+    }
+
+    /// Ignores an oversized list instead of failing, because it is only informational.
+    private static func served(_ bytes: [UInt64: Int64]) -> [PeerID: Int64] {
+        guard bytes.count <= holdersMax else { return [:] }
+        return Dictionary(bytes.map { (PeerID(rawValue: $0), max(0, $1)) }) { $0 &+ $1 }
+    }
+
+    /// Encodes a failure with its exit code and cause.
+    package static func failure(_ failure: VertexFailure) -> Peerbuild_Peer_V1_Failure {
+        // The failure must fit into a message even if its snapshots do not.
+        let left = failure.left.map { $0.map(input) ?? .init() }
+        let leftBytes = left.reduce(0) { $0 + ((try? $1.serializedData().count) ?? 0) }
+        return .with {
+            $0.message = failure.message
+            $0.hasExitCode_p = failure.exitCode != nil
+            $0.exitCode = failure.exitCode ?? 0
+            $0.cancelled = failure.isCancelled
+            $0.cause = failure.cause.code
+            $0.left = leftBytes <= leftBytesMax ? left : []
+            $0.action = failure.action.map { UInt32($0 + 1) } ?? 0
+        }
+    }
+
+    /// The maximum number of snapshots of a failure; a longer list is ignored.
+    private static let leftMax = 1_024
+    private static let leftBytesMax = 512 << 10
+
+    /// Decodes a failure.
+    ///
+    /// An unknown cause becomes unclear, and invalid snapshots are ignored.
+    package static func failure(_ message: Peerbuild_Peer_V1_Failure) -> VertexFailure {
+        var failure = VertexFailure(
+            message.message, exitCode: message.hasExitCode_p ? message.exitCode : nil, isCancelled: message.cancelled,
+            cause: FailureCause(code: message.cause))
+        if message.left.count <= leftMax {
+            failure.left = message.left.map { $0.holders.isEmpty ? nil : try? input($0) }
+        }
+        if message.action > 0, message.action <= leftMax { failure.action = Int(message.action) - 1 }
+        return failure
+    }
+
+    /// Encodes a snapshot with its holders.
+    package static func input(_ input: Assignment.Input) -> Peerbuild_Peer_V1_Input {
+        .with {
+            $0.chain = chain(input.chain)
+            $0.holders = input.holders.map(\.rawValue)
+        }
+    }
+
+    /// Decodes a snapshot, and checks the numbers of its layers and holders.
+    package static func input(_ message: Peerbuild_Peer_V1_Input) throws(PeerCallError) -> Assignment.Input {
+        Assignment.Input(
+            chain: try chain(message.chain) ?? .scratch, holders: try holders(message.holders))
+    }
+}

@@ -1,0 +1,385 @@
+package import Cluster
+internal import ClusterModel
+internal import ContentStore
+internal import Files
+package import GarbageCollection
+internal import Glibc
+package import Interfaces
+package import Logging
+internal import Snapshots
+internal import Tasks
+package import Telemetry
+internal import Worker
+
+/// Keeps a node's disk usage within its limits: before work needs space, while it runs, afterwards, and as entries
+/// expire.
+///
+/// `GCPlan` decides what is evicted, and `DiskUsageTracker` decides when.
+package actor GarbageCollector {
+    /// The storage that the collector scans and evicts from.
+    package struct Backend: Sendable {
+        var report: @Sendable () async throws -> DiskUsageReport
+        /// Requests leases from other nodes, and returns the ids of the entries that they keep for
+        /// `RecordIndex.leaseTTL`.
+        var leasedByPeers: @Sendable ([CacheUsage]) async -> Set<String>
+        /// Evicts entries and reports each evicted one.
+        ///
+        /// It skips entries that came into use since the report, and those whose leases at other nodes have expired.
+        var remove: Removal
+        /// Returns the size of the node's layers without reading the disk.
+        var layerBytes: @Sendable () -> Int64
+
+        package typealias Listener = @Sendable (CacheUsage) async throws -> Void
+        /// `leasedUntil` is the expiry of the other nodes' leases; nil if no eviction relies on another node's replica.
+        package typealias Removal =
+            @Sendable ([CacheUsage], _ leasedUntil: ContinuousClock.Instant?, @escaping Listener) async throws -> Void
+
+        /// None of the closures may block, because every request for space waits for this actor.
+        package init(
+            report: @escaping @Sendable () async throws -> DiskUsageReport,
+            leasedByPeers: @escaping @Sendable ([CacheUsage]) async -> Set<String>, remove: @escaping Removal,
+            layerBytes: @escaping @Sendable () -> Int64 = { 0 }
+        ) {
+            self.report = report
+            self.leasedByPeers = leasedByPeers
+            self.remove = remove
+            self.layerBytes = layerBytes
+        }
+    }
+
+    /// A request for disk space.
+    private struct SpaceRequest {
+        var bytes: Int64 = 0
+        /// Whether work has already failed on a full disk.
+        var isUrgent = false
+    }
+
+    /// The maximum time that work waits for space.
+    ///
+    /// It then starts anyway, and fails if the disk is full.
+    private static let reclaimTimeout = Duration.seconds(30)
+    /// The maximum wait for work that has already failed on a full disk.
+    private static let urgentReclaimTimeout = Duration.seconds(300)
+    /// The time between checks of the free space and of whether a periodic run is due.
+    private static let pollInterval = Duration.seconds(1)
+    /// The maximum number of rounds per run.
+    ///
+    /// Eviction may free less than planned, for example when files are shared.
+    private static let roundsMax = 4
+    /// Entries that rely on another node's replica are only evicted within this time after the lease request.
+    private static let peerLeaseTTL = RecordIndex.leaseTTL - .seconds(5)
+    /// Work that found the disk full is retried with this multiple of the previous free space.
+    private static let retryGrowthFactor: Int64 = 4
+    /// The minimum gain in free space that makes a retry worthwhile.
+    private static let gainMin: Int64 = 16 << 20
+    /// The minimum time between warnings that no more space can be freed, in nanoseconds.
+    private static let warningInterval: Int64 = 600_000_000_000
+
+    private let limits: DiskLimits
+    private let path: String
+    private let jobs: TaskRegistry
+    private let logger: Logger
+    private let meters: MetricCounters
+    /// Returns the free and total size of the file system; nil if they are unavailable.
+    let disk: @Sendable () -> (free: Int64, total: Int64)?
+    private(set) var backend: Backend?
+    private var tracker = DiskUsageTracker()
+    /// Fulfilled when the current run ends; nil while none is in progress.
+    private var currentRun: Promise<Void>?
+    /// The largest request since the last run started.
+    private var pending = SpaceRequest()
+    private var lastWarning: Int64?
+    /// The size of each cache mount when it was last idle.
+    private var idleMountBytes: [String: Int64] = [:]
+
+    /// Creates a collector that does nothing before `start`.
+    ///
+    /// Messages use `path` to name the disk that `disk` measures.
+    package init(
+        _ limits: DiskLimits, at path: String, jobs: TaskRegistry, logger: Logger,
+        meters: MetricCounters = MetricCounters(),
+        disk: @escaping @Sendable () -> (free: Int64, total: Int64)?
+    ) {
+        self.limits = limits
+        self.path = path
+        self.jobs = jobs
+        self.logger = logger
+        self.meters = meters
+        self.disk = disk
+    }
+
+    /// Enables eviction.
+    package func start(_ backend: Backend) { self.backend = backend }
+
+    /// Applies the policies periodically, and frees space while work writes, until the task is cancelled.
+    package func run() async {
+        while !Task.isCancelled {
+            if tracker.isDue(at: Self.now) || needsSpace(for: 0) { begin() }
+            do { try await Task.sleep(for: Self.pollInterval) } catch { return }
+        }
+    }
+
+    // MARK: Disk space
+
+    /// The current free space; nil if it is unavailable.
+    var freeBytes: Int64? { disk()?.free }
+
+    /// The disk limit for a step that starts now; nil if there is none.
+    package var stepLimit: StepDiskLimit? {
+        guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
+        // The first scan of a large store takes a while.
+        let cache = tracker.total(whenFree: free) ?? backend?.layerBytes() ?? 0
+        return limits.stepLimit(on: total, share: min(total, cache + free))
+    }
+
+    /// Waits until there is space for writing `bytes`, or until as much as possible has been freed.
+    ///
+    /// It returns at once unless the disk is near its limits. Requests that exceed the disk's size evict nothing,
+    /// because layer sizes reported by peers are untrusted.
+    package func reclaimSpace(for bytes: Int64 = 0) async {
+        tracker.recordActivity()
+        guard needsSpace(for: bytes) else { return }
+        _ = try? await withTimeout(Self.reclaimTimeout) {
+            await self.collect(for: SpaceRequest(bytes: bytes))
+            // The run may have started earlier, for a smaller request.
+            if await self.needsSpace(for: bytes) { await self.collect(for: SpaceRequest(bytes: bytes)) }
+        }
+    }
+
+    /// Frees space for a replica of another node's result; returns whether `bytes` then fit within the hard limit.
+    package func reclaimSpace(forReplicaOf bytes: Int64) async -> Bool {
+        await reclaimSpace(for: bytes)
+        guard let (free, total) = disk() else { return true }
+        guard (0...total).contains(bytes) else { return false }
+        let own = tracker.total(whenFree: free)
+        return limits.hardLimit(on: total, share: own.map { $0 + free } ?? total).admits(
+            bytes, total: own ?? 0, free: free)
+    }
+
+    /// Frees much more space than is available, for work that found the disk full; with `isLast`, as much as possible.
+    ///
+    /// Returns false if hardly any space was gained. The work's partial output must already be deleted. A step never
+    /// gets more than its disk limit.
+    package func reclaimAfterDiskFull(isLast: Bool, isForStep: Bool) async -> Bool {
+        guard backend != nil, let before = disk() else { return false }
+        // Work that has written more than the size of the whole cache would fill that space too, at the cost of other
+        // builds.
+        guard before.free < tracker.total(whenFree: before.free) ?? .max else { return false }
+        let most = min(before.total, isForStep ? stepLimit?.bytes ?? .max : .max)
+        let bytes = isLast ? most : min(most, Self.retryGrowthFactor * max(before.free, Self.gainMin))
+        _ = try? await withTimeout(Self.urgentReclaimTimeout) {
+            // A run that is in progress started with a smaller request.
+            await self.waitForCurrentRun()
+            await self.collect(for: SpaceRequest(bytes: bytes, isUrgent: true))
+        }
+        return (disk()?.free ?? 0) >= before.free + max(Self.gainMin, before.free / 10)
+    }
+
+    /// Whether something must be evicted before `bytes` can be written.
+    package func needsSpace(for bytes: Int64) -> Bool {
+        guard let backend, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
+        tracker.record(layerBytes: backend.layerBytes())
+        let hardLimit = limits.hardLimit(on: total, share: tracker.total(whenFree: free).map { $0 + free } ?? total)
+        return tracker.needsGC(for: bytes, free: free, below: hardLimit, now: Self.now)
+    }
+
+    private func collect(for request: SpaceRequest) async {
+        pending.bytes = max(pending.bytes, request.bytes)
+        pending.isUrgent = pending.isUrgent || request.isUrgent
+        begin()
+        await waitForCurrentRun()
+    }
+
+    private func waitForCurrentRun() async { _ = try? await currentRun?.value }
+
+    // MARK: Runs
+
+    /// Starts a run unless one is in progress.
+    private func begin() {
+        guard currentRun == nil, let backend else { return }
+        currentRun = Promise()
+        jobs.start { await self.collect(backend) }
+    }
+
+    private func collect(_ backend: Backend) async {
+        let (began, request) = (Self.now, pending)
+        pending = SpaceRequest()
+        var hasSpace = false
+        do { hasSpace = try await reclaimSpace(request, backend) } catch {
+            if !(error is CancellationError) {
+                logger.warning("garbage collection failed", metadata: ["error": "\(error)"])
+            }
+        }
+        tracker.collected(since: began, at: Self.now, hasSpace: hasSpace)
+        meters.update { $0.gcDurations.add(.nanoseconds(Self.now - began)) }
+        // Callers that requested space meanwhile check again whether it is available.
+        pending = SpaceRequest()
+        currentRun.take()?.fulfil(())
+    }
+
+    private func reclaimSpace(_ request: SpaceRequest, _ backend: Backend) async throws -> Bool {
+        var (entries, freed, hasSpace) = (0, Int64(0), true)
+        for _ in 0..<Self.roundsMax {
+            tracker.record(layerBytes: backend.layerBytes())
+            tracker.beginScan()
+            let report = withoutRunningWrites(try await backend.report())
+            // Computed before the first lease request, so every lease lasts longer than this.
+            let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
+            let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
+            tracker.record(layerBytes: backend.layerBytes())
+            if !plan.removals.isEmpty { try await backend.remove(plan.removals, leasedUntil) { _ in } }
+            tracker.record(layerBytes: backend.layerBytes())
+            let free = disk()?.free ?? plan.free
+            let total = plan.total(whenFree: free)
+            tracker.record(total: total, free: free)
+            entries += plan.removals.count
+            freed += max(0, free - report.freeBytes)
+            // Other processes write too, so the next scan settles what this measurement cannot.
+            let hardLimit = limits.hardLimit(on: report.diskBytes, share: total + free)
+            hasSpace = plan.removals.isEmpty ? canReclaim : hardLimit.admits(request.bytes, total: total, free: free)
+            if hasSpace || !canReclaim || plan.removals.isEmpty { break }
+        }
+        if entries > 0 {
+            meters.update { $0.gcFreedBytes += UInt64(clamping: freed) }
+            logger.notice(
+                "garbage collection evicted unused cache",
+                metadata: ["entries": "\(entries)", "bytesFreed": "\(freed)"])
+        }
+        if !hasSpace { warn() }
+        return hasSpace
+    }
+
+    /// Counts cache mounts that are in use at their earlier size.
+    ///
+    /// Like other writes of a running step, their growth reduces the free space but is not yet cache. Otherwise a step
+    /// that writes without end would evict everything else to satisfy `--cache-max`.
+    private func withoutRunningWrites(_ report: DiskUsageReport) -> DiskUsageReport {
+        var (report, sizes) = (report, [String: Int64]())
+        for (index, record) in report.records.enumerated() where record.kind == "exec.cachemount" {
+            if record.isInUse { report.records[index].size = min(record.size, idleMountBytes[record.id] ?? 0) }
+            sizes[record.id] = report.records[index].size
+        }
+        idleMountBytes = sizes
+        return report
+    }
+
+    /// Runs off the actor, because planning for a large cache takes a while.
+    @concurrent private static func plan(
+        _ limits: DiskLimits, _ report: DiskUsageReport, _ request: SpaceRequest, _ backend: Backend
+    ) async throws -> (GCPlan, canReclaim: Bool) {
+        var search = EvictionPlanner(
+            report, limits, for: request.bytes, isUrgent: request.isUrgent, now: UnixTime.now())
+        while true {
+            switch try search.next() {
+            case .confirm(let entries): search.confirmed(entries, leased: await backend.leasedByPeers(entries))
+            case .done(let plan, let hasSpace): return (plan, hasSpace)
+            }
+        }
+    }
+
+    // MARK: Messages
+
+    private func warn() {
+        if let lastWarning, Self.now - lastWarning < Self.warningInterval { return }
+        lastWarning = Self.now
+        if let (free, total) = disk(), let own = tracker.total(whenFree: free),
+            let most = limits.hardLimit(on: total, share: own + free).bytesMax, own > most
+        {
+            return logger.warning(
+                """
+                --cache-max is \(most / 1_000) kB, but \(own / 1_000) kB are in use: builds continue, and their results are \
+                removed when they end; raise --cache-max to keep them
+                """)
+        }
+        logger.warning("not enough disk space for steps: \(diskUsageSummary)")
+    }
+
+    /// Describes what uses the disk, and what the operator can do when nothing more can be evicted.
+    package var diskUsageSummary: String {
+        guard let (free, total) = disk() else { return "the disk of \(path) cannot be measured" }
+        func megabytes(_ bytes: Int64) -> String { "\(max(0, bytes) / 1_000_000) MB" }
+        let own = tracker.total(whenFree: free) ?? 0
+        return """
+            \(megabytes(free)) of the \(megabytes(total)) of the disk of \(path) are free, \(megabytes(own)) are the node's \
+            cache, in use or reserved, and \(megabytes(total - free - own)) belong to other programs; free space there, raise \
+            --cache-max if it is set, or give the node a larger disk with --root
+            """
+    }
+
+    private static let origin = ContinuousClock.now
+    /// The monotonic time in nanoseconds.
+    private static var now: Int64 { (ContinuousClock.now - origin).nanoseconds }
+
+    // MARK: Retry after a full disk
+
+    /// The maximum number of attempts.
+    ///
+    /// Before the last one, everything unused is evicted.
+    private static let attemptsMax = 3
+    /// With less free space than this, any error counts as a full disk.
+    private static let fullBytes: Int64 = 1 << 20
+
+    /// Runs `work`, and retries it after freeing space if it failed on a full disk.
+    ///
+    /// The caller must keep the work's inputs pinned. `progress` shows the wait for garbage collection.
+    package nonisolated func retryingOnDiskFull<Value: Sendable>(
+        _ progress: @escaping OperationContext.Progress, for work: () async throws -> Value
+    ) async throws -> Value {
+        var attempts = 0
+        while true {
+            do { return try await work() } catch {
+                attempts += 1
+                guard attempts < Self.attemptsMax, await isOutOfSpace(error) else { throw error }
+                let isLast = attempts + 1 == Self.attemptsMax
+                let isForStep = error is OperationError
+                let hasMore = try await WaitNotice.during(
+                    "the node's disk is full; running garbage collection before retrying", progress
+                ) { _ in await reclaimAfterDiskFull(isLast: isLast, isForStep: isForStep) }
+                guard hasMore, !Task.isCancelled else { throw error }
+            }
+        }
+    }
+
+    /// Whether work failed for lack of disk space, judged by its error or by the remaining free space.
+    package func isOutOfSpace(_ error: any Error) -> Bool {
+        guard !(error is CancellationError) else { return false }
+        if case OperationError.limitExceeded = error { return false }
+        return Self.isDiskFull(error) || freeBytes.map { $0 < Self.fullBytes } ?? false
+    }
+
+    /// Whether an error reports a full disk.
+    ///
+    /// Other disk errors are excluded, because eviction cannot fix them.
+    static func isDiskFull(_ error: any Error) -> Bool {
+        switch error {
+        case OperationError.diskFull, SnapshotError.diskFull, ContentStoreError.diskFull: true
+        case OperationError.system(let error): error.code == ENOSPC
+        case let error as SystemError: error.code == ENOSPC
+        default: false
+        }
+    }
+
+    // MARK: Disk usage and prune
+
+    /// Lists or prunes the entries that match a request, and passes each one to `onRecord`.
+    ///
+    /// - Throws: `FilterError` before anything is evicted; the errors of `onRecord`, which stop the prune.
+    package nonisolated func handle(
+        _ request: UsageRequest, onRecord: @escaping Backend.Listener
+    ) async throws -> DiskBytes {
+        // The node has not started yet.
+        guard let backend = await backend else { throw CancellationError() }
+        switch request {
+        case .list(let filters):
+            let filter = try UsageFilter(filters)
+            for record in try await backend.report().records where filter.matches(record) { try await onRecord(record) }
+        case .prune(let policy):
+            _ = try UsageFilter(policy.filters)
+            var plan = GCPlan(try await backend.report(), now: UnixTime.now())
+            try plan.apply(policy)
+            if !plan.removals.isEmpty { try await backend.remove(plan.removals, nil, onRecord) }
+        }
+        let disk = disk()
+        return DiskBytes(free: disk?.free ?? 0, total: disk?.total ?? 0)
+    }
+}

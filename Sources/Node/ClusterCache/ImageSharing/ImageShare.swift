@@ -1,0 +1,492 @@
+package import Cluster
+package import ClusterModel
+package import ContentStore
+internal import Gossip
+package import ImageSource
+internal import Interfaces
+package import Logging
+package import OCI
+package import Registry
+internal import Synchronization
+internal import Tasks
+
+/// Pulls each registry blob once per cluster, and streams it to other nodes while it is still downloading.
+package final class ImageShare: ImageSharing {
+    /// The idle timeout for a blob's owner, which sends a keepalive every `keepaliveInterval`.
+    ///
+    /// It is longer than the time that a link takes to detect a dead peer.
+    static let ownerIdleTimeout = Duration.seconds(30)
+    /// The timeout for asking whether a node has a blob, to which it responds at once.
+    private static let holderTimeout = Duration.seconds(5)
+    private static let keepaliveInterval = Duration.seconds(3)
+    /// The maximum time that a peer waits for a node which is itself waiting for the blob's owner.
+    ///
+    /// It breaks the deadlock of two nodes that have different views of the cluster and wait for each other.
+    private static let followTimeout = Duration.seconds(6)
+    /// The maximum number of credentials and token requests per blob, which allows a few for each mirror and retry.
+    private static let credentialsRequestsMax = 64
+    /// The number of concurrent transfers beyond which peers' requests are refused.
+    private static let inFlightMax = 256
+
+    private let content: ContentStore
+    private let registry: RegistryClient
+    private let resolutions: ResolutionCache
+    private let dialer: any PeerDialer
+    let counters: RuntimeCounters
+    /// The nodes that have sent corrupt blobs or layers.
+    let reputation: PeerReputation
+    /// Whether the cluster has a key, which is required to send clients' credentials to members.
+    ///
+    /// Without credentials, members only pull public blobs; this node pulls the others from the registry itself.
+    private let hasClusterKey: Bool
+    let logger: Logger
+    /// The blobs in flight.
+    ///
+    /// Only a transfer's leader removes or replaces its entry.
+    private let transfers = Mutex<[Digest: InFlightBlob]>([:])
+
+    package init(
+        content: ContentStore, registry: RegistryClient, resolutions: ResolutionCache, dialer: any PeerDialer,
+        counters: RuntimeCounters, reputation: PeerReputation, hasClusterKey: Bool, logger: Logger
+    ) {
+        self.content = content
+        self.registry = registry
+        self.resolutions = resolutions
+        self.dialer = dialer
+        self.counters = counters
+        self.reputation = reputation
+        self.hasClusterKey = hasClusterKey
+        self.logger = logger
+    }
+
+    private func transfer(of blob: Digest) -> InFlightBlob? { transfers.withLock { $0[blob] } }
+
+    package func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws {
+        while !content.contains(blob.digest) {
+            try Task.checkCancellation()
+            // An owner on another machine would connect to its own loopback interface instead of this registry.
+            let isPrivate = RegistryClient.isLoopback(source.reference.host) && !dialer.sharesLoopback
+            let plan = plan(for: blob.digest, skipsOwners: isPrivate)
+            let (transfer, isLeader) = try begin(blob, plan)
+            // If the other pull fails, this build tries itself, because it may have credentials that the other one
+            // lacked.
+            guard isLeader else {
+                _ = try await transfer.outcome()
+                continue
+            }
+            try await lead(transfer, blob, plan, source)
+        }
+    }
+
+    func plan(for blob: Digest, skipsOwners: Bool) -> SharePlan {
+        SharePlan(
+            for: blob, own: dialer.selfID, peers: dialer.livePeers.map(\.id), distrusted: reputation.distrustedPeers,
+            skipsOwners: skipsOwners)
+    }
+
+    /// Returns the blob's transfer, and whether the caller must lead it.
+    private func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (transfer: InFlightBlob, isLeader: Bool) {
+        let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
+        if plan.leadsToRegistry { fresh.enter(.holders) }
+        return transfers.withLock { transfers in
+            if let known = transfers[blob.digest] { return (known, false) }
+            transfers[blob.digest] = fresh
+            return (fresh, true)
+        }
+    }
+
+    private var isBusy: Bool { transfers.withLock { $0.count >= Self.inFlightMax } }
+
+    package func resolutionFromPeers(
+        of reference: Reference, to credentialsHashes: Set<CredentialsHash>
+    ) async -> CachedResolution? {
+        for member in dialer.livePeers {
+            // A credentials hash allows guessing passwords offline.
+            let request = ShareMessage.resolve(
+                reference.description, credentialsHashes: hasClusterKey ? credentialsHashes.map(\.digest).sorted() : [])
+            let response = try? await dialer.withStream(.image, to: member.id) { stream in
+                try await stream.send(request.proto)
+                return try await next(on: stream, within: Self.holderTimeout)
+            }
+            guard case .resolution(let descriptor, let age) = response else { continue }
+            return CachedResolution(
+                descriptor: descriptor, age: .seconds(Int64(age)), node: "node " + member.metadata.name)
+        }
+        return nil
+    }
+
+    // MARK: Pulling
+
+    /// Tries the sources of the plan until the blob is stored, and removes its transfer before returning.
+    ///
+    /// When a source fails midway, the next one supplies the rest. If the complete blob has the wrong digest, the pull
+    /// restarts from the first byte with one source at a time, which identifies the corrupt source.
+    ///
+    /// - Throws: the registry's error if there was one, otherwise the first error.
+    private func lead(_ first: InFlightBlob, _ blob: Descriptor, _ plan: SharePlan, _ source: SharedSource) async throws
+    {
+        var transfer = first
+        var isStored = false
+        defer {
+            transfers.withLock { $0[blob.digest] = nil }
+            transfer.writer.abort()
+            transfer.end(isStored)
+        }
+        var attempts = Attempt.all(of: plan)[...]
+        var isSingleSource = false
+        var corruptPeers: Set<PeerID> = []
+        var failure: (any Error)?
+        while let attempt = attempts.popFirst() {
+            if let peer = attempt.peer, corruptPeers.contains(peer) { continue }
+            var isSoleSource = false
+            do {
+                if isSingleSource, transfer.written > 0 { transfer = try restart(transfer, of: blob) }
+                isSoleSource = transfer.written == 0
+                transfer.enter(attempt.phase)
+                guard try await pull(blob, attempt, into: transfer, source) else { continue }
+                try transfer.writer.commit(expected: blob.digest)
+                isStored = true
+                source.progress(
+                    ProgressStatus(
+                        blob.digest.description, current: transfer.written, total: transfer.written, isDone: true))
+                return
+            } catch is BlobRestart {
+                // A mirror sent corrupt data. Retry with the next mirror or the registry itself.
+                transfer = try restart(transfer, of: blob)
+                attempts.insert(attempt, at: attempts.startIndex)
+            } catch let error as ContentStoreError where error.isWrongContent {
+                transfer = try restart(transfer, of: blob)
+                if isSoleSource, let corruptPeer = attempt.peer {
+                    corruptPeers.insert(corruptPeer)
+                    distrust(corruptPeer, for: blob)
+                    await PeerClient(dialer: dialer).reportCorruption(of: blob.digest, to: corruptPeer, logger: logger)
+                }
+                if failure == nil { failure = error }
+                logger.debug(
+                    "the received blob does not match its digest",
+                    metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
+                guard !isSingleSource else { continue }
+                isSingleSource = true
+                attempts = Attempt.all(of: self.plan(for: blob.digest, skipsOwners: true))[...]
+            } catch let error as ContentStoreError {
+                throw error
+            } catch {
+                try Task.checkCancellation()
+                if case .registry = attempt { failure = error } else if failure == nil { failure = error }
+                logger.debug("cannot pull a blob", metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
+            }
+        }
+        throw failure ?? ShareError.refused("no node has \(blob.digest)")
+    }
+
+    /// Replaces a transfer whose data is discarded with an empty one.
+    ///
+    /// Followers of the old one see a failure.
+    private func restart(_ transfer: InFlightBlob, of blob: Descriptor) throws -> InFlightBlob {
+        let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
+        fresh.enter(.holders)
+        transfers.withLock { $0[blob.digest] = fresh }
+        transfer.writer.abort()
+        transfer.end(false)
+        return fresh
+    }
+
+    /// Records that a peer sent an entire blob with the wrong digest and reported success.
+    private func distrust(_ corruptPeer: PeerID, for blob: Descriptor) {
+        reputation.distrust(corruptPeer)
+        logger.warning(
+            "a node sent a corrupt blob and is tried last from now on",
+            metadata: ["blob": "\(blob.digest)", "node": "\(dialer.name(of: corruptPeer))"])
+    }
+
+    /// Pulls the rest of the blob; returns false if the source does not have it.
+    private func pull(
+        _ blob: Descriptor, _ attempt: Attempt, into transfer: InFlightBlob, _ source: SharedSource
+    ) async throws -> Bool {
+        switch attempt {
+        case .owner(let peer): try await pull(blob, .get, from: peer, into: transfer, source)
+        case .registry: try await pullFromRegistry(blob, into: transfer, source)
+        case .holder(let peer):
+            guard dialer.isLive(peer) else { return false }
+            do {
+                try await pull(blob, .hold, from: peer, into: transfer, source)
+            } catch let error as ContentStoreError {
+                throw error
+            } catch {
+                try Task.checkCancellation()
+                return false
+            }
+        }
+        return true
+    }
+
+    // MARK: From the registry
+
+    private func pullFromRegistry(_ blob: Descriptor, into transfer: InFlightBlob, _ source: SharedSource) async throws
+    {
+        let isDocument = Self.isManifest(blob.mediaType)
+        // Skip the bytes that a peer supplied before it failed. The digest check detects any mismatch.
+        let skipped = Mutex(transfer.written)
+        let tally = TransferStats.current
+        let append: @Sendable ([UInt8]) throws -> Void = { [counters] bytes in
+            counters.add(\.registryBytesPulled, UInt64(bytes.count))
+            tally?.add(\.registry, Int64(bytes.count))
+            let skip = skipped.withLock { left in
+                let skip = min(left, Int64(bytes.count))
+                left -= skip
+                return Int(skip)
+            }
+            guard skip < bytes.count else { return }
+            try transfer.write(skip == 0 ? bytes : Array(bytes[skip...]))
+            source.progress(
+                ProgressStatus(
+                    blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
+        }
+        if isDocument {
+            try append(try await source.provider.document(blob, bytesMax: Int(clamping: blob.size)))
+        } else {
+            try await source.provider.read(blob) { try append($0) }
+        }
+    }
+
+    private static func isManifest(_ type: String) -> Bool {
+        [MediaType.ociIndex, MediaType.dockerIndex, MediaType.ociManifest, MediaType.dockerManifest].contains(type)
+    }
+
+    // MARK: From peers
+
+    private func pull(
+        _ blob: Descriptor, _ mode: ShareMessage.Mode, from peer: PeerID, into transfer: InFlightBlob,
+        _ source: SharedSource
+    ) async throws {
+        try await dialer.withStream(.image, to: peer) {
+            try await pull(blob, mode, on: $0, from: peer, into: transfer, source)
+        }
+    }
+
+    private func pull(
+        _ blob: Descriptor, _ mode: ShareMessage.Mode, on stream: any PeerStream, from peer: PeerID,
+        into transfer: InFlightBlob, _ source: SharedSource
+    ) async throws {
+        let fetch = ShareMessage.Fetch(
+            mode: mode, blob: blob, offset: UInt64(transfer.written), repository: source.reference.name)
+        try await stream.send(ShareMessage.fetch(fetch).proto)
+        let timeout = mode == .get ? Self.ownerIdleTimeout : Self.holderTimeout
+        var requests = 0
+        while true {
+            switch try await next(on: stream, within: timeout) {
+            case .bytes(let bytes):
+                try transfer.write(bytes)
+                counters.add(pulled: Int64(bytes.count), from: peer)
+                TransferStats.current?.add(pulled: Int64(bytes.count), from: peer)
+                source.progress(
+                    ProgressStatus(
+                        blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
+            case .waiting: continue
+            case .credentialsRequest(let host):
+                requests += 1
+                guard requests <= Self.credentialsRequestsMax else {
+                    throw ShareError.malformed("too many requests for credentials")
+                }
+                let registryCredentials = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
+                try await stream.send(ShareMessage.registryCredentials(registryCredentials).proto)
+            case .tokenRequest(let request):
+                requests += 1
+                guard requests <= Self.credentialsRequestsMax else {
+                    throw ShareError.malformed("too many requests for tokens")
+                }
+                let token = hasClusterKey ? try await source.credentials.token(for: request) : nil
+                try await stream.send(ShareMessage.token(token).proto)
+            case .end: return
+            case .refused(let reason): throw ShareError.refused(reason)
+            case .fetch, .registryCredentials, .token, .resolve, .resolution:
+                throw ShareError.malformed("an unexpected message")
+            }
+        }
+    }
+
+    private func next(on stream: any PeerStream, within timeout: Duration) async throws -> ShareMessage {
+        let bytes = try await withTimeout(timeout, orThrow: ShareError.stalled) { try await stream.receive() }
+        guard let bytes else { throw ShareError.ended }
+        return try ShareMessage(decoding: bytes)
+    }
+
+    // MARK: Serving peers
+
+    /// Serves one request for a blob or for a recent resolution of a reference.
+    package func serve(_ stream: any PeerStream) async throws {
+        guard let first = try await stream.receive() else { return }
+        switch try ShareMessage(decoding: first) {
+        case .fetch(let fetch): try await serve(fetch, stream)
+        case .resolve(let text, let credentialsHashes): try await resolution(of: text, to: credentialsHashes, stream)
+        default: throw PeerCallError.malformed("an unexpected message")
+        }
+        await stream.finish()
+    }
+
+    private func serve(_ fetch: ShareMessage.Fetch, _ stream: any PeerStream) async throws {
+        let blob = fetch.blob
+        // `ShareMessage` validates the blob's size, but not the offset.
+        guard let offset = Int64(exactly: fetch.offset), offset <= blob.size else {
+            return try await refuse("offset \(fetch.offset) exceeds the blob's \(blob.size) bytes", stream)
+        }
+        if content.contains(blob.digest) { return try await send(blob.digest, from: offset, on: stream) }
+        if let transfer = transfer(of: blob.digest) {
+            guard fetch.mode == .get ? await becomesFollowable(transfer) : transfer.isFromRegistry else {
+                return try await refuse("it is still waiting for the blob", stream)
+            }
+            return try await follow(transfer, blob.digest, from: offset, stream)
+        }
+        guard fetch.mode == .get else { return try await refuse("it does not have the blob", stream) }
+        guard !isBusy else { return try await refuse("it is busy", stream) }
+        let plan = plan(for: blob.digest, skipsOwners: true)
+        let (transfer, isLeader) = try begin(blob, plan)
+        guard isLeader else { return try await serve(fetch, stream) }
+        let reference = try Reference(parsing: "\(fetch.repository)@\(blob.digest)")
+        let credentials = RequesterCredentials(stream: stream)
+        let source = SharedSource(
+            reference: reference,
+            provider: RegistryBlobs(registry.repository(of: reference, credentials: credentials)),
+            credentials: credentials)
+        // The pull continues if this requester disconnects, because others may be following it.
+        async let led: Void = lead(transfer, blob, plan, source)
+        async let followed: Void = follow(transfer, blob.digest, from: offset, stream)
+        do { try await led } catch { logger.debug("cannot pull a blob for a peer", metadata: ["error": "\(error)"]) }
+        try await followed
+    }
+
+    /// Whether a transfer can be followed within `followTimeout`.
+    private func becomesFollowable(_ transfer: InFlightBlob) async -> Bool {
+        do {
+            try await withTimeout(Self.followTimeout, orThrow: ShareError.stalled) {
+                try await transfer.waitUntilFollowable()
+            }
+            return true
+        } catch {
+            return false
+        }
+    }
+
+    private func refuse(_ reason: String, _ stream: any PeerStream) async throws {
+        try await stream.send(ShareMessage.refused(reason).proto)
+    }
+
+    /// Sends the rest of a stored blob.
+    private func send(_ digest: Digest, from offset: Int64, on stream: any PeerStream) async throws {
+        let reader = try content.reader(of: digest)
+        var position = offset
+        while position < reader.size {
+            let bytes = try reader.bytes(at: position, count: ShareMessage.payloadBytesMax)
+            position += Int64(bytes.count)
+            try await send(bytes, on: stream)
+        }
+        try await stream.send(ShareMessage.end.proto)
+    }
+
+    private func send(_ bytes: [UInt8], on stream: any PeerStream) async throws {
+        try await stream.send(ShareMessage.bytes(bytes).proto)
+        counters.add(\.layerBytesServed, UInt64(bytes.count))
+    }
+
+    /// Sends a blob while it is downloading.
+    private func follow(
+        _ transfer: InFlightBlob, _ blob: Digest, from offset: Int64, _ stream: any PeerStream
+    ) async throws {
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask {
+                while true {
+                    try await stream.send(ShareMessage.waiting.proto)
+                    try await Task.sleep(for: Self.keepaliveInterval)
+                }
+            }
+            defer { group.cancelAll() }
+            var position = offset
+            while true {
+                let outcome = await transfer.progress(beyond: position)
+                try Task.checkCancellation()
+                if outcome == false { return try await refuse("it could not pull the blob", stream) }
+                if outcome == true { return try await send(blob, from: position, on: stream) }
+                guard let bytes = try transfer.writer.bytes(at: position, count: ShareMessage.payloadBytesMax),
+                    !bytes.isEmpty
+                else { continue }
+                position += Int64(bytes.count)
+                try await send(bytes, on: stream)
+            }
+        }
+    }
+
+    private func resolution(of text: String, to credentialsHashes: [Digest], _ stream: any PeerStream) async throws {
+        let reference = try Reference(parsing: text)
+        guard
+            let recent = await resolutions.recent(
+                reference, to: Set(credentialsHashes.map(CredentialsHash.init(digest:))))
+        else {
+            return try await refuse("it has not resolved the reference for these credentials", stream)
+        }
+        let age = UInt32(clamping: recent.age.components.seconds)
+        try await stream.send(ShareMessage.resolution(recent.descriptor, ageSeconds: age).proto)
+    }
+}
+
+/// One source from which a blob is pulled.
+private enum Attempt {
+    case owner(PeerID)
+    case holder(PeerID)
+    case registry
+
+    static func all(of plan: SharePlan) -> [Attempt] {
+        plan.steps.flatMap { step -> [Attempt] in
+            switch step {
+            case .owner(let peer): [.owner(peer)]
+            case .holders(let peers): peers.map(Attempt.holder)
+            case .registry: [.registry]
+            }
+        }
+    }
+
+    /// The transfer's phase during this attempt.
+    var phase: InFlightBlob.Phase {
+        switch self {
+        case .owner: .owner
+        case .holder: .holders
+        case .registry: .registry
+        }
+    }
+
+    var peer: PeerID? {
+        switch self {
+        case .owner(let peer), .holder(let peer): peer
+        case .registry: nil
+        }
+    }
+}
+
+extension ContentStoreError {
+    fileprivate var isWrongContent: Bool { if case .digestMismatch = self { true } else { false } }
+}
+
+/// The credentials of the requesting peer's build, which are requested from that peer when the registry needs them.
+private struct RequesterCredentials: CredentialSource {
+    let stream: any PeerStream
+
+    func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        guard case .registryCredentials(let registryCredentials) = try await reply(to: .credentialsRequest(host: host))
+        else {
+            throw ShareError.malformed("an unexpected response to a request for credentials")
+        }
+        return registryCredentials
+    }
+
+    func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        guard case .token(let token) = try await reply(to: .tokenRequest(request)) else {
+            throw ShareError.malformed("an unexpected response to a request for a token")
+        }
+        return token
+    }
+
+    private func reply(to message: ShareMessage) async throws -> ShareMessage {
+        try await stream.send(message.proto)
+        guard let bytes = try await stream.receive() else { throw ShareError.ended }
+        return try ShareMessage(decoding: bytes)
+    }
+}

@@ -1,0 +1,109 @@
+internal import ContentStore
+internal import Interfaces
+internal import Synchronization
+
+/// A blob that is being downloaded to this node.
+///
+/// Others can read it while it arrives.
+final class InFlightBlob: Sendable {
+    private struct State {
+        var phase = Phase.owner
+        var written: Int64 = 0
+        var outcome: Bool?
+        /// Fulfilled at the next change; nil while nobody waits for one.
+        var changed: Promise<Void>?
+    }
+
+    /// The kind of source that the transfer currently uses.
+    enum Phase {
+        /// Waiting for the blob's owner.
+        ///
+        /// Peers must not follow in this phase, or they might wait in a cycle.
+        case owner
+        case holders
+        case registry
+    }
+
+    let writer: BlobWriter
+    /// The maximum size of the blob.
+    private let bytesMax: Int64
+    private let state = Mutex(State())
+
+    init(writer: BlobWriter, bytesMax: Int64) {
+        self.writer = writer
+        self.bytesMax = bytesMax
+    }
+
+    var written: Int64 { state.withLock { $0.written } }
+    /// Whether the blob is currently being pulled from the registry.
+    var isFromRegistry: Bool { state.withLock { $0.phase == .registry } }
+    /// Whether peers can wait for the transfer without a deadlock: it is not waiting for an owner, or data is arriving.
+    var canBeFollowed: Bool { state.withLock { $0.phase != .owner || $0.written > 0 || $0.outcome != nil } }
+
+    func enter(_ phase: Phase) { update { $0.phase = phase } }
+
+    /// Waits until `canBeFollowed` is true.
+    func waitUntilFollowable() async throws {
+        while !canBeFollowed {
+            _ = await progress(beyond: 0)
+            try Task.checkCancellation()
+        }
+    }
+
+    /// Appends bytes and wakes the followers.
+    func write(_ bytes: [UInt8]) throws {
+        guard written + Int64(bytes.count) <= bytesMax else {
+            throw ShareError.malformed("more than the \(bytesMax) bytes of the blob")
+        }
+        try writer.write(bytes)
+        update { $0.written += Int64(bytes.count) }
+    }
+
+    /// Ends the transfer; `isStored` says whether it succeeded.
+    func end(_ isStored: Bool) { update { $0.outcome = isStored } }
+
+    private func update(_ change: (inout State) -> Void) {
+        state.withLock { state in
+            change(&state)
+            return state.changed.take()
+        }?.fulfil(())
+    }
+
+    /// Waits for a change, unless more than `offset` bytes are written.
+    ///
+    /// Returns the outcome, or nil while in progress.
+    func progress(beyond offset: Int64) async -> Bool? {
+        let changed = state.withLock { state -> Promise<Void>? in
+            guard state.outcome == nil, state.written <= offset else { return nil }
+            state.changed = state.changed ?? Promise()
+            return state.changed
+        }
+        _ = try? await changed?.value
+        return state.withLock { $0.outcome }
+    }
+
+    /// Waits for the end of the transfer, and returns whether the blob was stored.
+    func outcome() async throws -> Bool {
+        while true {
+            if let outcome = await progress(beyond: .max) { return outcome }
+            try Task.checkCancellation()
+        }
+    }
+}
+
+/// An error in fetching a blob from a peer.
+enum ShareError: Error, CustomStringConvertible {
+    case refused(String)
+    case malformed(String)
+    case stalled
+    case ended
+
+    var description: String {
+        switch self {
+        case .refused(let reason): "the node refused: \(reason)"
+        case .malformed(let what): "the node sent \(what)"
+        case .stalled: "the node did not respond before the idle timeout"
+        case .ended: "the node ended the stream early"
+        }
+    }
+}

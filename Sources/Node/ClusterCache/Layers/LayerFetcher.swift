@@ -1,0 +1,368 @@
+package import Cluster
+package import ClusterModel
+package import ContentStore
+internal import Foundation
+internal import Gossip
+package import Interfaces
+package import Logging
+package import OCI
+internal import PathPatterns
+package import Snapshots
+package import Solver
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Telemetry
+package import Transfer
+
+/// No node could deliver an intact replica of a layer.
+package struct LayersUnavailable: Error, CustomStringConvertible {
+    package var layer: Digest
+    var holdersTried: Int
+
+    package init(layer: Digest, holdersTried: Int) {
+        self.layer = layer
+        self.holdersTried = holdersTried
+    }
+
+    package var description: String {
+        "no node could send layer \(layer) (tried \(holdersTried)); its step must run again"
+    }
+}
+
+/// Fetches missing layers and blobs directly from the nodes that hold them.
+package struct LayerFetcher: Sendable {
+    package let snapshots: SnapshotStore
+    let blobs: ContentStore
+    let dialer: any PeerDialer
+    private(set) var counters: RuntimeCounters
+    let leases: LeaseRenewal
+    package let integrity: StoreIntegrity
+    let logger: Logger
+    let disk: GarbageCollector
+    /// Whether the cache is evicted to make space for a pull.
+    private var evicts = true
+    package let reputation = PeerReputation()
+    /// The priority of its streams on peer links.
+    var priority = StreamPriority.pull
+    private let puller: LayerPuller
+
+    package init(
+        snapshots: SnapshotStore, blobs: ContentStore, dialer: any PeerDialer, counters: RuntimeCounters,
+        leases: LeaseRenewal, integrity: StoreIntegrity, disk: GarbageCollector, logger: Logger
+    ) {
+        self.snapshots = snapshots
+        self.blobs = blobs
+        self.dialer = dialer
+        self.counters = counters
+        self.leases = leases
+        self.integrity = integrity
+        self.disk = disk
+        self.logger = logger
+        puller = LayerPuller(into: snapshots)
+    }
+
+    /// A fetcher for replicas that no build is waiting for.
+    ///
+    /// Its transfers have the lowest priority, do not count toward the builds' transfer statistics, and evict nothing.
+    package var forReplication: LayerFetcher {
+        var fetcher = self
+        fetcher.priority = .prefetch
+        fetcher.counters = RuntimeCounters()
+        fetcher.evicts = false
+        return fetcher
+    }
+
+    /// Fetches a layer without pinning it; use `hold` for layers that are read afterwards.
+    func fetch(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
+        if evicts { await disk.reclaimSpace(for: layer.bytes) }
+        try await reporting(layer.id) {
+            try await puller.pull(
+                layer.id, from: sources(of: layer.id, holders), observer: $0)
+        }
+    }
+
+    /// Fetches the manifest of a layer that is not stored here.
+    package func manifest(of layer: LayerDescriptor, from holders: [PeerID]) async throws -> LayerManifest {
+        try await reporting(layer.id) {
+            try await puller.manifest(
+                of: layer.id, from: sources(of: layer.id, holders), observer: $0)
+        }
+    }
+
+    /// Fetches part of a layer, and stores it under the part's own digest.
+    package func pull(_ part: PartialLayer, from holders: [PeerID]) async throws {
+        if evicts { await disk.reclaimSpace(for: part.manifest.contentBytes) }
+        try await reporting(part.whole) {
+            try await puller.pull(
+                part, from: sources(of: part.whole, holders), observer: $0)
+        }
+    }
+
+    /// Runs work that packs layers as blobs.
+    ///
+    /// It frees disk space first, and retries if the disk is still full.
+    ///
+    /// - Throws: `CorruptDataError` if a layer was corrupt; otherwise the error of `work`.
+    package func packing<Value: Sendable>(
+        _ trees: [LayerChain], _ progress: @escaping OperationContext.Progress, _ work: () async throws -> Value
+    ) async throws -> Value {
+        // Layers from registries already have blobs. A packed layer is usually about half its size.
+        let layers = Dictionary(trees.flatMap(\.layers).map { ($0.id, $0) }) { first, _ in first }
+        await disk.reclaimSpace(for: layers.values.filter { $0.blob == nil }.totalBytes / 2)
+        return try await disk.retryingOnDiskFull(progress) { try await integrity.checking(work) }
+    }
+
+    /// Runs a pull, then reports corrupt data to the holders that sent it, so that they revoke the results built on it.
+    private func reporting<T>(_ layer: Digest, _ pull: (PullObserver) async throws -> T) async throws -> T {
+        let corrupt = Mutex<Set<PeerID>>([])
+        var observer = observer(of: layer)
+        observer.sentCorruptData = { [lied = observer.sentCorruptData] peer in
+            lied(peer)
+            corrupt.withLock { _ = $0.insert(PeerID(rawValue: peer)) }
+        }
+        let outcome: Result<T, any Error>
+        do { outcome = .success(try await pull(observer)) } catch { outcome = .failure(error) }
+        await integrity.report(layer, to: corrupt.withLock { $0 })
+        do {
+            return try outcome.get()
+        } catch let error as PullFailure {
+            try Task.checkCancellation()
+            logger.debug("cannot pull a layer", metadata: ["layer": "\(layer)", "error": "\(error)"])
+            throw LayersUnavailable(layer: layer, holdersTried: error.holdersTried)
+        }
+    }
+
+    private func sources(of layer: Digest, _ holders: [PeerID]) -> [LayerHolder] {
+        let known = holders.filter { $0 != dialer.selfID && dialer.isLive($0) }
+        // Other nodes may hold the layer too, and asking costs only one round trip.
+        let others = dialer.livePeers.map(\.id).filter { !known.contains($0) }
+        return reputation.sorted(known).map { holder(of: layer, $0, isKnown: true) }
+            + reputation.sorted(others).map { holder(of: layer, $0, isKnown: false) }
+    }
+
+    private func holder(of layer: Digest, _ peer: PeerID, isKnown: Bool) -> LayerHolder {
+        let (dialer, priority) = (dialer, priority)
+        return LayerHolder(id: peer.rawValue, isKnown: isKnown) {
+            let stream = try await dialer.open(.layer, to: peer, priority: priority)
+            do {
+                try await stream.send(Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(layer.bytes) })
+            } catch {
+                stream.reset()
+                throw error
+            }
+            return stream
+        }
+    }
+
+    private func observer(of layer: Digest) -> PullObserver {
+        let (counters, dialer, logger, reputation) = (counters, dialer, logger, reputation)
+        let (tally, isPrefetch) = (TransferStats.current, priority == .prefetch)
+        var observer = PullObserver()
+        observer.received = { peer, content, _ in
+            tally?.add(pulled: content, from: PeerID(rawValue: peer))
+            counters.add(pulled: content, from: PeerID(rawValue: peer))
+            if isPrefetch { counters.add(\.layerBytesPrefetched, UInt64(content)) }
+        }
+        observer.deduplicated = { bytes in
+            tally?.add(\.deduplicated, bytes)
+            counters.add(\.layerBytesDeduplicated, UInt64(bytes))
+        }
+        observer.resumed = { bytes in
+            tally?.add(\.resumed, bytes)
+            counters.add(\.layerBytesResumed, UInt64(bytes))
+        }
+        observer.sentCorruptData = { peer in
+            reputation.distrust(PeerID(rawValue: peer))
+            logger.warning(
+                "a node sent a corrupt layer and is tried last from now on",
+                metadata: ["layer": "\(layer)", "node": "\(dialer.name(of: PeerID(rawValue: peer)))"])
+        }
+        observer.failed = { peer, reason in
+            logger.debug(
+                "a layer transfer was incomplete",
+                metadata: [
+                    "layer": "\(layer)", "node": "\(dialer.name(of: PeerID(rawValue: peer)))", "error": "\(reason)",
+                ])
+        }
+        return observer
+    }
+
+    /// Pulls a blob from any peer that has it, trying `first` before the others; returns false if none does.
+    package func fetchBlob(_ blob: Descriptor, first: PeerID? = nil) async throws -> Bool {
+        if blobs.contains(blob.digest) { return true }
+        // A busy peer may not even have the blob, so it is only waited for after all others were tried.
+        let peers = dialer.livePeers.map(\.id)
+        var candidates = (peers.filter { $0 == first } + peers.filter { $0 != first }).map {
+            (peer: $0, waitsIfBusy: false)
+        }[...]
+        while let (peer, waitsIfBusy) = candidates.popFirst() {
+            try Task.checkCancellation()
+            do {
+                try await pull(blob, from: peer, waitsIfBusy: waitsIfBusy)
+                return true
+            } catch is CancellationError {
+                throw CancellationError()
+            } catch TransferError.busy {
+                candidates.append((peer: peer, waitsIfBusy: true))
+            } catch TransferError.blobMismatch {
+                await integrity.report(blob.digest, to: [peer])
+            } catch {
+                continue
+            }
+        }
+        return false
+    }
+
+    private func pull(_ blob: Descriptor, from peer: PeerID, waitsIfBusy: Bool) async throws {
+        let pulled = ByteCount()
+        try await dialer.withStream(.blob, to: peer) { stream in
+            try await stream.send(Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(blob.digest.bytes) })
+            try await self.blobs.pullBlob(blob.digest, from: stream, waitsIfBusy: waitsIfBusy) { pulled.add($0) }
+        }
+        counters.add(pulled: pulled.value, from: peer)
+        TransferStats.current?.add(pulled: pulled.value, from: peer)
+    }
+}
+
+/// The number of received bytes, counted by the callbacks of a pull.
+private final class ByteCount: Sendable {
+    private let count = Mutex<Int64>(0)
+
+    func add(_ bytes: Int64) { count.withLock { $0 += bytes } }
+    var value: Int64 { count.withLock { $0 } }
+}
+
+/// Fetching layers and pinning them while work uses them.
+extension LayerFetcher {
+    /// The maximum number of fetches of one layer, which garbage collection may evict between its arrival and its
+    /// pinning.
+    private static let holdAttemptsMax = 3
+    /// The percentage of a layer above which all of it is pulled.
+    ///
+    /// The next step may read the rest, and only a whole layer can be served to other nodes.
+    private static let partPercentMax: Int64 = 75
+
+    /// Fetches and pins the selected content of a snapshot.
+    ///
+    /// Returns the chain to read: the original one, or one with only the selected parts.
+    ///
+    /// - Throws: `LayersUnavailable`, `SnapshotError`, `CancellationError`.
+    package func hold(_ reading: SnapshotSelection, in held: LayerPins) async throws -> LayerChain {
+        let chain = reading.tree.chain
+        if held.hold(chain.layers.map(\.id)) { return chain }
+        return try await renewingLeases(on: reading.tree) {
+            if let selections = reading.selections,
+                let part = try await fetchPart(of: reading.tree, selections), held.hold(part.layers.map(\.id))
+            {
+                return part
+            }
+            for layer in chain.layers {
+                var attempts = 0
+                while !held.hold([layer.id]) {
+                    guard attempts < Self.holdAttemptsMax else {
+                        throw LayersUnavailable(layer: layer.id, holdersTried: attempts)
+                    }
+                    attempts += 1
+                    try await fetch(layer, from: reading.tree.holders)
+                }
+            }
+            return chain
+        }
+    }
+
+    /// Fetches all layers of a chain and pins them.
+    func hold(_ chain: LayerChain, from holders: [PeerID], in held: LayerPins) async throws {
+        _ = try await hold(SnapshotSelection(tree: .init(chain: chain, holders: holders), selections: nil), in: held)
+    }
+
+    /// Pulls the content that `selections` read, layer by layer; returns nil if that cannot be determined.
+    private func fetchPart(of tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> LayerChain? {
+        var manifests: [LayerManifest] = []
+        for layer in tree.chain.layers {
+            manifests.append(
+                snapshots.contains(layer.id)
+                    ? try snapshots.manifest(of: layer.id) : try await manifest(of: layer, from: tree.holders))
+        }
+        // For a missing path, fetch everything and let the operation report its own error.
+        guard let footprint = try? TreeFootprint(of: selections.map(ContentSelector.init), in: manifests) else {
+            return nil
+        }
+        var layers: [LayerDescriptor] = []
+        for (layer, manifest) in zip(tree.chain.layers, manifests) {
+            if snapshots.contains(layer.id) {
+                layers.append(layer)
+                continue
+            }
+            let part = try PartialLayer(of: manifest, footprint)
+            if part.manifest.contentBytes * 100 > manifest.contentBytes * Self.partPercentMax
+                || part.manifest.entries.count == manifest.entries.count
+            {
+                try await fetch(layer, from: tree.holders)
+                layers.append(layer)
+                continue
+            }
+            if !part.manifest.entries.isEmpty {
+                try await pull(part, from: tree.holders)
+                layers.append(LayerDescriptor(id: part.manifest.id, bytes: part.manifest.contentBytes))
+            }
+            TransferStats.current?.add(\.leftOut, part.leftOutBytes)
+            counters.add(\.layerBytesLeftOut, UInt64(part.leftOutBytes))
+        }
+        return LayerChain(layers)
+    }
+
+    // MARK: Leases
+
+    /// Runs a pull of several layers, and renews the leases on those that have not arrived yet.
+    private func renewingLeases<T: Sendable>(
+        on tree: Assignment.Input, _ body: @escaping @Sendable () async throws -> T
+    ) async throws -> T {
+        try await withThrowingTaskGroup(of: T?.self) { group in
+            group.addTask { try await body() }
+            group.addTask {
+                while true {
+                    try await Task.sleep(for: leases.interval)
+                    await renewLeases(on: tree)
+                }
+            }
+            defer { group.cancelAll() }
+            guard let value = try await group.next() ?? nil else { throw CancellationError() }
+            return value
+        }
+    }
+
+    private func renewLeases(on tree: Assignment.Input) async {
+        await leases.renew(
+            tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders,
+            owner: BuildScope.current?.build ?? "")
+    }
+}
+
+extension ContentSelector {
+    /// Clients allow wildcards on every copy, but a missing literal path must still be an error.
+    package init(_ selection: ContentSelection) {
+        self.init(
+            path: selection.path,
+            allowsWildcard: selection.allowsWildcards && GoPattern.hasWildcards(selection.path),
+            followsSymlinks: selection.followsSymlinks, includePatterns: selection.includePatterns,
+            excludePatterns: selection.excludePatterns, requiredPaths: selection.requiredPaths)
+    }
+}
+
+/// Tracks the nodes that have sent corrupt data, which are tried last.
+///
+/// They stay distrusted until this node restarts, because a disk that has corrupted data is likely to do so again.
+package final class PeerReputation: Sendable {
+    private let distrusted = Mutex<Set<PeerID>>([])
+
+    func distrust(_ peer: PeerID) { distrusted.withLock { _ = $0.insert(peer) } }
+
+    /// The peers that have sent corrupt data.
+    var distrustedPeers: Set<PeerID> { distrusted.withLock { $0 } }
+
+    /// Returns the peers in their given order, with distrusted ones last.
+    func sorted(_ peers: [PeerID]) -> [PeerID] {
+        let distrusted = distrusted.withLock { $0 }
+        return peers.filter { !distrusted.contains($0) } + peers.filter(distrusted.contains)
+    }
+}

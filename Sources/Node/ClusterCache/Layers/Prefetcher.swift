@@ -1,0 +1,147 @@
+package import Cluster
+package import ClusterModel
+package import Interfaces
+internal import Logging
+package import OCI
+internal import Snapshots
+internal import Solver
+internal import Synchronization
+
+/// Fetches the inputs of a segment's later steps while an earlier one runs: one snapshot at a time, at low priority.
+///
+/// A pull that a step is waiting for preempts the prefetch and resumes from the data received so far. The rest of the
+/// snapshot follows once the step has its inputs.
+package final class Prefetcher: Sendable {
+    /// The maximum number of queued snapshots; further ones would be for steps far in the future.
+    private static let waitingMax = 64
+    /// The maximum number of snapshots with stored statistics; older ones belong to steps that never ran here.
+    private static let prefetchedMax = 256
+
+    private struct State {
+        var waiting: [SnapshotSelection] = []
+        var isRunning = false
+        /// The prefetch in progress, and the signal that stops it.
+        var current: (selection: SnapshotSelection, stop: AsyncStream<Void>.Continuation)?
+        var preempt: [CheckedContinuation<Void, Never>] = []
+        /// The transfer statistics of snapshots that no step has read yet, oldest first.
+        var prefetched: [(tree: Digest, moved: TransferredBytes)] = []
+
+        /// Removes and returns the queued snapshots that contain one of these layers.
+        mutating func removeWaiting(_ layers: Set<Digest>) -> [SnapshotSelection] {
+            let removed = waiting.filter { $0.hasAny(of: layers) }
+            waiting.removeAll { $0.hasAny(of: layers) }
+            return removed
+        }
+    }
+
+    private let fetcher: LayerFetcher
+    private let jobs: TaskRegistry
+    private let state = Mutex(State())
+
+    package init(_ fetcher: LayerFetcher, jobs: TaskRegistry) {
+        var background = fetcher
+        background.priority = .prefetch
+        self.fetcher = background
+        self.jobs = jobs
+    }
+
+    /// Queues those snapshots that have missing layers.
+    package func add(_ selections: [SnapshotSelection]) {
+        let missing = selections.filter { selection in
+            selection.tree.chain.layers.contains { !fetcher.snapshots.contains($0.id) }
+        }
+        guard !missing.isEmpty else { return }
+        let isFirst = state.withLock { state in
+            state.waiting += missing.prefix(max(0, Self.waitingMax - state.waiting.count))
+            defer { state.isRunning = true }
+            return !state.isRunning
+        }
+        if isFirst { jobs.start { await self.work() } }
+    }
+
+    /// Stops prefetching the snapshots that contain any of these layers, and returns them once their streams are
+    /// closed.
+    ///
+    /// The caller adds them again after fetching the layers, because a snapshot may share only its base with the step's
+    /// input.
+    package func preempt(to layers: [Digest]) async -> [SnapshotSelection] {
+        let missing = Set(layers.filter { !fetcher.snapshots.contains($0) })
+        guard !missing.isEmpty else { return [] }
+        let (removed, current) = state.withLock { ($0.removeWaiting(missing), $0.current?.selection) }
+        guard let current, current.hasAny(of: missing) else { return removed }
+        await withCheckedContinuation { continuation in
+            let stop = state.withLock { state -> AsyncStream<Void>.Continuation? in
+                guard let current = state.current, current.selection.hasAny(of: missing) else { return nil }
+                state.preempt.append(continuation)
+                return current.stop
+            }
+            if let stop { stop.finish() } else { continuation.resume() }
+        }
+        return [current] + removed
+    }
+
+    /// Returns a snapshot's prefetch statistics once, so that they count toward the first step that reads it.
+    package func takeStats(_ tree: LayerChain) -> TransferredBytes {
+        state.withLock { state in
+            let mine = state.prefetched.filter { $0.tree == tree.id }
+            state.prefetched.removeAll { $0.tree == tree.id }
+            return mine.reduce(TransferredBytes()) { $0 + $1.moved }
+        }
+    }
+
+    private func record(_ moved: TransferredBytes, of tree: LayerChain) {
+        var stats = moved
+        stats.prefetched = moved.pulled
+        // The step counts the skipped bytes itself.
+        stats.leftOut = 0
+        guard stats != TransferredBytes() else { return }
+        state.withLock { state in
+            state.prefetched.append((tree.id, stats))
+            if state.prefetched.count > Self.prefetchedMax { state.prefetched.removeFirst() }
+        }
+    }
+
+    private func work() async {
+        while !Task.isCancelled, let (selection, stop) = next() {
+            await withTaskGroup(of: Void.self) { group in
+                group.addTask { await self.fetch(selection) }
+                group.addTask { for await _ in stop {} }
+                await group.next()
+                group.cancelAll()
+            }
+            let waiting = state.withLock { state in
+                state.current = nil
+                defer { state.preempt = [] }
+                return state.preempt
+            }
+            for continuation in waiting { continuation.resume() }
+        }
+    }
+
+    private func next() -> (SnapshotSelection, AsyncStream<Void>)? {
+        state.withLock { state in
+            guard !state.waiting.isEmpty else {
+                state.isRunning = false
+                return nil
+            }
+            let selection = state.waiting.removeFirst()
+            let (stream, continuation) = AsyncStream.makeStream(of: Void.self)
+            state.current = (selection, continuation)
+            return (selection, stream)
+        }
+    }
+
+    private func fetch(_ selection: SnapshotSelection) async {
+        let (held, tally) = (LayerPins(fetcher.snapshots), TransferStats())
+        defer {
+            held.release()
+            record(tally.value, of: selection.tree.chain)
+        }
+        do {
+            _ = try await TransferStats.$current.withValue(tally) { try await fetcher.hold(selection, in: held) }
+        } catch {
+            // The step will pull it itself, and report any error.
+            fetcher.logger.debug("cannot prefetch a snapshot", metadata: ["error": "\(error)"])
+        }
+    }
+}

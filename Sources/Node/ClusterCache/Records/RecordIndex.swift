@@ -1,0 +1,331 @@
+package import CacheMap
+package import CacheRecords
+package import Cluster
+package import ClusterModel
+internal import Gossip
+internal import Interfaces
+package import Logging
+package import OCI
+package import Snapshots
+package import Solver
+internal import Synchronization
+internal import Tasks
+package import Telemetry
+
+/// Looks up the record of a cache key in this node's store, or else at a peer whose digest contains the key.
+///
+/// A hit in a peer's digest is only a hint, and must be confirmed by the peer.
+package final class RecordIndex: RecordProvider {
+    /// The duration of a peer's lease: enough to decide, open a stream and send the first request.
+    package static let leaseTTL = Duration.seconds(30)
+
+    private let store: RecordStore
+    private let snapshots: SnapshotStore
+    private let digests: CacheMapShell
+    private let dialer: any PeerDialer
+    private let counters: RuntimeCounters
+    /// The node's metrics.
+    package var meters: MetricCounters { counters.meters }
+    private let logger: Logger
+    private let leases = Mutex(LeaseTable())
+    private let uses = Mutex(UseThrottle())
+    /// The invalidations.
+    ///
+    /// Records that they make obsolete are neither found nor stored.
+    package let invalidations: Invalidations
+    /// The maximum number of peers queried without a digest hit.
+    ///
+    /// Each costs one datagram for every step of a build that has failed over or that starts before the digests arrive.
+    private static let queriedWithoutHintMax = 32
+
+    package init(
+        store: RecordStore, snapshots: SnapshotStore, digests: CacheMapShell, invalidations: Invalidations,
+        dialer: any PeerDialer, counters: RuntimeCounters, logger: Logger
+    ) {
+        self.store = store
+        self.snapshots = snapshots
+        self.digests = digests
+        self.invalidations = invalidations
+        self.dialer = dialer
+        self.counters = counters
+        self.logger = logger
+    }
+
+    /// Returns this node's own record, if it is valid and all its layers are stored here.
+    package func local(_ key: CacheKey) -> FoundRecord? {
+        localOrKeyOnly(key).flatMap { $0.isKeyOnly ? nil : $0 }
+    }
+
+    /// Like `local`, but also returns a key-only record.
+    package func localOrKeyOnly(_ key: CacheKey) -> FoundRecord? {
+        let record: CacheRecord?
+        do {
+            record = try store.record(for: key)
+        } catch {
+            logger.error("cannot read a cache record", metadata: ["key": "\(key)", "error": "\(error)"])
+            return nil
+        }
+        guard let record else { return nil }
+        let layers = record.outputs.layers
+        guard layers.allSatisfy({ snapshots.contains($0.id) }) else { return nil }
+        guard leases.withLock({ leases in !layers.contains { leases.isEvicting($0.id) } }) else { return nil }
+        let found = FoundRecord(record, holders: [dialer.selfID])
+        return record.key != record.canonicalKey || isValid(found) ? found : nil
+    }
+
+    /// Whether none of the runs that a record relies on was refreshed or revoked.
+    ///
+    /// A record under the key of one build (`StepRequest.keyInBuild`) is exempt: that build needs it after a failover.
+    package func isValid(_ record: FoundRecord) -> Bool {
+        let table = invalidations.table
+        return table.isValid(record.result.lineage) && table.isValid(record.reads)
+    }
+
+    /// Invalidates, on all nodes, the results of these keys and everything derived from them.
+    ///
+    /// Running builds produce the results again. Returns when all live nodes have acknowledged, after at most 10 s.
+    package func revoke(_ keys: [CacheKey]) async {
+        guard !keys.isEmpty else { return }
+        let generation = invalidations.nextGeneration()
+        await invalidations.publish(keys.map { Invalidation(key: $0, generation: generation, holder: nil) })
+        await invalidations.flush()
+    }
+
+    /// Returns the size of the layers of this node's own record, for a peer that may fetch them.
+    package func bytes(of key: CacheKey) -> UInt64? {
+        guard let record = localOrKeyOnly(key) else { return nil }
+        recordUse(of: key)
+        return UInt64(clamping: record.result.outputs.layers.totalBytes)
+    }
+
+    /// Returns this node's own record for a peer, and leases its layers until expiry or until `owner` releases them.
+    package func lease(_ key: CacheKey, to owner: String) -> FoundRecord? {
+        guard let record = localOrKeyOnly(key) else { return nil }
+        let layers = record.result.outputs.layers.map(\.id)
+        guard leases.withLock({ $0.grant(layers, to: owner, at: Self.now) }) else { return nil }
+        recordUse(of: key)
+        return record
+    }
+
+    /// Records a use of a local record under all its keys.
+    ///
+    /// Recently used records are evicted last and published first.
+    private func recordUse(of key: CacheKey) {
+        let now = UnixTime.seconds
+        guard uses.withLock({ $0.isDue(key, at: now) }) else { return }
+        do {
+            try store.touch(key, at: now)
+            guard let record = try store.record(for: key) else { return }
+            let keys = try [record.key] + store.aliases(of: record.key)
+            digests.used(keys.map { MapEntry(key: $0, cost: record.cost, lastUsed: now) })
+        } catch {
+            logger.debug("cannot store a last-used time", metadata: ["key": "\(key)", "error": "\(error)"])
+        }
+    }
+
+    /// Records a use of layers that belong to no record, such as build contexts.
+    package func recordUse(of chain: LayerChain, _ kind: LayerMetadata.Kind, _ text: String) {
+        let now = UnixTime.seconds
+        for layer in chain.layers {
+            store.recordUse(of: layer.id, LayerMetadata(bytes: layer.bytes, created: now, kind: kind, text: text))
+        }
+    }
+
+    /// Whether the layer is leased or is being evicted.
+    package func isLeasedOrEvicting(_ layer: Digest) -> Bool {
+        leases.withLock { $0.isPinned(layer, at: Self.now) || $0.isEvicting(layer) }
+    }
+
+    /// Whether the layer is leased.
+    package func isLeased(_ layer: Digest) -> Bool { leases.withLock { $0.isPinned(layer, at: Self.now) } }
+
+    /// Ends the leases of the `released` owners and leases layers to `owner`; returns those that were leased.
+    package func lease(layers: [Digest], to owner: String = "", releasing released: [String] = []) -> [Digest] {
+        let present = layers.filter(snapshots.contains)
+        return leases.withLock { leases in
+            if !released.isEmpty { leases.release(released, at: Self.now) }
+            return present.filter { leases.grant([$0], to: owner, at: Self.now) }
+        }
+    }
+
+    /// Leases the layers of a new result, even those that a garbage collection has already selected.
+    package func retain(_ layers: [Digest], for owner: String) {
+        _ = leases.withLock { $0.retain(layers, for: owner, at: Self.now) }
+    }
+
+    /// Starts evicting those layers that have no lease, and returns them.
+    ///
+    /// Lookups no longer find their records.
+    package func beginEviction(_ layers: [Digest]) -> [Digest] {
+        leases.withLock { $0.beginEviction(layers, at: Self.now) }
+    }
+
+    /// Ends an eviction, whether or not it succeeded.
+    package func finishEviction(of layers: [Digest]) { leases.withLock { $0.finish(layers) } }
+
+    private static let origin = ContinuousClock.now
+    private static var now: MonotonicInstant {
+        MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds)
+    }
+
+    /// Looks up a record here or at a peer.
+    ///
+    /// With `queriesAll`, it also finds records that are newer than the peer's digest.
+    ///
+    /// The key's arbiter usually covers that window, but it may have died with the build's coordinator. Peers whose
+    /// digest has not arrived yet are always queried. Records that fail `accepts` are skipped; by default, invalid and
+    /// key-only ones.
+    package func find(_ key: CacheKey, queriesAll: Bool = false, accepts: Filter? = nil) async -> FoundRecord? {
+        let accepts = accepts ?? { self.isValid($0) && !$0.isKeyOnly }
+        // Do this first, so that a digest which arrives meanwhile is covered by one of the two lookups.
+        let live = dialer.livePeers.map(\.id)
+        let peers = queriesAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
+        if let record = await findByDigests(key, accepts) { return record }
+        // A refreshed result is produced without a claim, so no arbiter knows it while its holder's digest propagates.
+        let refresher = [invalidations.table[key]?.holder].compactMap(\.self).filter(live.contains)
+        for (peer, answer) in await query(
+            refresher + peers.prefix(Self.queriedWithoutHintMax), for: key, areHinted: false)
+        {
+            // The query is a datagram, which may be lost.
+            guard answer != .denied, answer != .timedOut || refresher.contains(peer),
+                let record = await confirm(key, at: peer), await accepts(record)
+            else { continue }
+            meters.update { $0.peerCacheHits += 1 }
+            return record
+        }
+        meters.update { $0.cacheMisses += 1 }
+        return nil
+    }
+
+    /// Decides whether the caller can use a record.
+    package typealias Filter = @Sendable (FoundRecord) async -> Bool
+
+    private func findByDigests(_ key: CacheKey, _ accepts: Filter) async -> FoundRecord? {
+        if let record = localOrKeyOnly(key), await accepts(record) {
+            recordUse(of: key)
+            meters.update { $0.localCacheHits += 1 }
+            return record
+        }
+        var search = RecordSearch()
+        var effect = search.handle(.hinted(await digests.holders(of: key).filter(dialer.isLive)))
+        while true {
+            switch effect {
+            case .ask(let peers): effect = search.handle(.answered(await query(peers, for: key)))
+            case .confirm(let peer):
+                var record = await confirm(key, at: peer)
+                if let found = record, await !accepts(found) { record = nil }
+                effect = search.handle(.confirmed(record))
+            case .found(let record):
+                meters.update { $0.peerCacheHits += 1 }
+                return record
+            case .missed: return nil
+            }
+        }
+    }
+
+    /// Queries all peers concurrently whether they hold the key.
+    private func query(
+        _ peers: [PeerID], for key: CacheKey, areHinted: Bool = true
+    ) async -> [PeerID: RecordSearch.Answer] {
+        let answers = await withTaskGroup(of: (peer: PeerID, answer: KeyQueryBatcher.Answer?).self) { group in
+            for peer in peers { group.addTask { (peer, await self.digests.sendQuery(key, at: peer)) } }
+            return await group.reduce(into: [PeerID: RecordSearch.Answer]()) { answers, next in
+                answers[next.peer] = Self.answer(next.answer)
+            }
+        }
+        let denied = areHinted ? answers.values.count { $0 == .denied } : 0
+        counters.add(\.bloomHits, UInt64(denied))
+        counters.add(\.bloomHitsDenied, UInt64(denied))
+        return answers
+    }
+
+    private static func answer(_ answer: KeyQueryBatcher.Answer?) -> RecordSearch.Answer {
+        guard let answer else { return .timedOut }
+        return answer.bytes == nil ? .denied : .held(load: answer.load)
+    }
+
+    /// Fetches a peer's record of a key; returns nil if it has none or does not respond.
+    package func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord? {
+        counters.add(\.bloomHits, 1)
+        do {
+            if let record = try await PeerClient(dialer: dialer).have([key], at: peer).first ?? nil {
+                var confirmed = record
+                confirmed.result.holders = [peer]
+                return confirmed
+            }
+        } catch {
+            logger.debug(
+                "a peer did not confirm a cache hit",
+                metadata: ["peer": "\(dialer.name(of: peer))", "error": "\(error)"])
+        }
+        counters.add(\.bloomHitsDenied, 1)
+        return nil
+    }
+
+    /// Stores a record durably, then announces its keys; the record's `reads` apply to the aliases.
+    ///
+    /// A result that was invalidated while its step ran is not stored, because it must not replace a newer one.
+    package func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws
+    {
+        let now = UnixTime.seconds
+        guard key != record.canonicalKey || invalidations.table.isValid(record.result.lineage) else { return }
+        var stored = CacheRecord(
+            key: key, canonicalKey: record.canonicalKey, outputs: record.result.outputs, created: now, lastUsed: now,
+            cost: cost, description: name)
+        (stored.lineage, stored.reads) = (record.result.lineage, record.reads)
+        // The write blocks on the disk, and Swift's cooperative pool has only one thread per CPU.
+        try await BlockingThread.runPooled { [store, stored] in try store.store(stored, aliases: aliases) }
+        await digests.add(([key] + aliases).map { MapEntry(key: $0, cost: cost, lastUsed: now) })
+    }
+
+    /// Stores and announces those key-only records whose keys have no record here, in one transaction.
+    package func add(keyOnly records: [(record: FoundRecord, name: String)]) async throws {
+        let now = UnixTime.seconds
+        let new = records.filter { isValid($0.record) && localOrKeyOnly($0.record.canonicalKey) == nil }.map {
+            var stored = CacheRecord(
+                key: $0.record.canonicalKey, canonicalKey: $0.record.canonicalKey, outputs: $0.record.result.outputs,
+                created: now, lastUsed: now, cost: 0, description: $0.name)
+            stored.lineage = $0.record.result.lineage
+            return stored
+        }
+        guard !new.isEmpty else { return }
+        try await BlockingThread.runPooled { [store] in try store.store(new.map { ($0, []) }) }
+        await digests.add(new.map { MapEntry(key: $0.key, cost: 0, lastUsed: now) })
+    }
+
+    /// Adds an alias for a local record, which is valid as long as the runs in `reads` are.
+    package func add(alias: CacheKey, reads: Lineage, to key: CacheKey) async throws {
+        guard invalidations.table.isValid(reads), try store.addAlias(alias, reads: reads, to: key),
+            let record = try store.record(for: key)
+        else { return }
+        await digests.add([MapEntry(key: alias, cost: record.cost, lastUsed: record.lastUsed)])
+    }
+}
+
+extension FoundRecord {
+    package init(_ record: CacheRecord, holders: [PeerID]) {
+        self.init(
+            canonicalKey: record.canonicalKey,
+            result: VertexResult(outputs: record.outputs, holders: holders, lineage: record.lineage),
+            reads: record.reads)
+    }
+}
+
+/// Limits the recording of uses to once per minute and key, because each one costs lookups and a write.
+struct UseThrottle: Sendable {
+    /// The minimum number of seconds between recorded uses of one key.
+    static let interval: Int64 = 60
+    /// The maximum number of tracked keys; beyond it, the table is cleared.
+    static let keysMax = 65_536
+
+    private var recordedAt: [CacheKey: Int64] = [:]
+
+    /// Returns whether a use of `key` at `now`, in Unix seconds, should be recorded, and if so starts a new interval.
+    mutating func isDue(_ key: CacheKey, at now: Int64) -> Bool {
+        // A clock that was set back must not suppress a key.
+        if let last = recordedAt[key], (0..<Self.interval).contains(now - last) { return false }
+        if recordedAt.count >= Self.keysMax, recordedAt[key] == nil { recordedAt = [:] }
+        recordedAt[key] = now
+        return true
+    }
+}

@@ -1,0 +1,91 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Execution
+internal import Interfaces
+internal import LLB
+internal import Synchronization
+internal import Worker
+
+/// Gateway containers.
+///
+/// They run on the coordinator, wherever their mounts were built.
+extension Build {
+    func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
+        try await untilStopped { [self] in
+            let held = LayerPins(node.snapshots)
+            do { return try await openContainer(wanted, in: held) } catch {
+                held.release()
+                throw error
+            }
+        }
+    }
+
+    private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {
+        var trees: [LayerChain?] = []
+        for mount in wanted.mounts {
+            switch mount.tree {
+            case .none: trees.append(nil)
+            case .reference(let reference):
+                trees.append(reference.isScratch ? nil : try await localTree(of: reference, in: held))
+            case .ofFailure(let id): trees.append(try await debugSnapshots.localTree(id, in: held, node.fetcher))
+            }
+        }
+        // The build may have entitlements that only other nodes allow.
+        var identity = request.identity
+        identity.entitlements = identity.entitlements.filter {
+            !NodeCapabilities.restrictedEntitlements.contains($0) || node.capabilities.entitlements.contains($0)
+        }
+        var context = OperationContext(session: request.session, build: identity)
+        context.diskLimit = await node.disk.stepLimit
+        let container = try await node.steps.openContainer(wanted, trees: trees, context: context) {
+            [containers] container in
+            held.release()
+            containers.remove(container)
+        }
+        guard containers.add(container) else {
+            try? await container.release()
+            throw BuildError(
+                "the build has ended, or has \(OpenContainers.containersMax) containers already; release unused ones")
+        }
+        node.jobs.start { await container.serveAgents() }
+        return container
+    }
+}
+
+/// The gateway containers that a build's client has created and not released.
+final class OpenContainers: Sendable {
+    /// Each container holds mounts, and one that the client forgets stays until the build ends.
+    static let containersMax = 64
+
+    private struct State {
+        var containers: [ObjectIdentifier: GatewayContainer] = [:]
+        var isOver = false
+    }
+
+    private let state = Mutex(State())
+
+    /// Tracks a container until `end`; false if there are too many or the build has ended.
+    func add(_ container: GatewayContainer) -> Bool {
+        state.withLock { state in
+            guard !state.isOver, state.containers.count < Self.containersMax else { return false }
+            state.containers[ObjectIdentifier(container)] = container
+            return true
+        }
+    }
+
+    func remove(_ container: GatewayContainer) {
+        state.withLock { $0.containers[ObjectIdentifier(container)] = nil }
+    }
+
+    /// Releases all containers and accepts no more.
+    func end() async {
+        let containers = state.withLock { state in
+            state.isOver = true
+            return Array(state.containers.values)
+        }
+        await withDiscardingTaskGroup { group in
+            for container in containers { group.addTask { try? await container.release() } }
+        }
+    }
+}

@@ -1,0 +1,471 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import ContentStore
+internal import Execution
+internal import Exporters
+internal import Foundation
+internal import Interfaces
+internal import LLB
+internal import Logging
+internal import OCI
+internal import Provenance
+internal import Snapshots
+internal import Solver
+internal import SourcePolicies
+internal import Synchronization
+internal import Tasks
+
+/// A build on its coordinator, from its registration to its exporter response.
+final class Build: BuildHandle {
+    let request: BuildRequest
+    let progress = BuildProgress()
+    /// Marked as lost when the build migrates to another coordinator.
+    let link = RequesterConnection()
+
+    /// The remote caches that the build imports, without duplicates.
+    private let caches = Mutex<(options: Set<CacheOption>, imports: [RemoteCacheImports])>(([], []))
+    /// Tracks which request produced each result, for provenance.
+    let requests: RequestLog
+    /// The client's gateway containers.
+    let containers = OpenContainers()
+    let debugSnapshots: DebugSnapshots
+
+    let node: Coordinator
+    private let keys: VertexKeys
+    private let references = Mutex<[String: (graph: DefinitionGraph, definition: Pb_Definition)]>([:])
+    private let count = Atomic(0)
+    private let onEnd: @Sendable (Build) async -> Void
+    private let isOver = Atomic(false)
+    private let exports = Mutex<[Int: [String: String]]>([:])
+    /// Nil until writing has started.
+    private let provenance = Mutex<Promise<[String: RecordedStatement]>?>(nil)
+    /// Captured at the end of the build, for the history record.
+    private let inputs = Mutex<InputRecording?>(nil)
+    /// The most remote caches per build; a client may add some with each definition.
+    private static let cachesMax = 256
+    /// The timeout for provenance that only the history record needs.
+    private static let recordTimeout = Duration.seconds(3)
+    /// Protects the blobs that the build has used from garbage collection until it ends.
+    private let blobs: BlobLease
+    /// The reason why this node stopped the build; pending unless it did.
+    private let stopReason = Promise<String>()
+
+    init(_ request: BuildRequest, node: Coordinator, onEnd: @escaping @Sendable (Build) async -> Void) {
+        self.request = request
+        self.node = node
+        self.onEnd = onEnd
+        blobs = node.blobs.lease()
+        debugSnapshots = DebugSnapshots(LayerPins(node.snapshots))
+        keys = VertexKeys(metadata: node.metadata, snapshots: node.snapshots, session: request.session)
+        requests = RequestLog(
+            RequestLog.Call(
+                frontend: request.frontend, attributes: request.attributes,
+                inputs: node.inputProvenance.requests(for: request.inputs)))
+    }
+
+    var id: BuildID { request.identity.id }
+
+    // MARK: Remote caches
+
+    var imports: [RemoteCacheImports] { caches.withLock(\.imports) }
+
+    /// Starts importing the caches that are new to the build; nil if there are none.
+    ///
+    /// Clients name the same caches for the build, for its frontend, and with each definition.
+    func open(_ options: [CacheOption]) -> RemoteCacheImports? {
+        caches.withLock { caches in
+            let new = options.filter { caches.options.insert($0).inserted }
+            guard !new.isEmpty else { return nil }
+            let imports = node.imports(new, session: request.session, keys: keys, progress: progress)
+            caches.imports.append(imports)
+            return imports
+        }
+    }
+
+    func read(_ caches: [CacheOption]) async throws {
+        guard self.caches.withLock({ $0.options.union(caches).count }) <= Self.cachesMax else {
+            throw BuildError("a build can import at most \(Self.cachesMax) caches; use fewer --cache-from flags")
+        }
+        guard let imports = open(caches) else { return }
+        await node.solver.add(imports, to: id)
+    }
+
+    // MARK: References
+
+    func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
+        guard !definition.def.isEmpty else { return .scratch }
+        let graph = try await untilStopped { [policy] in try await policy.evaluate(definition, policies) }
+        // Checked before any lookup, so that a cached or shared result cannot bypass --allow.
+        for vertex in graph.vertices {
+            guard case .exec(let exec) = vertex.operation.op,
+                let name = exec.requiredEntitlements.first(where: { !request.identity.entitlements.contains($0) })
+            else { continue }
+            throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
+        }
+        progress.announce(graph)
+        let number = count.add(1, ordering: .relaxed).newValue
+        let reference = BuildReference(id: "\(request.reference)-\(number)", definition: definition)
+        references.withLock { $0[reference.id] = (graph, definition) }
+        requests.record(reference: reference.id)
+        return reference
+    }
+
+    /// The graphs of all its references, by id.
+    var graphs: [String: DefinitionGraph] { references.withLock { $0.mapValues(\.graph) } }
+
+    func evaluate(_ reference: BuildReference) async throws {
+        _ = try await untilStopped { try await self.tree(of: reference) }
+    }
+
+    /// Solves a reference and returns its snapshot, whose layers may be on other nodes.
+    func tree(of reference: BuildReference) async throws -> Assignment.Input {
+        guard !reference.isScratch else { return Assignment.Input(chain: .scratch, holders: [node.dialer.selfID]) }
+        guard let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target else {
+            throw BuildError("no such ref: \(reference.id)")
+        }
+        do {
+            return try await node.solver.result(of: target, in: graph, for: id)
+        } catch let error as SolveFailure {
+            throw buildError(error)
+        }
+    }
+
+    /// The graph edge of a reference; nil for scratch and for a reference of another build.
+    func target(of reference: BuildReference) -> Edge? {
+        references.withLock { $0[reference.id]?.graph.target }
+    }
+
+    func untilStopped<Value: Sendable>(
+        _ body: @escaping @Sendable () async throws -> Value
+    ) async throws -> Value {
+        do {
+            return try await withThrowingTaskGroup(of: Value.self) { group in
+                group.addTask(operation: body)
+                group.addTask { throw BuildError(try await self.stopReason.value) }
+                defer { group.cancelAll() }
+                guard let value = try await group.next() else { throw CancellationError() }
+                return value
+            }
+        } catch {
+            // `body` may have failed first, as a consequence of the stop.
+            guard let reason = try? stopReason.outcome?.get() else { throw error }
+            throw BuildError(reason)
+        }
+    }
+
+    /// Converts a failure, adding the source locations of its vertex.
+    private func buildError(_ failure: SolveFailure) -> BuildError {
+        let graphs = references.withLock { $0.values.map(\.graph) }
+        let sources =
+            graphs.lazy.compactMap { graph in
+                graph.vertex(failure.vertex) == nil ? nil : graph.locations(of: failure.vertex)
+            }.first { !$0.isEmpty } ?? []
+        var error = BuildError(
+            failure.failure.message, vertex: failure.vertex, exitCode: failure.failure.exitCode,
+            sources: sources.map { BuildError.SourceLocation(info: $0.info, ranges: $0.ranges) })
+        error.isCancelled = failure.failure.isCancelled
+        error.step = graphs.lazy.compactMap { $0.vertex(failure.vertex) }.first.map { vertex in
+            var step = BuildError.FailedStep(
+                operation: vertex.operation, description: vertex.metadata.description_p,
+                unreadInput: failure.failure.unreadInput)
+            (step.inputIDs, step.mountIDs) = debugSnapshots.details(of: failure.failure, operation: vertex.operation)
+            step.failedAction = failure.failure.action
+            return step
+        }
+        return error
+    }
+
+    /// Solves a reference and fetches all its layers to this node, where `held` pins them.
+    func localTree(of reference: BuildReference, in held: LayerPins) async throws -> LayerChain {
+        for _ in 0..<Solver.resultsLostMax {
+            let incidents = node.integrity.incidents
+            try await node.integrity.waitForRepairs()
+            let tree = try await tree(of: reference)
+            if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
+            do {
+                let (_, moved) = try await CoordinatorDiskFullError.explaining(
+                    "the build's result", at: node.snapshots.root
+                ) {
+                    try await TransferStats.counting {
+                        try await node.fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+                    }
+                }
+                progress.addExport(moved)
+                // A holder that sent corrupt data may have revoked this result.
+                guard node.integrity.incidents == incidents else { continue }
+                if let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target {
+                    await node.solver.adopt(
+                        target, for: id, name: graph.vertex(target.vertex)?.name ?? "")
+                }
+                return tree.chain
+            } catch let error as LayersUnavailable {
+                // The holder died after the lookup: find another holder, or build the result again.
+                node.logger.warning("a result was lost; looking it up again", metadata: ["error": "\(error)"])
+                guard let target = references.withLock({ $0[reference.id]?.graph.target }) else { throw error }
+                await node.solver.resultLost(target, for: id)
+            }
+        }
+        throw BuildError("the nodes that held the result of this build are gone; rerun the build")
+    }
+
+    // MARK: Reading
+
+    func readFile(_ reference: BuildReference, path: String, range: Range<Int64>?) async throws -> [UInt8] {
+        try await reading(reference) { try $0.readFile(path, range: range, of: $1) }
+    }
+
+    func stat(_ reference: BuildReference, path: String) async throws -> FileStat {
+        try await reading(reference) { try $0.stat(path, of: $1) }
+    }
+
+    func readDirectory(_ reference: BuildReference, path: String, pattern: String?) async throws -> [FileStat] {
+        try await reading(reference) { try $0.list(path, pattern: pattern, of: $1) }
+    }
+
+    /// The newest modification time of a result's files, in seconds since 1970; nil if it has none.
+    func newestFileTime(of reference: BuildReference) async throws -> Int64? {
+        try await reading(reference) { try $0.newestFileTime(of: $1) }
+    }
+
+    /// Runs `body` while the layers of a reference are pinned on this node.
+    func reading<Value>(
+        _ reference: BuildReference, _ body: (ResultReader, LayerChain) throws -> Value
+    ) async throws -> Value {
+        let held = LayerPins(node.snapshots)
+        defer { held.release() }
+        return try await CorruptDataError.retrying { _ in
+            let chain = try await localTree(of: reference, in: held)
+            return try await node.integrity.checking { try body(ResultReader(snapshots: node.snapshots), chain) }
+        }
+    }
+
+    func resolveSource(_ query: SourceQuery, policies: [SourcePolicy]) async throws -> ResolvedSource {
+        try await resolve(query, policies: policies, shownBy: nil)
+    }
+
+    /// Applies the source policies and resolves a source.
+    ///
+    /// Waits are shown in the vertex `shownBy`.
+    func resolve(
+        _ query: SourceQuery, policies: [SourcePolicy] = [], shownBy vertex: Digest?
+    ) async throws -> ResolvedSource {
+        var query = query
+        query.source = try await policy.evaluate(query, policies)
+        let resolved = try await resolveAdmitted(query, shownBy: vertex)
+        requests.record(resolved, platform: query.platform ?? .host)
+        return resolved
+    }
+
+    private var policy: SourcePolicyEvaluator {
+        SourcePolicyEvaluator(request: request) { try await self.resolveAdmitted($0, shownBy: nil) }
+    }
+
+    private func resolveAdmitted(_ query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {
+        let source = query.source
+        var session = request.session
+        if let named = SourceSession(of: source), named.id != session?.id {
+            session = try await request.findSession(named.id)
+            guard session != nil else { throw SourceSessionMissingError(source: source.identifier, session: named.id) }
+        }
+        var resolved = try await node.metadata.resolve(
+            source, platform: query.platform ?? .host, resolveMode: query.resolveMode, needsConfig: query.needsConfig,
+            session: session
+        ) { [progress] status in
+            if let vertex { progress.status(of: vertex, status) }
+        }
+        if !query.needsConfig { resolved.config = [] }
+        try await node.metadata.addVerificationData(for: query, to: &resolved, session: session)
+        return resolved
+    }
+
+    // MARK: Provenance
+
+    func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] {
+        try await provenance.withLock { $0 }?.value ?? [:]
+    }
+
+    /// Keeps the provenance that the client requested, by platform id, for the history record.
+    func keep(provenance texts: [String: [UInt8]], _ predicateType: String, of result: BuildResult) {
+        let kept = Promise<[String: RecordedStatement]>()
+        kept.fulfil(Self.statements(texts, predicateType, of: result))
+        provenance.withLock { $0 = kept }
+    }
+
+    private static func statements(
+        _ texts: [String: [UInt8]], _ predicateType: String, of result: BuildResult
+    ) -> [String: RecordedStatement] {
+        texts.reduce(into: [:]) {
+            $0[result.isMultiPlatform ? $1.key : ""] = RecordedStatement(
+                predicateType: predicateType, predicate: $1.value)
+        }
+    }
+
+    /// Starts writing provenance for the history record if the client requested none.
+    ///
+    /// A failure is ignored.
+    private func startHistoryProvenance(of result: BuildResult) async {
+        guard !request.isInternal, provenance.withLock({ $0 == nil }),
+            let write = try? await withTimeout(
+                Self.recordTimeout, orThrow: CancellationError(),
+                { try await ProvenanceWriter(build: self, node: self.node).recorded(of: result) })
+        else { return }
+        let written = Promise<[String: RecordedStatement]>()
+        provenance.withLock { $0 = written }
+        // Runs concurrently with the end of the build and the rest of its record, for which the client waits.
+        BlockingThread.detach {
+            written.fulfil(
+                Self.statements((try? write()) ?? [:], ProvenanceOptions().version.predicateType, of: result))
+        }
+    }
+
+    // MARK: Frontend
+
+    func runFrontend(
+        _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
+    ) async throws -> BuildResult {
+        try await recordingFrontend(name, attributes: attributes, inputs: inputs) {
+            try await self.untilStopped { [node] in
+                try await FrontendRun(build: self, restrictions: node.frontends, platforms: node.platforms)
+                    .run(name, attributes: attributes, inputs: inputs)
+            }
+        }
+    }
+
+    func recordingFrontend(
+        _ name: String, attributes: [String: String], inputs: [String: Pb_Definition],
+        _ body: () async throws -> BuildResult
+    ) async throws -> BuildResult {
+        let call = RequestLog.Call(
+            frontend: name, attributes: attributes, inputs: node.inputProvenance.requests(for: inputs))
+        let result = try await requests.recording(call, body)
+        node.inputProvenance.add(result, of: call, by: request.reference)
+        return result
+    }
+
+    // MARK: Export and end
+
+    func run(exporting result: BuildResult) async throws -> [String: String] {
+        debugSnapshots.close()
+        do {
+            let response = try await untilStopped { [node, keys] in
+                let caches = try RemoteCacheExports(build: self, node: node, keys: keys)
+                let scanned = try await SBOMScan(build: self, platform: node.platforms.first ?? .host)
+                    .added(to: result, attributes: self.request.attributes)
+                let response = try await Export(build: self, node: node).run(try await caches.inlining(scanned))
+                async let recorded: Void = self.startHistoryProvenance(of: result)
+                let cached = try await caches.run(result)
+                await recorded
+                return response.merging(cached) { own, _ in own }
+            }
+            await end()
+            return response
+        } catch {
+            await end(failure: "\(error)")
+            throw error
+        }
+    }
+
+    var exportResponses: [Int: [String: String]] { exports.withLock(\.self) }
+
+    func recordExport(_ index: Int, _ response: [String: String]) { exports.withLock { $0[index] = response } }
+
+    /// One platform's result, whose layers may be on other nodes.
+    struct Tree: Sendable {
+        /// Empty for a single-platform result.
+        var platform: String
+        var reference: BuildReference
+        var tree: Assignment.Input
+        /// Its attestations.
+        var statements: [StatementDraft] = []
+    }
+
+    /// Solves a result and returns one tree per platform, in the requested order.
+    func trees(of result: BuildResult) async throws -> [Tree] {
+        // Evaluated first, so that a scanner's failure is not reported as an exporter's.
+        if !result.attestations.isEmpty { try await evaluateAll(result) }
+        switch result.references {
+        case .none: return []
+        case .single(let reference):
+            return [Tree(platform: "", reference: reference, tree: try await tree(of: reference))]
+        case .platforms(let references):
+            return try await withThrowingTaskGroup(of: Tree.self) { group in
+                for (platform, reference) in references {
+                    group.addTask {
+                        Tree(platform: platform, reference: reference, tree: try await self.tree(of: reference))
+                    }
+                }
+                var trees: [Tree] = []
+                for try await tree in group { trees.append(tree) }
+                let order = result.platformOrder
+                return trees.sorted {
+                    (order[$0.platform] ?? .max, $0.platform) < (order[$1.platform] ?? .max, $1.platform)
+                }
+            }
+        }
+    }
+
+    /// Fetches all layers of the trees to this node, where `held` pins them.
+    func fetch(_ trees: [Tree], in held: LayerPins) async throws -> [Tree] {
+        var local: [Tree] = []
+        for var tree in trees {
+            let chain = try await localTree(of: tree.reference, in: held)
+            tree.tree = Assignment.Input(chain: chain, holders: [node.dialer.selfID])
+            local.append(tree)
+        }
+        return local
+    }
+
+    /// Throws `CorruptDataError` if a tree is no longer the result of its reference, as after a revocation.
+    func checkCurrent(_ trees: [Tree]) async throws {
+        for known in trees {
+            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw CorruptDataError() }
+        }
+    }
+
+    /// Runs all steps that the result and its attestations need, without fetching layers.
+    func evaluateAll(_ result: BuildResult) async throws {
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            for reference in result.allReferences { group.addTask { try await self.evaluate(reference) } }
+            try await group.waitForAll()
+        }
+    }
+
+    func abandon(reason: String) async { await end(failure: reason) }
+
+    func handOver() async {
+        link.markLost()
+        await stop(reason: "node \(node.dialer.name(of: node.dialer.selfID)) is draining and has migrated the build")
+    }
+
+    /// Ends the build on the node's initiative; the client gets `reason` as its error.
+    func stop(reason: String) async {
+        stopReason.fulfil(reason)
+        await end(failure: reason)
+    }
+
+    private func end(failure: String? = nil) async {
+        guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return }
+        await containers.end()
+        debugSnapshots.end()
+        await closeTimeline(failure: failure)
+        if !request.isInternal {
+            let recording = await InputRecording(of: self)
+            inputs.withLock { $0 = recording }
+        }
+        await node.solver.end(id)
+        node.inputProvenance.forget(request.reference)
+        blobs.end()
+        progress.closeOpenVertices()
+        progress.log.end()
+        await onEnd(self)
+    }
+
+    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? {
+        inputs.withLock { $0.take() }?.recorded(masks)
+    }
+
+    func events() -> AsyncStream<BuildEvent> { progress.log.events() }
+
+    func warn(_ warning: BuildWarning) async { progress.log.append(.warning(warning)) }
+}

@@ -1,0 +1,180 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+package import DashboardModel
+internal import DockerfileFrontend
+package import Interfaces
+internal import OCI
+internal import Provenance
+internal import Scheduler
+internal import Solver
+internal import Synchronization
+internal import Telemetry
+
+/// Tracks the builds that this node coordinates: the running ones, and reports of the last finished ones.
+package final class BuildController: BuildBackend {
+    /// The number of reports of finished builds that are kept for `explain`.
+    private static let reportsMax = 100
+    /// The limit of concurrent builds; each holds a graph and waiting steps.
+    private static let buildsMax = 4_096
+
+    private struct State {
+        var running: [String: Build] = [:]
+        /// The reason why new builds are rejected; nil while they are accepted.
+        var stopReason: String?
+        var reports: [BuildReport] = []
+    }
+
+    /// Computed on each call, because devices, emulators and peers change while the node runs.
+    package var worker: WorkerDescription {
+        var worker = description
+        worker.devices = devices()
+        worker.platforms += coordinator.scheduler.platforms.filter { !description.platforms.contains($0) }
+        return worker
+    }
+
+    private let description: WorkerDescription
+    private let devices: @Sendable () -> [WorkerDescription.Device]
+    private let coordinator: Coordinator
+    /// The node's name in reports.
+    private let name: String
+    private let state = Mutex(State())
+    /// The dashboard; stays pending on a node without one.
+    package let observer = Promise<any BuildObserver>()
+
+    /// `worker` describes the node to clients, and `devices` returns the devices that are currently available.
+    package init(
+        coordinator: Coordinator, name: String, worker: WorkerDescription,
+        devices: @escaping @Sendable () -> [WorkerDescription.Device]
+    ) {
+        var described = worker
+        described.dockerfileVersion = DockerfileBuild.version
+        description = described
+        self.devices = devices
+        self.coordinator = coordinator
+        self.name = name
+    }
+
+    /// Registers a build without running anything.
+    ///
+    /// - Throws: `BuildError` if no node allows one of its entitlements, its reference is in use, an option is invalid,
+    ///   or the node is stopping or has too many builds.
+    package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
+        // Devices need only the client's consent.
+        for name in request.identity.entitlements.sorted()
+        where !name.isDevice && !coordinator.scheduler.isAllowed(name) {
+            var constraints = PlacementConstraints()
+            constraints.entitlements = NodeCapabilities.restrictedEntitlements.filter { $0 == name }
+            let reason = await coordinator.scheduler.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
+            throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
+        }
+        _ = try ProvenanceWriter.options(of: request)
+        _ = try SBOMScan.request(request.attributes)
+        let limits = try BuildLimits(options: request.attributes)
+        let build = Build(request, node: coordinator) { [weak self] build in self?.ended(build) }
+        if build.isShown, let link = try? await observer.outcome?.get().link(to: request.reference) {
+            build.progress.keep(link: link)
+        }
+        let isNew = try state.withLock { state in
+            if let reason = state.stopReason { throw BuildError(reason) }
+            guard state.running.count < Self.buildsMax else {
+                throw BuildError(
+                    "\(name) already runs the maximum of \(Self.buildsMax) builds; use another node, or try later")
+            }
+            guard state.running[request.reference] == nil else { return false }
+            state.running[request.reference] = build
+            return true
+        }
+        guard isNew else { throw BuildError("build \(request.reference) is already running") }
+        let imports = build.open(request.cacheImports)
+        await coordinator.solver.begin(
+            SolverShell.Client(
+                identity: request.identity, session: request.session, progress: build.progress,
+                findSession: request.findSession, imports: imports.map { [$0] } ?? [],
+                debugSnapshots: build.debugSnapshots,
+                antiAffinity: StepAntiAffinity(options: request.attributes), limits: limits, traits: request.client,
+                link: build.link,
+                checkpoints: request.client.hasOtherNodes
+                    ? coordinator.makeCheckpointReplicator(request.reference) : nil,
+                crashes: crashes(of: build)))
+        if let timeout = limits.timeout { stop(build, after: timeout) }
+        return build
+    }
+
+    private func crashes(of build: Build) -> StepCrashes {
+        let client = build.request.client
+        return StepCrashes(coordinator: coordinator.dialer.selfID, earlier: client.crashes) {
+            [log = build.progress.log] attempt, counts in
+            guard client.hasOtherNodes else { return }
+            let status = VertexStatus(
+                id: attempt.text, vertex: Digest.of([]), name: StepAttempt.statusName, current: counts ? 1 : 0,
+                timestamp: UnixTime.now())
+            log.append(.status(status))
+        }
+    }
+
+    /// Fails the build when it has run for `timeout`, at this node and at its earlier coordinators.
+    private func stop(_ build: Build, after timeout: Duration) {
+        coordinator.jobs.start(Self.timeoutJob(of: build), for: .current) {
+            guard (try? await Task.sleep(for: timeout - build.request.client.elapsed)) != nil else { return }
+            await build.stop(
+                reason: "the build ran longer than its timeout of \(timeout.components.seconds) s; "
+                    + "if it does not hang, raise --timeout (build argument PEERBUILD_TIMEOUT)")
+        }
+    }
+
+    private static func timeoutJob(of build: Build) -> String { "timeout of build " + build.request.reference }
+
+    /// The running builds, for the dashboard.
+    package var timelines: [BuildTimeline] { state.withLock { Array($0.running.values) }.compactMap(\.timeline) }
+
+    private func ended(_ build: Build) {
+        coordinator.jobs.cancel(Self.timeoutJob(of: build))
+        if let timeline = build.timeline {
+            let saved = build.progress.updateTimeline { $0.imageBytes } &- timeline.registryBytes
+            try? observer.outcome?.get().ended(timeline, registryBytesSaved: max(0, saved))
+        }
+        state.withLock { $0.running[build.request.reference] = nil }
+        guard !build.request.isInternal else { return }
+        let report = report(of: build)
+        let cached = build.progress.view(reference: report.reference, coordinator: name).cached
+        coordinator.solver.records.meters.update { meters in
+            meters.stepsSavedByCache += UInt64(cached)
+            meters.stepsSavedByDeduplication += UInt64(report.vertices.count { $0.outcome == .merged })
+        }
+        state.withLock { state in
+            state.reports.append(report)
+            if state.reports.count > Self.reportsMax { state.reports.removeFirst() }
+        }
+    }
+
+    private func report(of build: Build) -> BuildReport {
+        build.progress.report(reference: build.request.reference, coordinator: name, name: coordinator.dialer.name(of:))
+    }
+
+    /// Stops all builds, with `reason` as their error, and rejects new ones.
+    package func stop(reason: String) async {
+        let running = state.withLock { state in
+            state.stopReason = reason
+            return Array(state.running.values)
+        }
+        for build in running { await build.stop(reason: reason) }
+    }
+
+    /// The running builds, oldest first, without clients' probes.
+    package var views: [BuildView] {
+        let running = state.withLock { Array($0.running.values) }
+        return running.filter { !$0.request.isInternal }.map {
+            $0.progress.view(reference: $0.request.reference, coordinator: name)
+        }.sorted { $0.started < $1.started }
+    }
+
+    /// Returns the placement report of a build, by default of the one that finished last.
+    package func report(of reference: String?) -> BuildReport? {
+        state.withLock { state in
+            guard let reference, !reference.isEmpty else { return state.reports.last }
+            if let running = state.running[reference] { return report(of: running) }
+            return state.reports.last { $0.reference == reference }
+        }
+    }
+}

@@ -1,0 +1,208 @@
+package import Cluster
+package import ClusterCache
+package import ClusterModel
+internal import Execution
+internal import Files
+internal import Foundation
+internal import Gossip
+internal import Interfaces
+package import Logging
+internal import OCI
+internal import Scheduler
+package import Snapshots
+internal import Solver
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+internal import Telemetry
+
+/// Replicates build contexts to other nodes, so that after a failover the client sends only what has changed.
+///
+/// Replicas are an optimisation. Without one, the client sends the whole directory.
+package final class ContextReplicator: Sendable {
+    /// The most replicas that a node tracks; the least recently offered one is dropped first.
+    static let entriesMax = 512
+    /// A larger context is not replicated, because that would cost more than it is likely to save.
+    static let replicaBytesMax: Int64 = 4 << 30
+    /// A replica may use at most the free disk space divided by this.
+    static let freeSpaceDivisor: Int64 = 10
+    /// The most concurrent replica pulls; further offers are declined.
+    static let pullsMax = 4
+    /// Short, because the client can send the files instead.
+    static let responseTimeout = Duration.seconds(1)
+    /// The timeout for fetching a replica; the client then sends the files.
+    static let restoreTimeout = Duration.seconds(60)
+    /// A shorter build needs no replica, and an earlier failover can quickly resend its files.
+    static let replicationDelay = Duration.seconds(5)
+
+    private struct Entry {
+        var layer: LayerDescriptor
+        var sequence: UInt64
+    }
+
+    private struct State {
+        var entries: [Digest: Entry] = [:]
+        var lastSequence: UInt64 = 0
+        var pulls = 0
+    }
+
+    private let dialer: any PeerDialer
+    private let snapshots: SnapshotStore
+    private let fetcher: LayerFetcher
+    private let jobs: TaskRegistry
+    private let logger: Logger
+    private let state = Mutex(State())
+
+    package init(
+        dialer: any PeerDialer, snapshots: SnapshotStore, fetcher: LayerFetcher, jobs: TaskRegistry, logger: Logger
+    ) {
+        self.dialer = dialer
+        self.snapshots = snapshots
+        self.fetcher = fetcher
+        self.jobs = jobs
+        self.logger = logger
+    }
+
+    // MARK: Coordinator side
+
+    /// Replicates a context in the background, if the client is still connected after `replicationDelay`.
+    func replicate(_ layer: LayerDescriptor, of directory: Digest, while session: any ClientSession) {
+        guard layer.bytes <= Self.replicaBytesMax else { return }
+        jobs.start(for: .current) { [self] in
+            let hasLeft: Bool? = try? await withTimeout(Self.replicationDelay) {
+                await session.waitUntilClosed()
+                return true
+            }
+            if hasLeft == nil, !Task.isCancelled { await replicate(layer, of: directory) }
+        }
+    }
+
+    /// Asks another node to pull a replica of a context now.
+    func replicate(_ layer: LayerDescriptor, of directory: Digest) async {
+        let members = dialer.livePeers.map(\.id)
+        guard let replicaNode = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members)
+        else { return }
+        do {
+            _ = try await call(replicaNode, about: directory, offering: layer)
+        } catch {
+            logger.debug(
+                "cannot replicate a build context",
+                metadata: ["node": "\(dialer.name(of: replicaNode))", "error": "\(error)"])
+        }
+    }
+
+    /// Fills the empty directory `path` from a replica, if some node has one.
+    ///
+    /// `progress` shows the wait. Returns the replica's layer, or nil.
+    @discardableResult
+    func restore(
+        _ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress
+    ) async -> Digest? {
+        guard let (layer, holder) = await find(directory) else { return nil }
+        let held = LayerPins(snapshots)
+        defer { held.release() }
+        let reading = SnapshotSelection(
+            tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]), selections: nil)
+        let timeoutError = PeerCallError.timedOut(.layer, holder)
+        let reason = "fetching the build context from its replica on \(dialer.name(of: holder))"
+        do {
+            try await WaitNotice.during(reason, progress) { _ in
+                try await withTimeout(Self.restoreTimeout, orThrow: timeoutError) { [fetcher] in
+                    _ = try await fetcher.hold(reading, in: held)
+                }
+            }
+            HardLinkTree.make(of: snapshots.contentPath(of: layer.id), in: path)
+            snapshots.invalidateDiskUsage(of: layer.id)
+            return layer.id
+        } catch {
+            // The client will send everything.
+            logger.debug("cannot fetch the replica of a build context", metadata: ["error": "\(error)"])
+            return nil
+        }
+    }
+
+    private func find(_ directory: Digest) async -> (LayerDescriptor, holder: PeerID)? {
+        if let own = replica(of: directory) { return (own, dialer.selfID) }
+        let members = [dialer.selfID] + dialer.livePeers.map(\.id)
+        let candidates = ContextReplicaPlacement.candidates(for: directory, among: members)
+        return await withTaskGroup(of: (LayerDescriptor, holder: PeerID)?.self) { group in
+            for peer in candidates where peer != dialer.selfID {
+                group.addTask { [self] in
+                    guard let layer = try? await call(peer, about: directory), layer.bytes <= Self.replicaBytesMax
+                    else { return nil }
+                    return (layer, peer)
+                }
+            }
+            defer { group.cancelAll() }
+            for await found in group { if let found { return found } }
+            return nil
+        }
+    }
+
+    /// Offers a replica to the peer, or without `offering` returns the replica that the peer has.
+    private func call(
+        _ peer: PeerID, about directory: Digest, offering layer: LayerDescriptor? = nil
+    ) async throws -> LayerDescriptor? {
+        let request = Peerbuild_Peer_V1_ContextRequest.with {
+            $0.directory = Data(directory.bytes)
+            if let layer { $0.replicate = PeerMessage.layer(layer) }
+        }
+        let response: Peerbuild_Peer_V1_ContextResponse = try await dialer.call(
+            .directories, at: peer, request, timeout: Self.responseTimeout)
+        return response.hasReplica ? try PeerMessage.layer(response.replica) : nil
+    }
+
+    // MARK: Replica side
+
+    /// This node's replica of a directory, if it has one.
+    func replica(of directory: Digest) -> LayerDescriptor? {
+        state.withLock { $0.entries[directory]?.layer }.flatMap { snapshots.contains($0.id) ? $0 : nil }
+    }
+
+    /// Responds with this node's replica, and pulls the one that the peer offers, if any.
+    package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
+        let request = try await stream.receive(Peerbuild_Peer_V1_ContextRequest.self)
+        let directory = try PeerMessage.digest(request.directory)
+        var response = Peerbuild_Peer_V1_ContextResponse()
+        if let layer = replica(of: directory) { response.replica = PeerMessage.layer(layer) }
+        // The coordinator does not wait for the pull.
+        try await stream.send(response)
+        await stream.finish()
+        guard request.hasReplicate else { return }
+        let layer = try PeerMessage.layer(request.replicate)
+        guard layer.bytes <= Self.replicaBytesMax else {
+            throw PeerCallError.malformed("a context replica of \(layer.bytes) bytes")
+        }
+        try await pull(layer, from: peer)
+        keep(layer, of: directory)
+    }
+
+    private func pull(_ layer: LayerDescriptor, from coordinator: PeerID) async throws {
+        let bytesAllowed = FileSystem.freeBytes(at: snapshots.root).map { Int64(clamping: $0) / Self.freeSpaceDivisor }
+        guard snapshots.contains(layer.id) || layer.bytes <= bytesAllowed ?? .max else {
+            throw VertexFailure("not enough disk space for a context replica of \(layer.bytes) bytes")
+        }
+        let hasCapacity = state.withLock { state in
+            guard state.pulls < Self.pullsMax else { return false }
+            state.pulls += 1
+            return true
+        }
+        guard hasCapacity else { throw VertexFailure("\(Self.pullsMax) other context replicas are being pulled") }
+        defer { state.withLock { $0.pulls -= 1 } }
+        let held = LayerPins(snapshots)
+        defer { held.release() }
+        let tree = Assignment.Input(chain: LayerChain([layer]), holders: [coordinator])
+        _ = try await fetcher.forReplication.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+    }
+
+    private func keep(_ layer: LayerDescriptor, of directory: Digest) {
+        state.withLock { state in
+            state.lastSequence += 1
+            state.entries[directory] = Entry(layer: layer, sequence: state.lastSequence)
+            guard state.entries.count > Self.entriesMax else { return }
+            if let oldest = state.entries.min(by: { $0.value.sequence < $1.value.sequence }) {
+                state.entries[oldest.key] = nil
+            }
+        }
+    }
+}

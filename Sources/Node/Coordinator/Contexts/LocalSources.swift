@@ -1,0 +1,275 @@
+internal import ClusterCache
+internal import ClusterModel
+package import Files
+internal import Foundation
+internal import Interfaces
+package import OCI
+internal import Snapshots
+internal import Synchronization
+internal import Tasks
+internal import Transfer
+internal import Worker
+
+/// Caches clients' directories between builds, so that only differences are transferred.
+package actor LocalSources {
+    /// The most cached directories; the least recently used one is evicted.
+    static let entriesMax = 64
+    /// The most cached directories per name and pattern set for clients without a shared key.
+    ///
+    /// Further concurrent builds send everything.
+    static let keylessMax = 2
+    /// A smaller directory of a client without a shared key is not cached: resending it is fast and safe.
+    static let keylessEntriesMin = 256
+    static let keylessBytesMin: Int64 = 4 << 20
+    /// The name prefix of directories that a later process does not reuse.
+    private static let temporaryPrefix = "passing-"
+
+    private struct Entry {
+        var imported: DirectoryImport?
+        var lastUsed: UInt64 = 0
+        var isBusy = false
+        var waiting: [CheckedContinuation<Void, Never>] = []
+    }
+
+    private let root: String
+    private let snapshots: SnapshotStore
+    /// Nil if contexts are not replicated.
+    private let contextReplicator: ContextReplicator?
+    /// Receives reports of corrupt files; nil outside a node.
+    private let integrity: StoreIntegrity?
+    private var directories: [String: Entry] = [:]
+    private var uses: UInt64 = 0
+
+    init(
+        root: String, snapshots: SnapshotStore, contextReplicator: ContextReplicator? = nil,
+        integrity: StoreIntegrity? = nil
+    ) throws {
+        self.integrity = integrity
+        self.root = root
+        self.contextReplicator = contextReplicator
+        self.snapshots = snapshots
+        try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
+        // Directories of earlier runs are reused.
+        for name in try FileManager.default.contentsOfDirectory(atPath: root) {
+            if name.hasPrefix(Self.temporaryPrefix) {
+                FileTree.remove(root + "/" + name)
+            } else {
+                directories[name] = Entry()
+            }
+        }
+    }
+
+    /// Syncs a client's directory and returns it as a layer.
+    ///
+    /// The cached directory is shared only within a client's shared key. Clients without one, such as `buildctl`, share
+    /// large directories with each other; their sync also samples file content, because two directories may have equal
+    /// metadata and still differ.
+    ///
+    /// Each set of patterns has its own cached directory, so that builds with different patterns can run concurrently.
+    /// A new one starts from the most recently used directory of the same source, so that after a changed `COPY` or
+    /// ignored path only the missing files are sent. If there is none, it starts from a replica on another node;
+    /// `waits` shows that wait.
+    func tree(
+        _ request: DirectoryRequest, hint: String, session: any ClientSession,
+        waits: @escaping OperationContext.Progress = { _ in },
+        progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> LayerChain {
+        let source = Self.digest([request.name, hint, session.sharedKey])
+        var patterns = [request.includePatterns, request.excludePatterns, request.followPaths]
+        if let whole = request.contentPatterns { patterns.append(["listed"] + whole) }
+        let name = source + "-" + Self.digest(patterns.map { $0.joined(separator: "\n") })
+        guard !session.sharedKey.isEmpty else {
+            return try await keylessTree(request, name: name, session: session, progress: progress)
+        }
+        await lock(name)
+        let directory = root + "/" + name
+        defer {
+            PersistentDirectory(path: directory).recordUse(
+                "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
+            unlock(name)
+        }
+        let isNew = !FileManager.default.fileExists(atPath: directory)
+        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        let replicaName = Digest.of(Array(name.utf8))
+        if isNew, request.comparison == .metadata {
+            let baseline: Digest?
+            if let seed = lastIdle(of: source) {
+                baseline = CachedContext(path: root + "/" + seed).baseline
+                HardLinkTree.make(of: root + "/" + seed, in: directory)
+                TreeDiskUsage.invalidate(root + "/" + seed)
+            } else {
+                baseline = await contextReplicator?.restore(replicaName, into: directory, waits)
+            }
+            if let baseline { try CachedContext(path: directory).setBaseline(baseline) }
+        }
+        let layer = try await receive(request, into: name, session: session, progress: progress)
+        contextReplicator?.replicate(layer, of: replicaName, while: session)
+        return LayerChain([layer])
+    }
+
+    /// Updates a directory that the caller has locked, and returns its layer.
+    ///
+    /// Files that may be corrupt are transferred again.
+    private func receive(
+        _ request: DirectoryRequest, into name: String, session: any ClientSession,
+        progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> LayerDescriptor {
+        let context = CachedContext(path: root + "/" + name)
+        let baseline = context.baseline
+        let old = try await BlockingThread.run { [snapshots] in
+            guard let baseline else { return LayerManifest?.none }
+            if let manifest = try? snapshots.manifest(of: baseline) { return manifest }
+            // The layer was quarantined or evicted, so the files cannot be checked.
+            try context.clear()
+            return nil
+        }
+        if old == nil { directories[name]?.imported = nil }
+        var layer = try await sync(request, into: name, session: session, progress: progress)
+        guard layer.id != old?.id else { return layer }
+        if let old, request.comparison == .metadata {
+            let suspects = try await BlockingThread.run { [snapshots, id = layer.id] in
+                // The caller notices a missing or corrupt layer and retries.
+                let suspects = CachedContext.suspects(in: (try? snapshots.manifest(of: id)) ?? old, since: old)
+                try context.remove(suspects)
+                return suspects
+            }
+            if let first = suspects.first {
+                // The old layer shares the files, unless the client has replaced them.
+                try await integrity?.verify([old.id])
+                let doubted = layer.id
+                layer = try await sync(request, into: name, session: session, progress: progress)
+                if layer.id != doubted {
+                    integrity?.recordCorruption(
+                        .context, "\(context.path)\(first.displayPath) differed from the client's file")
+                }
+            }
+        }
+        try context.setBaseline(layer.id)
+        return layer
+    }
+
+    /// Receives the client's changes to a directory and imports it as a layer.
+    private func sync(
+        _ request: DirectoryRequest, into name: String, session: any ClientSession,
+        progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> LayerDescriptor {
+        let directory = root + "/" + name
+        // After a failure the directory no longer matches the layer.
+        let last = directories[name]?.imported.take()
+        let writes = try snapshots.beginWrites()
+        let changes = try await session.receiveDirectory(request, into: directory) { bytes in
+            writes.reach(bytes)
+            progress(bytes)
+        }
+        if changes.entries == 0, let last, snapshots.contains(last.layer.id) {
+            directories[name]?.imported = last
+            return last.layer
+        }
+        // Runs off this actor, so that other builds' directories do not wait for the disk.
+        let imported = try await BlockingThread.run { [snapshots] in
+            try snapshots.importDirectory(directory, previous: last?.digests, writes: writes)
+        }
+        directories[name]?.imported = imported
+        return imported.layer
+    }
+
+    /// Syncs the directory of a client without a shared key.
+    ///
+    /// Of a small directory, only the layer is kept.
+    private func keylessTree(
+        _ request: DirectoryRequest, name shared: String, session: any ClientSession,
+        progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> LayerChain {
+        let free = (0..<Self.keylessMax).map { "\(Self.temporaryPrefix)\(shared)-\($0)" }
+            .first { directories[$0]?.isBusy != true }
+        let name = free ?? Self.temporaryPrefix + UUID().uuidString
+        let directory = root + "/" + name
+        await lock(name)
+        var stays = false
+        defer {
+            if stays {
+                PersistentDirectory(path: directory).recordUse(
+                    "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
+                unlock(name)
+            } else {
+                // Anything that cannot be removed now is removed at the next start.
+                FileTree.remove(directory)
+                directories[name] = nil
+            }
+        }
+        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        let layer = try await receive(request, into: name, session: session, progress: progress)
+        if free != nil, let entries = try? snapshots.manifest(of: layer.id).entries {
+            let isLarge = entries.count >= Self.keylessEntriesMin || layer.bytes >= Self.keylessBytesMin
+            // A sync never removes extended attributes.
+            stays = isLarge && entries.allSatisfy(\.attributes.isEmpty)
+        }
+        return LayerChain([layer])
+    }
+
+    private static func digest(_ parts: [String]) -> String {
+        Digest.of(Array(parts.joined(separator: "\u{0}").utf8)).hex
+    }
+
+    /// The most recently used directory of a source, with any patterns, that is not being synced.
+    private func lastIdle(of source: String) -> String? {
+        directories.filter { $0.key.hasPrefix(source + "-") && !$0.value.isBusy }
+            .max { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }?.key
+    }
+
+    /// Serialises the syncs of a directory.
+    private func lock(_ name: String) async {
+        if directories[name, default: Entry()].isBusy {
+            await withCheckedContinuation { directories[name, default: Entry()].waiting.append($0) }
+        } else {
+            directories[name, default: Entry()].isBusy = true
+        }
+    }
+
+    private func unlock(_ name: String) {
+        uses += 1
+        directories[name]?.lastUsed = uses
+        guard directories[name]?.waiting.isEmpty == false else {
+            directories[name]?.isBusy = false
+            evict()
+            return
+        }
+        directories[name]?.waiting.removeFirst().resume()
+    }
+
+    private func evict() {
+        while directories.count > Self.entriesMax {
+            let idle = directories.filter { !$0.value.isBusy }
+            guard let oldest = idle.min(by: { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }) else {
+                return
+            }
+            directories[oldest.key] = nil
+            // Anything that cannot be removed now is found again at the next start.
+            FileTree.remove(root + "/" + oldest.key)
+        }
+    }
+
+    // MARK: Usage
+
+    /// A cached directory, whether it is being synced, and the layer that shares its files.
+    package typealias Usage = (name: String, directory: PersistentDirectory, isInUse: Bool, layer: Digest?)
+
+    package func usage() -> [Usage] {
+        directories.sorted { $0.key < $1.key }.map { name, tree in
+            (
+                name, PersistentDirectory(path: root + "/" + name), tree.isBusy,
+                CachedContext(path: root + "/" + name).baseline
+            )
+        }
+    }
+
+    /// Removes a directory unless it is being synced; returns whether it is gone.
+    package func remove(_ name: String) async -> Bool {
+        guard let tree = directories[name], !tree.isBusy else { return directories[name] == nil }
+        // Renamed first, so that other syncs need not wait and the next start cleans up after a crash.
+        let aside = root + "/" + Self.temporaryPrefix + UUID().uuidString
+        guard rename(root + "/" + name, aside) == 0 || errno == ENOENT else { return false }
+        directories[name] = nil
+        return (try? await BlockingThread.run { FileTree.remove(aside) == nil }) ?? false
+    }
+}

@@ -1,0 +1,235 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Execution
+internal import Exporters
+internal import Files
+internal import Interfaces
+internal import LLB
+internal import Logging
+internal import OCI
+internal import Snapshots
+internal import Solver
+
+/// Runs a build's exporters on its result.
+struct Export: Sendable {
+    /// Disk space that an export leaves free for records, logs and build contexts.
+    private static let reserveBytes: UInt64 = 64 << 20
+
+    let build: Build
+    let node: Coordinator
+
+    /// Returns the exporter response for the client.
+    func run(_ result: BuildResult) async throws -> [String: String] {
+        var exporters = build.request.exporters
+        let usesSession = build.request.usesSessionExporter
+        var response = ExportInput.responseMetadata(of: result.metadata)
+        try checkPlatforms(of: result)
+        guard !exporters.isEmpty || usesSession else {
+            try await build.evaluateAll(result)
+            return response
+        }
+        if usesSession { exporters += try await exportersOfSession(for: result) }
+        if case .none = result.references { exporters = [] }
+        try checkCompatibility(of: exporters)
+        var trees = exporters.isEmpty ? [] : try await build.trees(of: result)
+        let result = exporters.isEmpty ? result : try await ProvenanceWriter(build: build, node: node).attested(result)
+        for (index, exporter) in exporters.map({ compatible($0, for: result) }).enumerated() {
+            // The previous exporter may have found corrupt data and rebuilt the result.
+            if index > 0 { trees = try await build.trees(of: result) }
+            // Transfers made while solving the trees are counted with their steps.
+            let (keys, moved) = try await TransferStats.counting { [trees] in
+                try await export(exporter, index: index, trees, result)
+            }
+            build.progress.addExport(moved)
+            build.recordExport(index, keys)
+            response.merge(keys) { $1 }
+        }
+        if usesSession { try await session().finishExport(response) }
+        return response
+    }
+
+    /// Asks the client's session for additional exporters, now that it can inspect the result.
+    private func exportersOfSession(for result: BuildResult) async throws -> [ExporterRequest] {
+        let references = result.allReferences.filter { !$0.isScratch }.map(\.id)
+        return try await session().findExporters(metadata: result.metadata, references: references)
+    }
+
+    private func export(
+        _ output: ExporterRequest, index: Int, _ trees: [Build.Tree], _ result: BuildResult
+    ) async throws -> [String: String] {
+        guard let exporter = ExporterRegistry.exporter(for: output.type) else {
+            throw BuildError("exporter \"\(output.type)\" could not be found; use one of \(ExporterRegistry.typeList)")
+        }
+        var result = result
+        result.metadata = exporter.metadata(result.metadata, overriddenBy: output.attributes)
+        return try await build.progress.around(exporter.stepName) { [result] vertex in
+            let attributes = attributes(of: output)
+            let besideImage = build.request.exporters.contains {
+                ExporterRegistry.exporter(for: $0.type)?.makesImage == true
+            }
+            for warning in exporter.warnings(for: attributes, metadata: result.metadata, besideImage: besideImage) {
+                await build.warn(BuildWarning(vertex: vertex, short: warning))
+            }
+            let progress = build.progress.reporter(for: vertex)
+            return try await CorruptDataError.retrying { isRetry in
+                if isRetry { progress(.done("replacing corrupt data")) }
+                var trees = isRetry ? try await build.trees(of: result) : trees
+                trees = try await StatementReader(build: build, blobs: node.blobs).add(result, to: trees)
+                let request = ExportRunner.Request(
+                    build: build.request.identity, exporter: exporter, index: index,
+                    items: try Self.items(trees, result), attributes: attributes, metadata: result.metadata,
+                    isMultiPlatform: result.isMultiPlatform, session: build.request.session)
+                return try await place(request, trees, result, progress)
+            }
+        }
+    }
+
+    /// Runs one export at a holder of the layers or on this node.
+    ///
+    /// A push goes from a holder straight to the registry. Output for the client is produced here, unless this node
+    /// lacks the disk space or, being rootless, the privileges to store the layers.
+    private func place(
+        _ request: ExportRunner.Request, _ trees: [Build.Tree], _ result: BuildResult,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [String: String] {
+        let isPush = request.exporter.destination(request.attributes) == .registry
+        // Without a cluster key, other nodes may neither use the client's credentials nor reach its session.
+        let canDelegate =
+            try node.hasClusterKey && (isPush || request.session != nil)
+            && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
+        let selfID = node.dialer.selfID
+        let holders: [PeerID] =
+            if !canDelegate {
+                []
+            } else if isPush {
+                Array((trees.first?.tree.holders ?? []).prefix { $0 != selfID })
+            } else {
+                trees.flatMap(\.tree.holders).filter { $0 != selfID }
+            }
+        if !holders.isEmpty, isPush || !hasDiskSpace(for: trees) {
+            do {
+                if let response = try await export(request, of: trees, by: holders, progress) { return response }
+            } catch let error as BuildError where isPush {
+                // This node may be the only one that reaches the registry.
+                node.logger.info(
+                    "a holder could not push an image; retrying on this node", metadata: ["error": "\(error)"])
+            }
+        }
+        let held = LayerPins(node.snapshots)
+        defer { held.release() }
+        var local = request
+        do { local.items = try Self.items(try await build.fetch(trees, in: held), result) } catch {
+            guard !isPush, FailureCause(of: error) == .node(.privileges),
+                let response = try await export(request, of: trees, by: holders, progress)
+            else { throw error }
+            return response
+        }
+        return try await node.exports.runner.run(local, progress: progress)
+    }
+
+    /// Tries each holder in turn; returns the exporter response, or nil if none completed the export.
+    private func export(
+        _ request: ExportRunner.Request, of trees: [Build.Tree], by holders: [PeerID],
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [String: String]? {
+        for holder in holders where node.dialer.isLive(holder) {
+            do {
+                let outcome = try await node.exports.export(request, at: holder, progress: progress)
+                build.progress.addExport(outcome.moved)
+                return outcome.response
+            } catch let error as BuildError {
+                throw error
+            } catch {
+                try Task.checkCancellation()
+                node.logger.warning(
+                    "export at a holder failed",
+                    metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
+                // The holder may have found corrupt data and revoked the result that the next holder would export.
+                if error is VertexFailure { try await build.checkCurrent(trees) }
+            }
+        }
+        return nil
+    }
+
+    private func hasDiskSpace(for trees: [Build.Tree]) -> Bool {
+        var missing: [LayerDescriptor] = []
+        for layer in trees.flatMap(\.tree.chain.layers) where !missing.contains(layer) {
+            if !node.snapshots.contains(layer.id) { missing.append(layer) }
+        }
+        guard !missing.isEmpty, let free = FileSystem.freeBytes(at: node.snapshots.root) else { return true }
+        return free > UInt64(clamping: missing.totalBytes) + Self.reserveBytes
+    }
+
+    private func attributes(of exporter: ExporterRequest) -> [String: String] {
+        var attributes = exporter.attributes
+        // An empty value disables the epoch, whatever the frontend found; non-numeric values are for the frontend.
+        if attributes["source-date-epoch"] == nil,
+            let epoch = build.request.attributes["build-arg:SOURCE_DATE_EPOCH"], epoch.isEmpty || Int64(epoch) != nil
+        {
+            attributes["source-date-epoch"] = epoch
+        }
+        return attributes
+    }
+
+    /// Orders the trees by the result's platform list.
+    private static func items(_ trees: [Build.Tree], _ result: BuildResult) throws -> [ExportRunner.Item] {
+        let platforms = try ResultPlatforms(result.metadata).entries
+        guard result.isMultiPlatform || platforms.count == 1 else {
+            throw BuildError("cannot export multiple platforms without multi-platform enabled")
+        }
+        return try platforms.map { entry in
+            guard let tree = trees.first(where: { !result.isMultiPlatform || $0.platform == entry.id }) else {
+                throw BuildError("failed to find ref for ID \(entry.id)")
+            }
+            func metadata(_ key: String) -> [UInt8]? { result.metadata["\(key)/\(entry.id)"] ?? result.metadata[key] }
+            return ExportRunner.Item(
+                id: entry.id, platform: entry.platform, tree: tree.tree, config: metadata("containerimage.config"),
+                baseConfig: metadata("containerimage.base.config"), statements: tree.statements)
+        }
+    }
+
+    /// Rejects a result with invalid platforms, and warns if they differ from the requested ones.
+    private func checkPlatforms(of result: BuildResult) throws {
+        if case .none = result.references, result.metadata["refs.platforms"] == nil { return }
+        if result.isMultiPlatform, result.metadata["refs.platforms"] == nil {
+            throw BuildError("unable to export multiple refs, missing platforms mapping")
+        }
+        let platforms = try ResultPlatforms(result.metadata)
+        // The result of a subrequest, such as an outline, has no platform.
+        guard build.request.attributes["requestid"] == nil else { return }
+        let standard = node.platforms.first?.description
+        let mismatch = platforms.mismatch(
+            requested: build.request.attributes["platform"] ?? standard, isMultiPlatform: result.isMultiPlatform)
+        if let mismatch { build.progress.warn("verifying the result's platforms", mismatch) }
+    }
+
+    private func session() throws -> any ClientSession {
+        guard let session = build.request.session else {
+            throw BuildError("this output needs a client session, but the build has none")
+        }
+        return session
+    }
+
+    /// Rejects exporter options that the requested BuildKit release lacked, and warns of behaviour that is not
+    /// emulated.
+    private func checkCompatibility(of exporters: [ExporterRequest]) throws(BuildError) {
+        let version = build.request.compatibility
+        try version.check(exporters)
+        let hasGitSource = { (graph: DefinitionGraph) in graph.vertices.contains { $0.source?.isGit == true } }
+        // That release made the files of git repositories world-writable.
+        guard version == .release0_13, build.graphs.values.contains(where: hasGitSource) else { return }
+        build.progress.warn(
+            "reading the compatibility-version",
+            "files of git repositories have mode 0644, not 0666 as with compatibility-version \(version.rawValue); "
+                + "if the image digest matters, set their modes with COPY --chmod")
+    }
+
+    /// Applies the defaults of the requested BuildKit release to an exporter.
+    private func compatible(_ exporter: ExporterRequest, for result: BuildResult) -> ExporterRequest {
+        let hasAttestations = result.attestations.values.contains { !$0.isEmpty }
+        return ExporterRequest(
+            type: exporter.type,
+            attributes: build.request.compatibility.attributes(of: exporter, hasAttestations: hasAttestations))
+    }
+}

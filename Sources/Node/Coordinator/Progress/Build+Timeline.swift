@@ -1,0 +1,75 @@
+internal import CacheMap
+internal import Cluster
+internal import ClusterModel
+internal import DashboardModel
+internal import Interfaces
+internal import LLB
+internal import OCI
+internal import Solver
+
+/// The build's timeline for the dashboard.
+extension Build {
+    /// Nil for clients' probes and for references that are invalid in the history.
+    var timeline: BuildTimeline? {
+        guard isShown else { return nil }
+        var summary = BuildTimeline.Summary(
+            reference: request.reference, attributes: request.attributes,
+            imageNames: request.exporters.compactMap { $0.attributes["name"] }, started: progress.started)
+        summary.coordinator = node.dialer.name(of: node.dialer.selfID)
+        return progress.timeline(summary)
+    }
+
+    var isShown: Bool { !request.isInternal && HistoryEntry.isReference(request.reference) }
+
+    var timelineText: [UInt8]? { timeline?.text }
+
+    /// Copies the solver's data into the timeline, before the solver forgets the build.
+    func closeTimeline(failure: String?) async {
+        guard isShown else { return }
+        let outcomes = await node.solver.outcomes(for: id)
+        progress.updateTimeline { notes in
+            var (blobs, others) = ([Digest: Int64](), Set<Digest>())
+            for (digest, outcome) in outcomes {
+                if notes.activities[digest]?.key == nil {
+                    notes.activities[digest, default: .init()].key = outcome.key?.digest
+                }
+                for blob in outcome.result?.outputs.flatMap({ $0?.layers.compactMap(\.blob) ?? [] }) ?? [] {
+                    blobs[blob.digest] = max(0, blob.size)
+                    if notes.kinds[digest] == .source { others.insert(blob.digest) }
+                }
+            }
+            // A cache hit skips its image, whose blobs are then known only as the lowest layers of results.
+            if notes.kinds.values.contains(.image) {
+                notes.imageBytes = blobs.filter { !others.contains($0.key) }.values.reduce(0, &+)
+            }
+            (notes.ended, notes.failure) = (UnixTime.now(), failure)
+        }
+    }
+}
+
+/// The data that a build keeps only for its timeline.
+struct TimelineNotes: Sendable {
+    var kinds: [Digest: StepTimeline.Kind] = [:]
+    var activities: [Digest: StepActivity] = [:]
+    /// Nanoseconds since 1970.
+    var ended: Int64?
+    var failure: String?
+    /// The size of the registry blobs that the build used.
+    var imageBytes: Int64 = 0
+
+    mutating func record(_ vertex: Vertex) {
+        kinds[vertex.digest] =
+            switch vertex.operation.op {
+            case .exec: .run
+            case .source(let source): source.imageName != nil ? .image : .source
+            default: .files
+            }
+    }
+}
+
+extension BuildTimeline {
+    /// The bytes pulled from registries for the steps that ran for this build.
+    var registryBytes: Int64 {
+        steps.filter { $0.state(in: summary.reference) == .ran }.reduce(0) { $0 &+ ($1.report?.moved.registry ?? 0) }
+    }
+}

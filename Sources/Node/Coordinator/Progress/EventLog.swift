@@ -1,0 +1,158 @@
+internal import Interfaces
+internal import OCI
+internal import Synchronization
+
+/// The events of one build, kept from the start for clients that attach late.
+///
+/// At its limits the log drops the oldest output and statuses. It never drops vertex states, of which there are few per
+/// vertex. A reader misses events only if it falls that far behind.
+///
+/// Readers are resumed outside the lock: resuming takes the task's own lock, which a cancellation holds while it waits
+/// for this one.
+final class EventLog: Sendable {
+    /// The most log chunks and statuses; a build of 100 steps with clipped logs stays far below it.
+    static let detailsMax = 100_000
+    /// The most bytes of step output: 32 steps at their output limit.
+    static let logBytesMax = 64 << 20
+    static let truncationNotice = Array("[earlier output of this step was truncated]\n".utf8)
+
+    private struct Reader {
+        /// The index of its next event.
+        var next = 0
+        var waiter: CheckedContinuation<Void, Never>?
+    }
+
+    private struct State {
+        var events: [BuildEvent] = []
+        var details = 0
+        var logBytes = 0
+        /// The vertices whose earliest output was dropped.
+        var truncatedVertices: Set<Digest> = []
+        var isEnded = false
+        var readers: [UInt64: Reader] = [:]
+        var count: UInt64 = 0
+
+        mutating func takeWaiters() -> [CheckedContinuation<Void, Never>] {
+            readers.keys.compactMap { readers[$0]?.waiter.take() }
+        }
+    }
+
+    private let detailsMax: Int
+    private let logBytesMax: Int
+    private let state = Mutex(State())
+
+    init(detailsMax: Int = EventLog.detailsMax, logBytesMax: Int = EventLog.logBytesMax) {
+        self.detailsMax = detailsMax
+        self.logBytesMax = logBytesMax
+    }
+
+    func append(_ event: BuildEvent) {
+        let waiters = state.withLock { state -> [CheckedContinuation<Void, Never>] in
+            guard !state.isEnded else { return [] }
+            state.events.append(event)
+            if case .vertex = event {} else { state.details += 1 }
+            if case .log(let log) = event { state.logBytes += log.bytes.count }
+            if state.details > detailsMax || state.logBytes > logBytesMax { trim(&state) }
+            return state.takeWaiters()
+        }
+        for waiter in waiters { waiter.resume() }
+    }
+
+    /// Drops the older half of the logs and statuses, so that trimming is rare.
+    private func trim(_ state: inout State) {
+        var kept: [BuildEvent] = []
+        var indexes: [Int: Int] = [:]
+        let wanted = Set(state.readers.values.map(\.next))
+        for (index, event) in state.events.enumerated() {
+            if wanted.contains(index) { indexes[index] = kept.count }
+            let isFull = state.details > detailsMax / 2 || state.logBytes > logBytesMax / 2
+            switch event {
+            case .log(let log) where isFull && log.bytes != Self.truncationNotice:
+                state.logBytes -= log.bytes.count
+                guard state.truncatedVertices.insert(log.vertex).inserted else {
+                    state.details -= 1
+                    continue
+                }
+                // The notice replaces the first chunk.
+                let text = VertexLog(
+                    vertex: log.vertex, timestamp: log.timestamp, stream: log.stream, bytes: Self.truncationNotice)
+                state.logBytes += text.bytes.count
+                kept.append(.log(text))
+            case .status where isFull: state.details -= 1
+            default: kept.append(event)
+            }
+        }
+        for number in state.readers.keys {
+            let next = state.readers[number]?.next ?? 0
+            state.readers[number]?.next = indexes[next] ?? kept.count
+        }
+        state.events = kept
+    }
+
+    func end() {
+        let waiters = state.withLock { state in
+            state.isEnded = true
+            return state.takeWaiters()
+        }
+        for waiter in waiters { waiter.resume() }
+    }
+
+    /// Streams all events from the first one, and ends with the build.
+    func events() -> AsyncStream<BuildEvent> {
+        let number = state.withLock { state in
+            state.count += 1
+            state.readers[state.count] = Reader()
+            return state.count
+        }
+        return AsyncStream { await self.next(for: number) }
+    }
+
+    private enum Step {
+        case event(BuildEvent)
+        case wait
+        case end
+    }
+
+    private func next(for number: UInt64) async -> BuildEvent? {
+        while !Task.isCancelled {
+            switch step(of: number) {
+            case .event(let event): return event
+            case .end: return nil
+            case .wait: await wait(number)
+            }
+        }
+        state.withLock { $0.readers[number] = nil }
+        return nil
+    }
+
+    private func step(of number: UInt64) -> Step {
+        state.withLock { state in
+            guard let next = state.readers[number]?.next else { return .end }
+            if next < state.events.count {
+                state.readers[number]?.next += 1
+                return .event(state.events[next])
+            }
+            guard state.isEnded else { return .wait }
+            state.readers[number] = nil
+            return .end
+        }
+    }
+
+    /// Waits for an event, the end, or cancellation.
+    private func wait(_ number: UInt64) async {
+        await withTaskCancellationHandler {
+            await withCheckedContinuation { continuation in
+                let isReady = state.withLock { state in
+                    guard let reader = state.readers[number], reader.next == state.events.count, !state.isEnded,
+                        !Task.isCancelled
+                    else { return true }
+                    state.readers[number]?.waiter = continuation
+                    return false
+                }
+                if isReady { continuation.resume() }
+            }
+        } onCancel: {
+            state.withLock { $0.readers[number]?.waiter.take() }?.resume()
+        }
+    }
+}

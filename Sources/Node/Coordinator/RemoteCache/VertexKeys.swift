@@ -1,0 +1,194 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Foundation
+internal import GitSource
+internal import Interfaces
+internal import LLB
+internal import OCI
+internal import RemoteCache
+internal import Snapshots
+internal import Solver
+internal import Tasks
+internal import Transfer
+
+/// Computes and caches BuildKit's cache keys for the vertices of one build.
+///
+/// Only remote caches need them. They cost a second read of the files that steps copy.
+actor VertexKeys {
+    struct Keys: Sendable {
+        /// An image has one key by its manifest and one by its layers.
+        ///
+        /// A source that is keyed by content has none.
+        var operations: [BuildKitKey] = []
+        /// The known content records of the inputs, by input.
+        var contents: [Int: [Digest]] = [:]
+    }
+
+    private let metadata: SourceMetadata
+    private let snapshots: SnapshotStore
+    private let session: (any ClientSession)?
+    private var operations: [VertexID: [BuildKitKey]] = [:]
+    /// By input, each with the id of the snapshot that was read, because an input's result may change.
+    private var contents: [VertexID: [Int: (tree: Digest, digest: Digest)]] = [:]
+    /// The content records that caches report for inputs whose snapshots are not on this node.
+    private var learned: [VertexID: [Int: Set<Digest>]] = [:]
+
+    init(metadata: SourceMetadata, snapshots: SnapshotStore, session: (any ClientSession)?) {
+        self.metadata = metadata
+        self.snapshots = snapshots
+        self.session = session
+    }
+
+    /// Returns the keys of a vertex; `trees` has the snapshots of its solved inputs.
+    ///
+    /// `fetch` pulls the selected files of a snapshot from another node, or returns nil.
+    func keys(
+        of view: Solver.View, trees: [Int: Assignment.Input], directories: Set<Int>,
+        fetch: @Sendable (SnapshotSelection) async -> LayerChain? = { _ in nil }
+    ) async -> Keys {
+        var keys = Keys()
+        if let known = operations[view.id] {
+            keys.operations = known
+        } else {
+            keys.operations = await findOperations(of: view.vertex)
+            operations[view.id] = keys.operations
+        }
+        var digests = (contents[view.id] ?? [:]).filter { [nil, $0.value.tree].contains(trees[$0.key]?.chain.id) }
+        for (index, input) in (keys.operations.first?.inputs ?? []).enumerated() where digests[index] == nil {
+            guard let read = input.content, let tree = trees[index] else { continue }
+            var part: LayerChain? = tree.chain
+            if !tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
+                // Nothing is fetched if a cache has reported the content.
+                part =
+                    learned[view.id]?[index] == nil ? await fetch(SnapshotSelection(tree: tree, selections: read)) : nil
+            }
+            guard let part else { continue }
+            digests[index] = await digest(read, of: part, isLocalSource: directories.contains(index))
+                .map { (tree.chain.id, $0) }
+        }
+        contents[view.id] = digests
+        keys.contents = (learned[view.id] ?? [:]).mapValues { $0.sorted() }
+            .merging(digests.mapValues { [BuildKitKey.record(ofContent: $0.digest)] }) { $1 }
+        return keys
+    }
+
+    /// Stores the content records that a cache has for a vertex's inputs, from which its imported result was built.
+    func learn(_ records: [Int: Set<Digest>], of id: VertexID) {
+        learned[id, default: [:]].merge(records) { $0.union($1) }
+    }
+
+    private func findOperations(of vertex: Vertex) async -> [BuildKitKey] {
+        guard let source = vertex.source else { return BuildKitKey(of: vertex).map { [$0] } ?? [] }
+        if source.isGit { return await findRepository(source) }
+        guard source.isImage else { return [] }
+        let platform = vertex.platform ?? .host
+        // The build has resolved the image already, so the result is cached and any failure was reported there.
+        guard
+            let image = try? await metadata.resolve(
+                source, platform: platform, resolveMode: "", needsConfig: true, session: session),
+            let digest = image.digest,
+            let config = try? JSONDecoder().decode(ImageConfig.self, from: Data(image.config))
+        else { return [] }
+        let limit = source.attrs["image.layerlimit"] ?? source.attrs["oci.layerlimit"]
+        return BuildKitKey.image(
+            digest, platform: platform, diffIDs: config.rootfs.diffIDs, limit: limit.flatMap { Int($0) })
+    }
+
+    private func findRepository(_ source: Pb_SourceOp) async -> [BuildKitKey] {
+        guard let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs),
+            let commit = try? await metadata.resolve(
+                source, platform: .host, resolveMode: "", needsConfig: false, session: session
+            ).commit
+        else { return [] }
+        let object = request.keepsGitDirectory ? commit.object : commit.commit ?? commit.object
+        var checkout = BuildKitKey.Checkout(ref: commit.ref, object: object)
+        checkout.directory = request.directory
+        checkout.keepsGitDirectory = request.keepsGitDirectory
+        checkout.skipsSubmodules = request.skipsSubmodules
+        checkout.hasCommitTimes = request.fileTimes == .commit
+        checkout.isBundle = request.makesBundle
+        return [BuildKitKey.git(checkout)]
+    }
+
+    /// Nil if the selected files do not exist; the vertex then has only its other keys.
+    private func digest(
+        _ read: [ContentSelection], of chain: LayerChain, isLocalSource: Bool
+    ) async -> Digest? {
+        try? await BlockingThread.run { [snapshots] in
+            // Images have programs with hundreds of hard links; each file is read once.
+            var known: [FileContent: Digest] = [:]
+            let digests = BuildKitDigest(try snapshots.tree(of: chain), isLocalSource: isLocalSource) {
+                guard case .file(_, let content) = $0.kind else {
+                    return try Self.digest(of: $0, header: $1, in: snapshots)
+                }
+                let file = FileContent(header: $1, content: content)
+                if let digest = known[file] { return digest }
+                let digest = try Self.digest(of: $0, header: $1, in: snapshots)
+                known[file] = digest
+                return digest
+            }
+            return try digests.digest(of: read.map(ContentSelector.init))
+        }
+    }
+
+    /// The inputs of a file's digest.
+    private struct FileContent: Hashable {
+        var header: [UInt8]
+        var content: ChunkedContent
+    }
+
+    /// The read buffer size.
+    private static let pieceBytes = 1 << 20
+
+    private static func digest(
+        of node: MergedTree.Node, header: [UInt8], in snapshots: SnapshotStore
+    ) throws -> Digest {
+        var hasher = DigestHasher()
+        hasher.update(header)
+        guard case .file(let size, _) = node.kind, size > 0, let layer = node.layer else { return hasher.finish() }
+        let path = snapshots.contentPath(of: layer) + "/" + String(decoding: node.entry.path, as: UTF8.self)
+        let file = try FileHandle(forReadingFrom: URL(fileURLWithPath: path))
+        defer { try? file.close() }
+        var left = size
+        while left > 0 {
+            guard let piece = try file.read(upToCount: Int(min(left, Int64(pieceBytes)))), !piece.isEmpty else {
+                throw SnapshotError.corruptLayer(layer, "\(node.entry.displayPath) is shorter than \(size) bytes")
+            }
+            hasher.update(piece)
+            left -= Int64(piece.count)
+        }
+        return hasher.finish()
+    }
+}
+
+extension Solver.View {
+    /// Whether it is a source that is keyed by its files and has no key yet.
+    var isUnreadSource: Bool { key == nil && vertex.source?.isImage == false }
+
+    /// Whether its outputs have exactly these layers, by diff id.
+    func isMade(of outputs: [Int: [Digest]]) -> Bool {
+        !outputs.isEmpty
+            && outputs.allSatisfy { output, diffIDs in
+                let chain = tree(output: output)?.chain
+                return chain?.layers.count == diffIDs.count && chain?.beginning(with: diffIDs) != nil
+            }
+    }
+
+    /// Whether it is a client's directory.
+    var isLocalSource: Bool { vertex.source?.identifier.hasPrefix("local://") == true }
+}
+
+extension [VertexID: Solver.View] {
+    /// The snapshots of a vertex's solved inputs, and the inputs that are client directories.
+    func inputs(of view: Solver.View) -> (trees: [Int: Assignment.Input], directories: Set<Int>) {
+        var trees: [Int: Assignment.Input] = [:]
+        var directories: Set<Int> = []
+        for (index, edge) in view.inputs.enumerated() {
+            guard let input = self[edge.vertex] else { continue }
+            if let tree = input.tree(output: edge.output) { trees[index] = tree }
+            if input.isLocalSource { directories.insert(index) }
+        }
+        return (trees, directories)
+    }
+}

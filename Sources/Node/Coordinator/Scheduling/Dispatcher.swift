@@ -1,0 +1,429 @@
+internal import CacheMap
+package import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import DashboardModel
+package import Execution
+internal import Gossip
+internal import ImageSource
+internal import Interfaces
+internal import LLB
+package import Logging
+internal import OCI
+internal import Registry
+internal import Scheduler
+internal import Solver
+internal import SwiftProtobuf
+package import Tasks
+internal import Worker
+
+/// Places a vertex and runs it there, on this node or a peer.
+package struct Dispatcher: Sendable {
+    struct Work: Sendable {
+        var assignment: Assignment
+        var vertex: Vertex
+        /// The first build that requested it, with the highest priority of all builds that share it.
+        var build: BuildIdentity
+        /// The build whose `max-parallelism` the step counts against, and that limit.
+        var parallelism: (build: BuildID, stepsMax: Int?)
+        var session: (any StepSession)?
+        var broadcaster: ProgressBroadcaster
+        /// The names of the segment's vertices from this one on.
+        var segment: [String]
+        /// Returns the existing snapshots that the rest of the segment reads, other than its own results.
+        var prefetch: @Sendable () async -> [SnapshotSelection]
+        /// The alternatives to running the step that were considered, for the report.
+        var alternatives: [BuildReport.Candidate] = []
+        /// Whether a client may inspect the snapshots of a failure.
+        var isDebuggable = false
+        /// The names of nodes that get the step only if no other node can.
+        var antiAffinity: Set<String> = []
+        /// As in `StepRequest`.
+        var excludedNodes: [PeerID]?
+        /// As in `StepRequest`.
+        var constraints = PlacementConstraints()
+        /// The label constraints of each build that shares it.
+        var buildLabels: [[LabelConstraint]] = []
+        /// As in `StepRequest`.
+        var link: RequesterConnection?
+        var keyInBuild: CacheKey?
+        var generation: Int64 = 0
+        /// As in `StepRequest`.
+        var resetMounts: Set<String> = []
+        /// Replicates the step's result if it runs on this node.
+        var checkpoints: CheckpointReplicator?
+        /// Nil for operations other than `RUN` steps.
+        var estimate: DurationEstimate?
+        /// The crash counters of all builds that share it.
+        var crashes: [StepCrashes] = []
+        /// Receives its duration in seconds.
+        var timed: @Sendable (Double) async -> Void = { _ in }
+    }
+
+    enum Outcome: Sendable {
+        case finished(VertexResult, VertexOutcome)
+        case failed(VertexFailure)
+        case lost(PeerID)
+        /// The step failed for a reason that may be the node's.
+        case refused(Refusal)
+        /// No node can run it; the text names the unmet requirements, if any.
+        case unplaceable(String?)
+        case inputLost(Int)
+    }
+
+    /// The outcome of one placement.
+    private enum Attempt {
+        case ended(Outcome)
+        /// The step has not started and that node has a free slot; or that node had the step and is draining.
+        case requeued(for: PeerID)
+        /// As in `StepRequest.Outcome`.
+        case rejected(NodeCapabilities)
+    }
+
+    let scheduler: SchedulerShell
+    let unplacedWaiter: UnplacedStepWaiter
+    package let times: DurationSharing
+    let executor: Executor
+    let dialer: any PeerDialer
+    /// Without a cluster key anybody may be a member, so steps that use secrets, agents or credentials stay here.
+    let hasClusterKey: Bool
+    let logger: Logger
+    let clock: any NodeClock
+    let admission: AdmissionControl
+
+    /// A step waits up to `placementTimeout` for a node that can run it.
+    package init(
+        scheduler: SchedulerShell, executor: Executor, dialer: any PeerDialer, clock: any NodeClock,
+        hasClusterKey: Bool,
+        placementTimeout: Duration, jobs: TaskRegistry, logger: Logger
+    ) {
+        self.scheduler = scheduler
+        self.executor = executor
+        self.dialer = dialer
+        self.clock = clock
+        self.hasClusterKey = hasClusterKey
+        self.logger = logger
+        unplacedWaiter = UnplacedStepWaiter(timeout: placementTimeout, scheduler: scheduler, clock: clock)
+        times = DurationSharing(scheduler: scheduler, dialer: dialer, jobs: jobs)
+        admission = AdmissionControl(clock: clock)
+    }
+
+    func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+        var activity = StepActivity()
+        (activity.build, activity.key, activity.queued) = (
+            work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds
+        )
+        activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
+        work.broadcaster.updateActivity { $0 = activity }
+        do { return try await admission.admitting(work) { await dispatch(work, placed: placed) } } catch {
+            return .failed(VertexFailure("\(error)"))
+        }
+    }
+
+    private func dispatch(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+        let hasSecrets = hasClusterKey ? false : await usesSecrets(work)
+        let choices: [PlacementConstraints]
+        do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(error) }
+        var outcome = Outcome.unplaceable(nil)
+        var wait = await unplacedWaiter.wait(for: work, choices)
+        repeat {
+            for constraints in choices {
+                outcome = await run(work, within: constraints, placed: placed)
+                guard case .unplaceable = outcome else { break }
+            }
+            // The last suitable node may have begun to drain since.
+            guard case .unplaceable = outcome, wait != .timedOut else { break }
+            wait = await unplacedWaiter.wait(for: work, choices)
+        } while wait == .nodeAppeared
+        guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(let refusal) = outcome else { return outcome }
+        return .failed(refusal.failure.pinnedToCoordinator)
+    }
+
+    /// Places the vertex, and places it again whenever a node requeues or rejects it.
+    private func run(
+        _ work: Work, within constraints: PlacementConstraints, placed: @Sendable (PeerID) async -> Void
+    ) async -> Outcome {
+        var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
+        request.step = SlotRequest(build: work.build.id, priority: work.build.priority, estimate: work.estimate)
+        request.sharedMounts = work.vertex.operation.sharedCacheMounts
+        let nodes = work.antiAffinity.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
+        var antiAffinity = nodes.filter { work.antiAffinity.contains(dialer.name(of: $0)) }
+        var moves = RequeueState(request, avoiding: antiAffinity)
+        var work = work
+        var reported: [PeerID: NodeCapabilities] = [:]
+        while let decision = await place(moves.request, avoiding: antiAffinity, reported) {
+            await placed(decision.node)
+            report(decision, of: work)
+            work.excludedNodes = moves.placed(on: decision.node)
+            if decision.isPinned { work.excludedNodes = nil }
+            work.constraints = decision.constraints
+            let attempt = await execute(work, on: decision.node)
+            if !request.sharedMounts.isEmpty { await scheduler.releaseMounts(of: work.assignment.vertex) }
+            await scheduler.ended(on: decision.node)
+            let free: PeerID
+            switch attempt {
+            case .ended(let outcome):
+                if decision.node != dialer.selfID, retriesAtCoordinator(work, after: outcome) {
+                    return await run(work, within: coordinatorOnly, placed: placed)
+                }
+                return await explaining(outcome, of: work, wanted: constraints, reported)
+            case .rejected(let capabilities):
+                guard !Task.isCancelled else { return .lost(decision.node) }
+                // A node that rejects the vertex twice does so for a reason that its capabilities do not show.
+                if reported.updateValue(capabilities, forKey: decision.node) != nil { moves.exclude(decision.node) }
+                let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
+                work.broadcaster.status(.done(line))
+                continue
+            case .requeued(let node): free = node
+            }
+            if free == decision.node {
+                guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
+                antiAffinity.append(free)
+                let line = "node \(dialer.name(of: free)) is draining: restarting the step on another node"
+                work.broadcaster.status(.done(line))
+                continue
+            }
+            guard !Task.isCancelled, moves.requeued(for: free) else { return .lost(decision.node) }
+            let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
+            work.broadcaster.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
+        }
+        return .unplaceable(await scheduler.explain(moves.request.constraints, reported: reported))
+    }
+
+    private func place(
+        _ request: PlacementRequest, avoiding antiAffinity: [PeerID], _ reported: [PeerID: NodeCapabilities]
+    ) async -> PlacementDecision? {
+        guard !antiAffinity.isEmpty else { return await scheduler.place(request, reported: reported) }
+        var elsewhere = request
+        elsewhere.constraints.excludedNodes += antiAffinity
+        if let decision = await scheduler.place(elsewhere, reported: reported) { return decision }
+        return await scheduler.place(request, reported: reported)
+    }
+
+    /// Whether the work needs the client's secrets, SSH agent or registry credentials.
+    private func usesSecrets(_ work: Work) async -> Bool {
+        let operation = work.vertex.operation
+        guard let image = operation.imageReference else { return operation.usesSecrets }
+        // Without peers the answer makes no difference, so the client is not asked.
+        if dialer.livePeers.isEmpty { return true }
+        return await executor.runner.hasCredentials(for: image, session: work.session)
+    }
+
+    /// Asks a node that runs a step to prefetch the input of a later step.
+    func prefetch(_ reading: SnapshotSelection, at node: PeerID) async {
+        guard node != dialer.selfID else { return executor.runner.prefetch([reading]) }
+        do {
+            let _: Google_Protobuf_Empty = try await dialer.call(.prefetch, at: node, PeerMessage.prefetch(reading))
+        } catch {
+            logger.debug(
+                "cannot ask a node to prefetch a tree",
+                metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
+        }
+    }
+
+    private func report(_ decision: PlacementDecision, of work: Work) {
+        if !dialer.livePeers.isEmpty { work.broadcaster.place(on: dialer.name(of: decision.node)) }
+        work.broadcaster.updateReport { report in
+            report.node = dialer.name(of: decision.node)
+            report.attempts = work.assignment.excluded.count + 1
+            report.candidates =
+                work.alternatives
+                + decision.candidates.map {
+                    BuildReport.Candidate(
+                        node: dialer.name(of: $0.candidate.peer), queueDelaySeconds: $0.queueDelaySeconds,
+                        bytesToPull: $0.candidate.bytesToPull, scoreSeconds: $0.scoreSeconds)
+                }
+        }
+    }
+
+    private func execute(_ work: Work, on node: PeerID) async -> Attempt {
+        // Computed as late as possible; later results are announced to the node as they appear.
+        let prefetch = await work.prefetch()
+        var execution = StepRequest(
+            requester: .vertex(work.assignment.vertex), build: work.build,
+            coordinator: dialer.selfID, operation: work.vertex.operation,
+            resources: work.vertex.metadata.hasLinuxResources ? work.vertex.metadata.linuxResources : nil,
+            name: work.vertex.name, key: work.assignment.key, aliases: work.assignment.aliases,
+            inputs: work.assignment.inputs, session: work.session,
+            ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
+            isDebuggable: work.isDebuggable)
+        (execution.refreshes, execution.generation) = (work.vertex.metadata.ignoreCache, work.generation)
+        (execution.lineage, execution.reads) = (work.assignment.lineage, work.assignment.reads)
+        execution.excludedNodes = work.excludedNodes
+        execution.constraints = work.constraints
+        execution.estimate = work.estimate
+        execution.resetMounts = work.resetMounts
+        (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
+        var lost: PeerID?
+        defer { for crashes in work.crashes { crashes.ended(work.assignment.key, lost: lost) } }
+        do {
+            let outcome =
+                node == dialer.selfID
+                ? try await executeHere(execution, work)
+                : try await executor.remote.execute(execution, on: node, observer(of: work))
+            return await finish(work, outcome, on: node)
+        } catch {
+            guard node != dialer.selfID else {
+                return .ended(failed(VertexFailure("\(error)", cause: .unknown), on: node))
+            }
+            logger.info(
+                "remote execution of a step failed",
+                metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
+            if !Task.isCancelled, dialer.livePeers.contains(where: { $0.id == node && !$0.load.isDraining }) {
+                lost = node
+            }
+            return .ended(.lost(node))
+        }
+    }
+
+    private func executeHere(_ execution: StepRequest, _ work: Work) async throws -> StepRequest.Outcome {
+        guard let checkpoints = work.checkpoints else {
+            return try await executor.executeInSpan(execution, observer(of: work))
+        }
+        let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
+        return try await checkpoints.running(work.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
+            try await executor.executeInSpan(execution, observer(of: work))
+        }
+    }
+
+    private func failed(_ failure: VertexFailure, on node: PeerID) -> Outcome {
+        guard failure.cause != .work else { return .failed(failure) }
+        return .refused(Refusal(node: node, name: dialer.name(of: node), failure: failure))
+    }
+
+    private func finish(_ work: Work, _ outcome: StepRequest.Outcome, on node: PeerID) async -> Attempt {
+        switch outcome {
+        case .failed(let failure): return .ended(failed(failure, on: node))
+        case .inputLost(let index): return .ended(.inputLost(index))
+        case .requeued(let free): return .requeued(for: free)
+        case .rejected(let capabilities): return .rejected(capabilities)
+        case .finished(let record, let merged, let moved, let seconds):
+            if !merged {
+                await scheduler.ran(work.vertex.name, seconds: seconds)
+                await work.timed(seconds)
+                if case .exec = work.vertex.operation.op { times.publish(work.vertex.name, seconds: seconds) }
+            }
+            if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
+                await scheduler.downloaded(bytes: moved.registry, seconds: seconds)
+            }
+            work.broadcaster.updateReport {
+                $0.seconds = seconds
+                $0.moved = moved
+            }
+            let holder = record.result.holders.first ?? node
+            if merged, holder != node { work.broadcaster.place(on: dialer.name(of: holder)) }
+            return .ended(.finished(record.result, merged ? .merged(with: holder) : .executed(on: node)))
+        }
+    }
+
+    private func observer(of work: Work) -> StepRequest.Observer {
+        let broadcaster = work.broadcaster
+        return StepRequest.Observer(
+            started: {
+                broadcaster.updateActivity { $0.ran = clock.unixNanoseconds }
+                broadcaster.begin()
+            }, log: { broadcaster.log($0, $1) },
+            progress: { [crashes = work.crashes, key = work.assignment.key] status in
+                guard status.action == StepAttempt.statusName else { return broadcaster.status(status) }
+                let node = PeerID(rawValue: UInt64(bitPattern: status.current))
+                for build in crashes { build.began(key, on: node, named: status.id) }
+            })
+    }
+}
+
+extension VertexFailure {
+    /// The failure with a note that no other node may retry it, because the cluster has no key.
+    var pinnedToCoordinator: VertexFailure {
+        var failure = self
+        failure.message +=
+            "; no other node is tried, because this step uses the client's secrets or credentials and the cluster "
+            + "has no key; set one with --cluster-key-file"
+        failure.cause = .work
+        return failure
+    }
+}
+
+extension Pb_Op {
+    /// The registry image that the operation pulls; nil for other operations.
+    var imageReference: Reference? {
+        source.imageName.flatMap { try? Reference(parsing: $0) }
+    }
+
+    /// Whether it uses the client's secrets or SSH agent.
+    var usesSecrets: Bool {
+        guard case .exec(let exec) = op else { return false }
+        return !exec.secretenv.isEmpty || exec.mounts.contains { $0.mountType == .secret || $0.mountType == .ssh }
+    }
+}
+
+/// The placement constraints of a vertex.
+extension Dispatcher {
+    /// The constraints of an operation that runs no program and stays at the coordinator.
+    var coordinatorOnly: PlacementConstraints {
+        var constraints = PlacementConstraints()
+        (constraints.coordinator, constraints.allowsZeroSlots) = (dialer.selfID, true)
+        return constraints
+    }
+
+    /// Returns the constraints under which the vertex may run; a later entry applies if no node satisfies the earlier ones.
+    func constraints(of work: Work, hasSecrets: Bool) throws(VertexFailure) -> [PlacementConstraints] {
+        let operation = work.vertex.operation
+        // If no other node may run the step, it runs without the optional devices that this node lacks.
+        let requiresOptionalDevices =
+            work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
+        var own = try PlacementConstraints(
+            of: operation, granted: work.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
+        // Builds that share a vertex share its result, so the constraints of any one of them will do.
+        func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
+            var seen: Set<[LabelConstraint]> = []
+            return (work.buildLabels.isEmpty ? [[]] : work.buildLabels).filter { seen.insert($0).inserted }.map {
+                var constraints = base
+                constraints.labels += $0
+                return constraints
+            }
+        }
+        if case .exec = operation.op {
+            if hasSecrets { own.coordinator = dialer.selfID }
+            return withBuildLabels(own)
+        }
+        // The coordinator has resolved a repository's ref, so it is known to reach the remote.
+        if hasSecrets || SourceIdentification.repository(of: work.vertex) != nil { return [coordinatorOnly] }
+        // Other operations run no program. They only prefer the nodes where the steps that follow them can run.
+        let preferred = withBuildLabels(own)
+        own.platform = nil
+        let isLoopback = operation.imageReference.map { RegistryClient.isLoopback($0.host) } ?? false
+        // A coordinator without slots runs them itself as a last resort.
+        var lastResort = coordinatorOnly
+        lastResort.labels = own.labels
+        return (isLoopback && !dialer.sharesLoopback ? [coordinatorOnly] : preferred) + [own]
+            + (executor.runner.node.slots == 0 ? [lastResort] : [])
+    }
+
+    /// Whether the coordinator repeats an image pull that failed on a peer.
+    ///
+    /// The coordinator has resolved the image. The peer may lack the route, the name or the certificate of its registry.
+    func retriesAtCoordinator(_ work: Work, after outcome: Outcome) -> Bool {
+        guard work.vertex.operation.imageReference != nil, !work.assignment.excluded.contains(dialer.selfID) else {
+            return false
+        }
+        return switch outcome {
+        case .failed: true
+        case .refused(let refusal): refusal.failure.cause == .unknown
+        case .finished, .lost, .unplaceable, .inputLost: false
+        }
+    }
+
+    /// Adds to a step's failure that it ran without a platform or network that no node offers.
+    func explaining(
+        _ outcome: Outcome, of work: Work, wanted: PlacementConstraints, _ reported: [PeerID: NodeCapabilities]
+    ) async -> Outcome {
+        guard case .failed(var failure) = outcome, case .exec = work.vertex.operation.op else { return outcome }
+        let lackedPlatform = wanted.platform?.os == "linux" && work.constraints.platform == nil
+        let lackedNetwork = wanted.needsNetwork && !work.constraints.needsNetwork && failure.exitCode != nil
+        guard lackedPlatform || lackedNetwork, let reason = await scheduler.explain(wanted, reported: reported) else {
+            return outcome
+        }
+        failure.message += "; " + reason
+        return .failed(failure)
+    }
+}

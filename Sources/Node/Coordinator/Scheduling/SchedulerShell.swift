@@ -1,0 +1,233 @@
+package import Cluster
+internal import ClusterCache
+internal import ClusterModel
+package import Execution
+internal import Gossip
+internal import LLB
+internal import OCI
+internal import Scheduler
+internal import Solver
+package import Tasks
+
+/// Chooses nodes for segments; the shell of `PlacementQueue`.
+package actor SchedulerShell {
+    private let dialer: any ClusterMembership
+    private let clock: any NodeClock
+    private let runner: any StepRunner
+    private let layers: any LayerStore
+    private let slots: Slots
+    private let steps: WaitingSteps
+    private var queue: PlacementQueue
+    private var count = 0
+    /// Recent negative results of `canPlace`, because hundreds of waiting steps check the same against hundreds of
+    /// nodes.
+    private var unplaceable: (constraints: Set<PlacementConstraints>, since: Duration) = ([], .zero)
+    /// The placements that wait for their turn.
+    private var waiting: [PlacementID: CheckedContinuation<PlacementQueue.Action, Never>] = [:]
+
+    /// `executor` is this node's, whose load and capabilities the scheduler reads.
+    package init(executor: Executor, dialer: any ClusterMembership, clock: any NodeClock) {
+        self.dialer = dialer
+        self.clock = clock
+        (runner, layers, slots, steps) = (executor.runner, executor.layers, executor.slots, executor.waiting)
+        queue = PlacementQueue(coordinator: dialer.selfID)
+    }
+
+    /// Chooses a node and counts the vertex as its load until `ended`; nil if no node qualifies.
+    ///
+    /// `reported` are capabilities that nodes have reported directly; they replace those from gossip.
+    func place(_ request: PlacementRequest, reported: [PeerID: NodeCapabilities] = [:]) async -> PlacementDecision? {
+        runner.refreshCapabilities(for: request.constraints)
+        count += 1
+        let id = PlacementID(number: count)
+        var action = await next(for: id, after: .requested(id, request))
+        while true {
+            switch action {
+            case .listNodes:
+                let peers = peers(reported)
+                action = await next(for: id, after: .nodesListed(id, coordinator: coordinator, peers: peers))
+            case .ask(let query): action = await next(for: id, after: .offered(id, await offers(query)))
+            case .finish(let decision): return decision
+            }
+        }
+    }
+
+    /// Describes the constraints that each node does not meet; nil if all nodes meet them.
+    func explain(_ constraints: PlacementConstraints, reported: [PeerID: NodeCapabilities]) -> String? {
+        guard let text = constraints.explanation(among: [coordinator] + peers(reported)) else { return nil }
+        let stalled = dialer.upPeers.count - dialer.livePeers.count
+        return stalled > 0 ? text + "; nodes excluded because their transfers stall: \(stalled)" : text
+    }
+
+    /// Whether some node satisfies the constraints.
+    ///
+    /// A negative result is cached for `UnplacedStepWaiter.pollInterval`.
+    func canPlace(_ constraints: PlacementConstraints) -> Bool {
+        if clock.elapsed - unplaceable.since >= UnplacedStepWaiter.pollInterval { unplaceable = ([], clock.elapsed) }
+        guard !unplaceable.constraints.contains(constraints) else { return false }
+        if constraints.canBePlaced(among: [coordinator] + peers([:])) { return true }
+        unplaceable.constraints.insert(constraints)
+        return false
+    }
+
+    /// Whether some node that is up allows the entitlement.
+    nonisolated func isAllowed(_ entitlement: Entitlement) -> Bool {
+        runner.node.capabilities.entitlements.contains(entitlement)
+            || dialer.upPeers.contains { $0.metadata.capabilities.entitlements.contains(entitlement) }
+    }
+
+    /// The platforms of this node, then those that only other nodes run.
+    nonisolated var platforms: [Platform] {
+        var seen: Set<Platform> = []
+        let others = dialer.livePeers.map(Self.known).flatMap(\.allPlatforms).sorted { "\($0)" < "\($1)" }
+        return (runner.node.allPlatforms + others).filter { seen.insert($0).inserted }
+    }
+
+    private func peers(_ reported: [PeerID: NodeCapabilities]) -> [NodeInfo] {
+        dialer.livePeers.map { member in
+            var node = Self.known(member)
+            node.capabilities = reported[member.id] ?? node.capabilities
+            return node
+        }
+    }
+
+    /// Records that a vertex has left its node.
+    func ended(on node: PeerID) { _ = queue.handle(.ended(on: node)) }
+
+    /// Records that a step no longer uses its cache mounts on its node.
+    func releaseMounts(of vertex: VertexID) { queue.releaseMounts(of: vertex) }
+
+    /// Records a step's duration.
+    func ran(_ name: String, seconds: Double) { _ = queue.handle(.ran(name, seconds: seconds)) }
+
+    /// The known durations of a graph's steps, and the coarse names of the other steps.
+    func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
+        queue.expected(of: graph)
+    }
+
+    /// The known durations of these coarse names.
+    func known(_ names: [String]) -> [String: Double] { queue.known(names) }
+    /// The estimated duration of a step with this name; nil if it is unknown.
+    func expectedSeconds(of name: String) -> Double? { queue.knownSeconds(of: name) }
+
+    /// Records the download rate from outside the cluster.
+    func downloaded(bytes: Int64, seconds: Double) { _ = queue.handle(.downloaded(bytes: bytes, seconds: seconds)) }
+
+    /// Adds this node's fetch and run time estimates to a remote cache hit.
+    func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
+        queue.withEstimates(offer, step: name)
+    }
+
+    /// Handles an event, resumes other placements, and returns this placement's next order once it is its turn.
+    private func next(for id: PlacementID, after event: PlacementQueue.Event) async -> PlacementQueue.Action {
+        var own: PlacementQueue.Action?
+        for effect in queue.handle(event) {
+            if effect.placement == id {
+                own = effect.action
+            } else {
+                waiting.removeValue(forKey: effect.placement)?.resume(returning: effect.action)
+            }
+        }
+        if let own { return own }
+        return await withCheckedContinuation { waiting[id] = $0 }
+    }
+
+    private var coordinator: NodeInfo {
+        let load = slots.current
+        var node = runner.node
+        node.condition = max(runner.condition, dialer.isDraining ? .draining : .healthy)
+        (node.running, node.queued) = (load.running, load.queued)
+        return node
+    }
+
+    static func known(_ member: Member) -> NodeInfo {
+        var platforms = member.platforms.compactMap { Platform($0) }
+        if platforms.indices.contains(Int(member.load.platform)) { platforms.swapAt(0, Int(member.load.platform)) }
+        var node = NodeInfo(
+            peer: member.id, condition: member.load.isDraining ? .draining : member.schedulingCondition,
+            isSuspect: member.state != .alive, platforms: platforms.isEmpty ? nil : platforms,
+            slots: member.slots, running: Int(member.load.running), queued: Int(member.load.queued))
+        (node.name, node.labels, node.capabilities) = (member.name, member.labels, member.metadata.capabilities)
+        return node
+    }
+
+    /// Collects the offers that arrive in time, this node's first.
+    private func offers(_ query: OfferQuery) async -> [Candidate] {
+        let here =
+            query.includesCoordinator
+            ? [await ownOffer(query.layers, primary: query.primary, step: query.step, estimate: query.estimate)] : []
+        return here + (await Self.offers(of: query, dialer, within: PeerClient.offerTimeout))
+    }
+
+    /// Collects the peers' offers that arrive within `limit`, in the order of the query.
+    static func offers(
+        of query: OfferQuery, _ dialer: any PeerDialer, within limit: Duration
+    ) async -> [Candidate] {
+        let calls = PeerClient(dialer: dialer)
+        let answers = await withTaskGroup(of: (Int, Candidate?).self) { group in
+            for (index, peer) in query.peers.enumerated() {
+                group.addTask { (index, await Self.offer(of: peer, query, calls, limit)) }
+            }
+            return await group.reduce(into: [(Int, Candidate?)]()) { $0.append($1) }
+        }
+        return answers.sorted { $0.0 < $1.0 }.compactMap(\.1)
+    }
+
+    /// Returns this node's offer for a step whose first `primary` layers are its primary input.
+    private nonisolated func ownOffer(
+        _ wanted: [LayerDescriptor], primary: Int, step: SlotRequest?, estimate: DurationEstimate?
+    ) async -> Candidate {
+        let load = steps.load(of: slots)
+        let missing = wanted.indices.filter { !layers.contains(wanted[$0].id) }
+        var offer = Candidate(
+            peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued,
+            bytesToPull: missing.map { wanted[$0] }.totalBytes,
+            holdsPrimaryInput: primary > 0 && missing.first ?? primary >= primary, isRebalancing: steps.isRebalancing)
+        if let step { offer.offersSpareSlot = await slots.wouldGrantSpareSlot(to: step) }
+        if let estimate { offer.waitSeconds = await steps.expectedWait(of: estimate, for: slots) }
+        return offer
+    }
+
+    /// Serves the peer service `offer`.
+    package nonisolated func serve(
+        _ request: Peerbuild_Peer_V1_OfferRequest
+    ) async throws -> Peerbuild_Peer_V1_OfferResponse {
+        guard request.layers.count <= PeerMessage.layersMax * PeerMessage.outputsMax else {
+            throw PeerCallError.malformed("\(request.layers.count) layers")
+        }
+        let estimate = request.hasEstimate ? PeerMessage.estimate(request.estimate) : nil
+        let step = SlotRequest(
+            build: BuildID(request.build), priority: BuildPriority(code: request.priority), estimate: estimate)
+        let offer = await ownOffer(
+            try request.layers.map(PeerMessage.layer), primary: Int(request.primary),
+            step: request.hasBuild ? step : nil, estimate: estimate)
+        var response = Peerbuild_Peer_V1_OfferResponse()
+        response.slots = UInt32(offer.slots)
+        response.running = UInt32(offer.running)
+        response.queued = UInt32(offer.queued)
+        response.draining = dialer.isDraining
+        response.missingBytes = offer.bytesToPull
+        response.holdsPrimary = offer.holdsPrimaryInput
+        response.isRebalancing = offer.isRebalancing
+        response.offersSpareSlot = offer.offersSpareSlot
+        if let wait = offer.waitSeconds { response.waitSeconds = wait }
+        return response
+    }
+
+    /// Requests a peer's offer; nil if it does not respond in time or is draining.
+    private static func offer(
+        of peer: PeerID, _ query: OfferQuery, _ calls: PeerClient, _ limit: Duration
+    ) async -> Candidate? {
+        guard
+            let offer = try? await calls.offer(query, at: peer, within: limit),
+            !offer.draining
+        else { return nil }
+        var candidate = Candidate(
+            peer: peer, slots: max(1, Int(offer.slots)), running: Int(offer.running), queued: Int(offer.queued),
+            bytesToPull: max(0, offer.missingBytes),
+            holdsPrimaryInput: offer.holdsPrimary, isRebalancing: offer.isRebalancing)
+        candidate.offersSpareSlot = offer.offersSpareSlot
+        if offer.hasWaitSeconds { candidate.waitSeconds = DurationEstimate.clamped(offer.waitSeconds) }
+        return candidate
+    }
+}

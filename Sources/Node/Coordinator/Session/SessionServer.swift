@@ -1,0 +1,147 @@
+internal import Cluster
+package import ClusterModel
+internal import Execution
+internal import Foundation
+internal import Interfaces
+internal import Solver
+internal import SwiftProtobuf
+
+/// Serves the sessions of this node's clients to steps on other nodes.
+package struct SessionServer: Sendable {
+    /// Returns the sessions of a requester; nil if its clients have disconnected.
+    let session: @Sendable (Requester) async -> (any StepSession)?
+    /// Secrets, credentials and SSH agents are served only in a cluster with a key.
+    let hasClusterKey: Bool
+
+    /// Serves one request.
+    ///
+    /// For an SSH agent or an export, it relays the stream until it ends.
+    package func serve(_ stream: any PeerStream) async throws {
+        let request = try await stream.receive(Peerbuild_Peer_V1_SessionRequest.self)
+        guard let session = await session(try PeerMessage.requester(request.requester)) else {
+            try await stream.send(
+                Peerbuild_Peer_V1_SessionReply.with { $0.error = "the client has disconnected" })
+            await stream.finish()
+            return
+        }
+        switch request.kind {
+        // Steps that need them stay on the coordinator. A remote step that this client only shares gets an empty
+        // response.
+        case .secret where !hasClusterKey, .credentialsHost where !hasClusterKey, .hasSshAgent_p where !hasClusterKey,
+            .registryToken where !hasClusterKey:
+            try await stream.send(Peerbuild_Peer_V1_SessionReply())
+            return await stream.finish()
+        case .sshAgent where !hasClusterKey:
+            throw PeerCallError.malformed("an SSH agent request without a cluster key")
+        // Otherwise anybody who reaches the port could write to a client's disk.
+        case .fileOutput where !hasClusterKey, .directoryOutput where !hasClusterKey:
+            throw PeerCallError.malformed("an export to a client without a cluster key")
+        default: break
+        }
+        switch (request.kind, session as? any ClientSession) {
+        case (.sshAgent(let id), _): return try await forward(try await session.connectSSHAgent(id), stream)
+        case (.fileOutput(let index), let client?):
+            return await OutputRelay(session: client, stream: stream).file(exporter: index, metadata: request.metadata)
+        case (.directoryOutput(let index), let client?):
+            return await OutputRelay(session: client, stream: stream)
+                .directory(exporter: index, metadata: request.metadata)
+        default: break
+        }
+        var reply = Peerbuild_Peer_V1_SessionReply()
+        do {
+            reply = try await answer(request, session)
+        } catch {
+            reply.error = "\(error)"
+        }
+        try await stream.send(reply)
+        await stream.finish()
+    }
+
+    private func answer(
+        _ request: Peerbuild_Peer_V1_SessionRequest, _ session: any StepSession
+    ) async throws -> Peerbuild_Peer_V1_SessionReply {
+        var reply = Peerbuild_Peer_V1_SessionReply()
+        switch request.kind {
+        case .secret(let id):
+            guard let secret = try await session.secret(id) else { break }
+            reply.found = true
+            reply.secret = Data(secret)
+        case .credentialsHost(let host):
+            guard let credentials = try await session.credentials(forHost: host) else { break }
+            reply.found = true
+            reply.username = credentials.username
+            reply.password = credentials.secret
+        case .registryToken(let message):
+            guard let token = try await session.registryToken(for: PeerMessage.tokenRequest(message)) else { break }
+            reply.found = true
+            reply.token = token.text
+            reply.tokenLifetimeSeconds = token.lifetimeSeconds
+        case .hasSshAgent_p(let id): reply.found = try await session.hasSSHAgent(id)
+        case .sshAgent, .fileOutput, .directoryOutput, nil: throw PeerCallError.malformed("an empty session request")
+        }
+        return reply
+    }
+
+    private func forward(_ agent: any ByteDuplex, _ stream: any PeerStream) async throws {
+        defer {
+            agent.close()
+            stream.reset()
+        }
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask {
+                while let bytes = try await stream.receive() { try await agent.write(bytes) }
+                await agent.finishWriting()
+            }
+            group.addTask {
+                while let bytes = try await agent.read() { try await stream.send(bytes) }
+                await stream.finish()
+            }
+            try await group.waitForAll()
+        }
+    }
+}
+
+/// Relays to the client an export that another node produces.
+struct OutputRelay: Sendable {
+    let session: any ClientSession
+    let stream: any PeerStream
+
+    func file(exporter index: UInt32, metadata: [String: String]) async {
+        await reply {
+            try await session.sendFile(exporter: Int(index), metadata: metadata) { [stream] sink in
+                while let bytes = try await stream.receive() { try await sink.write(bytes) }
+            }
+        }
+    }
+
+    func directory(exporter index: UInt32, metadata: [String: String]) async {
+        await reply {
+            try await session.relayDirectory(
+                exporter: Int(index), metadata: metadata, from: Packets(stream: stream))
+        }
+    }
+
+    /// Reports the outcome to the exporting node.
+    private func reply(_ body: () async throws -> Void) async {
+        var reply = Peerbuild_Peer_V1_SessionReply()
+        do { try await body() } catch { reply.error = "\(error)" }
+        do {
+            try await stream.send([OutputFrameType.reply] + reply.serializedBytes())
+            await stream.finish()
+        } catch {
+            // The exporting node is gone.
+            stream.reset()
+        }
+    }
+
+    private final class Packets: ByteDuplex {
+        private let stream: any PeerStream
+
+        init(stream: any PeerStream) { self.stream = stream }
+
+        func read() async throws -> [UInt8]? { try await stream.receive().map { Array($0.dropFirst()) } }
+        func write(_ bytes: [UInt8]) async throws { try await stream.send([OutputFrameType.packet] + bytes) }
+        func finishWriting() async {}
+        func close() { stream.reset() }
+    }
+}

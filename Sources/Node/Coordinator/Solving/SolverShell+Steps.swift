@@ -1,0 +1,106 @@
+internal import CacheMap
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Execution
+internal import Gossip
+internal import Interfaces
+internal import LLB
+internal import Logging
+internal import OCI
+internal import Provenance
+internal import Scheduler
+internal import Solver
+
+extension SolverShell {
+    /// Dispatches a vertex for all builds that share it, and passes the outcome to the solver.
+    func run(_ assignment: Assignment) async {
+        let id = assignment.vertex
+        guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
+        let pinned = await sources.pinned(vertex, key: assignment.key, session: client.session)
+        // No build waits longer because it shares a step: the highest priority and the widest limit apply.
+        let sharers = owners(of: id).map(\.1)
+        var build = client.identity
+        build.priority = sharers.map(\.identity.priority).max() ?? .normal
+        let widest = sharers.max { $0.limits.stepsMax ?? .max < $1.limits.stepsMax ?? .max } ?? client
+        var work = Dispatcher.Work(
+            assignment: assignment, vertex: pinned, build: build,
+            parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id),
+            broadcaster: broadcaster(of: id),
+            segment: assignment.rest.compactMap { solver.vertex($0)?.name },
+            prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
+        work.buildLabels = sharers.map(\.limits.labels)
+        work.crashes = sharers.map(\.crashes)
+        if let failure = work.crashes.lazy.compactMap({ $0.failure(of: assignment.key) }).first {
+            guard !Task.isCancelled else { return }
+            return handle(.failed(id, failure))
+        }
+        work.estimate = solver.estimate(of: id)
+        work.resetMounts = client.resetMounts.intersection(vertex.operation.cacheMounts.map(\.id))
+        work.timed = { await self.handle(.timed(id, seconds: $0)) }
+        work.alternatives = offers[id]?.candidates ?? []
+        work.isDebuggable = owners(of: id).contains { $0.1.debugSnapshots.isOpen }
+        if case .exec(let exec) = vertex.operation.op {
+            work.antiAffinity = client.antiAffinity.nodes(of: exec.meta.args)
+        }
+        let refreshes = vertex.metadata.ignoreCache
+        let known = records.invalidations.table[assignment.key]
+        // Only a revocation can be newer than the build and still apply to its own results.
+        let generationMin = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
+        work.generation = max(generationMin, refreshes ? client.generation : 0)
+        let outcome: Dispatcher.Outcome =
+            if let record = await prepareForFailover(&work, client) {
+                .finished(record.result, .merged(with: record.result.holders.first ?? dialer.selfID))
+            } else {
+                await dispatcher.run(work) { node in await self.placed(id, on: node) }
+            }
+        if refreshes, case .finished(let result, _) = outcome, let refresh = result.refresh(of: assignment.key) {
+            await records.invalidations.publish([refresh])
+        }
+        guard !Task.isCancelled else { return }
+        switch outcome {
+        case .finished(let result, let outcome):
+            handle(.finished(id, result, outcome))
+            // A revocation may have arrived before the result.
+            if let entry = records.invalidations.table[assignment.key], entry.holder == nil { invalidated([entry]) }
+        case .failed(var failure):
+            failure.inputs = assignment.inputs
+            handle(.failed(id, failure))
+        case .lost(let node):
+            logger.warning(
+                "a step lost its node; rescheduling it",
+                metadata: ["step": "\(vertex.name)", "node": "\(dialer.name(of: node))"])
+            handle(.lost(id, on: node))
+        case .refused(let refusal):
+            logger.warning(
+                "a node could not run a step; rescheduling it",
+                metadata: ["step": "\(vertex.name)", "node": "\(refusal.name)", "error": "\(refusal.failure)"])
+            handle(.refused(id, refusal))
+        case .unplaceable(let reason): handle(.unplaceable(id, reason: reason))
+        case .inputLost(let index): handle(.inputLost(id, input: index))
+        }
+    }
+}
+
+/// Failover of builds between coordinators.
+extension SolverShell {
+    /// Whether a build that shares the vertex had another coordinator, which may have known of more results.
+    func hasFailedOver(_ id: VertexID) -> Bool { owners(of: id).contains { $0.1.traits.hasFailedOver } }
+
+    /// Lets the work outlive this coordinator.
+    ///
+    /// Returns the result of a `--no-cache` step that ran for an earlier coordinator.
+    func prepareForFailover(_ work: inout Dispatcher.Work, _ client: Client) async -> FoundRecord? {
+        work.link = client.link
+        guard case .exec = work.vertex.operation.op else { return nil }
+        work.checkpoints = client.checkpoints
+        guard client.traits.keepsReference, client.traits.hasFailedOver || !dialer.livePeers.isEmpty,
+            let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: work.build.id, solver)
+        else { return nil }
+        work.keyInBuild = key
+        guard client.traits.hasFailedOver else { return nil }
+        return await records.find(key, queriesAll: true) { [inputs = work.assignment.lineage] in
+            $0.result.lineage.agrees(with: inputs)
+        }
+    }
+}

@@ -1,0 +1,419 @@
+package import CacheMap
+package import Cluster
+package import ClusterCache
+package import ClusterModel
+internal import Execution
+package import Interfaces
+package import LLB
+package import Logging
+package import OCI
+internal import Provenance
+internal import Scheduler
+internal import Snapshots
+package import Solver
+package import Tasks
+internal import Telemetry
+
+/// Drives a coordinator's solver: performs its effects and feeds their results back as events.
+package actor SolverShell {
+    private(set) var solver = Solver()
+    private(set) var clients: [BuildID: Client] = [:]
+    /// The progress broadcasters of live vertices, created on first use.
+    private var broadcasters: [VertexID: ProgressBroadcaster] = [:]
+    /// The remote cache hits of live vertices that were compared with running them.
+    private(set) var offers: [VertexID: RemoteCacheHit] = [:]
+    private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
+
+    let records: any RecordProvider
+    let layers: any LayerStore
+    let sources: any SourceResolver
+    let clock: any NodeClock
+    let dispatcher: Dispatcher
+    let jobs: TaskRegistry
+    let dialer: any PeerDialer
+    let leases: LeaseRenewal
+    let logger: Logger
+    private var isRenewingLeases = false
+
+    package init(
+        dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal, dialer: any PeerDialer,
+        clock: any NodeClock, jobs: TaskRegistry, logger: Logger
+    ) {
+        (records, layers) = (dispatcher.executor.records, dispatcher.executor.layers)
+        self.sources = sources
+        self.clock = clock
+        self.dispatcher = dispatcher
+        self.jobs = jobs
+        self.dialer = dialer
+        self.leases = leases
+        self.logger = logger
+    }
+
+    /// The numbers of live vertices and builds; both 0 when no build runs.
+    package var held: (vertices: Int, builds: Int) { (solver.vertexCount, clients.count) }
+
+    package func begin(_ client: Client) {
+        let build = client.identity.id
+        clients[build] = client
+        clients[build]?.generation = records.invalidations.nextGeneration()
+        for imports in client.imports { jobs.start(for: client.scope) { await imports.read() } }
+        guard !isRenewingLeases else { return }
+        isRenewingLeases = true
+        jobs.start { await self.renewLeasesWhileBuilding() }
+    }
+
+    /// Adds remote caches to a running build.
+    func add(_ imports: RemoteCacheImports, to build: BuildID) {
+        guard clients[build] != nil else { return imports.close() }
+        clients[build]?.imports.append(imports)
+        jobs.start(for: clients[build]?.scope) { await imports.read() }
+    }
+
+    /// The local layers that running builds still need.
+    ///
+    /// Garbage collection reads this each time, so nothing stays pinned for a finished build.
+    package var neededLocalLayers: Set<Digest> {
+        let results = solver.neededResults.filter { $0.holders.contains(dialer.selfID) }
+        return Set(results.flatMap(\.outputs).flatMap { $0?.layers.map(\.id) ?? [] })
+    }
+
+    /// Renews the leases on peers while builds run, because a result may wait for another branch longer than a lease
+    /// lasts.
+    private func renewLeasesWhileBuilding() async {
+        while !clients.isEmpty, (try? await clock.sleep(for: leases.interval)) != nil {
+            await renewLeases()
+        }
+        isRenewingLeases = false
+    }
+
+    /// Ends a build: cancels the work that only it needed and releases its leases.
+    ///
+    /// If the build has refreshed results, all live nodes have the invalidations when this returns.
+    package func end(_ build: BuildID) async {
+        let hasRefreshed = clients[build]?.refreshes == true
+        let holders = leaseHolders(of: build)
+        clients[build]?.crashes.close()
+        apply(solver.handle(.released(build: build)))
+        if let client = clients.removeValue(forKey: build) {
+            for broadcaster in broadcasters.values { broadcaster.leave(client.progress) }
+            for imports in client.imports { imports.close() }
+        }
+        broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
+        offers = offers.filter { solver.vertex($0.key) != nil }
+        for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
+            for continuation in continuations { continuation.resume(throwing: CancellationError()) }
+        }
+        if hasRefreshed { await records.invalidations.flush() }
+        if let holders { await releaseLeases(of: build, at: holders) }
+    }
+
+    /// Solves an edge and returns its snapshot, whose layers may be on any node.
+    package func result(of edge: Edge, in graph: DefinitionGraph, for build: BuildID) async throws -> Assignment.Input {
+        guard let client = clients[build] else { throw CancellationError() }
+        let uncached = graph.vertices.filter(\.metadata.ignoreCache)
+        clients[build]?.resetMounts.formUnion(uncached.flatMap(\.operation.cacheMounts).map(\.id))
+        if !uncached.isEmpty { clients[build]?.refreshes = true }
+        client.progress.announce(graph)
+        try await sources.authorize(graph, session: client.session, progress: client.progress)
+        let (seconds, unknown) = await dispatcher.scheduler.expected(of: graph)
+        guard clients[build] != nil else { throw CancellationError() }
+        return try await withCheckedThrowingContinuation { continuation in
+            waiting[build, default: [:]][edge, default: []].append(continuation)
+            apply(
+                solver.handle(
+                    .requested(build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge])
+                ))
+            handle(.expected(build: build, seconds))
+            guard !unknown.isEmpty else { return }
+            jobs.start { [dispatcher] in
+                guard await dispatcher.times.learn(unknown) else { return }
+                await self.handle(.expected(build: build, dispatcher.scheduler.expected(of: graph).seconds))
+            }
+        }
+    }
+
+    /// Records and advertises a result whose layers were all fetched for an export.
+    ///
+    /// The result then survives the loss of the node that built it.
+    func adopt(_ edge: Edge, for build: BuildID, name: String) async {
+        guard let known = solver.completedRecord(edge.vertex, for: build), known.isComplete else { return }
+        let (record, key) = (known.record, known.record.canonicalKey)
+        guard records.local(key) == nil, record.result.outputs.layers.allSatisfy({ layers.contains($0.id) }) else {
+            return
+        }
+        do {
+            try await records.add(record, key: key, aliases: known.aliases, cost: 0, name: name)
+        } catch {
+            logger.warning("cannot record a result", metadata: ["error": "\(error)"])
+        }
+    }
+
+    /// The key and result of each vertex of a running build.
+    func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
+        solver.outcomes(for: build)
+    }
+
+    /// The result of a key in this node's own records; nil if there is none.
+    nonisolated func recorded(_ key: CacheKey) -> VertexResult? { records.local(key)?.result }
+
+    /// The sessions that a step or export on another node may use; nil if none is left.
+    package func session(of requester: Requester) -> (any StepSession)? {
+        switch requester {
+        case .build(let id): clients[id]?.session
+        case .vertex(let id): session(of: id)
+        }
+    }
+
+    /// The combined session of the builds that share a vertex; nil if there is none.
+    func session(of id: VertexID) -> SharedSession? {
+        guard !sessions(of: id).isEmpty else { return nil }
+        return SharedSession { [weak self] in await self?.sessions(of: id) ?? [] }
+    }
+
+    /// In the order in which the builds joined, because a graph from another build's result belongs to that build.
+    private func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.1.session) }
+
+    /// Looks up or rebuilds what builds still need from a peer that has crashed or, with `hasLeft`, was stopped.
+    package func nodeLost(_ peer: PeerID, hasLeft: Bool) {
+        for client in clients.values { client.crashes.nodeLost(peer, hasLeft: hasLeft) }
+        apply(solver.handle(.nodeLost(peer)))
+    }
+
+    /// Applies new invalidations to the running builds.
+    package func invalidated(_ invalidations: [Invalidation]) { handle(.invalidated(invalidations)) }
+
+    /// Records that no holder serves a result's layers.
+    ///
+    /// The next request looks it up again, and rebuilds it if necessary.
+    func resultLost(_ edge: Edge, for build: BuildID) { apply(solver.handle(.resultLost(build: build, edge))) }
+
+    func handle(_ event: SolverEvent) { apply(solver.handle(event)) }
+
+    /// The builds that share the vertex, in the order in which they joined.
+    func owners(of id: VertexID) -> [(BuildID, Client)] {
+        solver.builds(of: id).compactMap { build in clients[build].map { (build, $0) } }
+    }
+
+    /// Returns the broadcaster of a vertex's progress to its builds.
+    func broadcaster(of id: VertexID) -> ProgressBroadcaster {
+        if let broadcaster = broadcasters[id] { return broadcaster }
+        let broadcaster = ProgressBroadcaster(digest: id.digest, name: solver.vertex(id)?.name ?? "")
+        for (_, client) in owners(of: id) { broadcaster.join(client.progress) }
+        broadcasters[id] = broadcaster
+        return broadcaster
+    }
+
+    private func apply(_ effects: [SolverEffect]) {
+        for effect in effects { apply(effect) }
+    }
+
+    private func apply(_ effect: SolverEffect) {
+        switch effect {
+        case .identifySource(let id): start(id) { await $0.identifySource(id) }
+        case .lookUp(let id, let key): start(id) { await $0.lookUp(id, key) }
+        case .compared(let id, let offer):
+            offers[id] = offer
+            broadcaster(of: id).updateReport { $0.candidates = offer.candidates }
+        case .fellBack(let id, let failure):
+            for (_, client) in owners(of: id) { client.progress.warn(failure, instead: solver.vertex(id)?.name ?? "") }
+        case .load(let id, let key): start(id) { await $0.load(id, key) }
+        case .digestContent(let id, let input, let tree, let selections):
+            start(id) { await $0.digest(id, input, tree, selections) }
+        case .run(let assignment): start(assignment.vertex) { await $0.run(assignment) }
+        case .startTimeout(let id, let seconds):
+            jobs.start { [clock] in
+                guard (try? await clock.sleep(for: .seconds(seconds))) != nil else { return }
+                await self.handle(.overdue(id))
+            }
+        case .cancel(let id): jobs.cancel(Self.name(of: id))
+        case .alias(let alias, let record):
+            guard record.result.holders.contains(dialer.selfID) else { break }
+            jobs.start(for: .current) { [records, logger] in
+                do {
+                    try await records.add(alias: alias, reads: record.reads, to: record.canonicalKey)
+                } catch {
+                    logger.error("cannot store an alias of a cache record", metadata: ["error": "\(error)"])
+                }
+            }
+        case .completed(let id, let outcome, let ancestors): completed(id, outcome, ancestors)
+        case .joined(let id, let build):
+            if let client = clients[build] { broadcasters[id]?.join(client.progress) }
+        case .follows(let id, let duplicate): broadcaster(of: duplicate).relay(to: broadcaster(of: id))
+        case .vertexFailed(let id, let failure): broadcaster(of: id).complete(isCached: false, error: failure.message)
+        case .fulfilled(let build, let edge, let tree):
+            for continuation in waiting[build]?.removeValue(forKey: edge) ?? [] { continuation.resume(returning: tree) }
+        case .buildFailed(let build, let id, let failure):
+            let error = SolveFailure(vertex: id.digest, failure: failure)
+            for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
+                for continuation in continuations { continuation.resume(throwing: error) }
+            }
+        }
+    }
+
+    static func name(of id: VertexID) -> String { "\(id.digest)/\(id.salt)" }
+
+    private func start(_ id: VertexID, _ work: @escaping @Sendable (isolated SolverShell) async -> Void) {
+        jobs.start(Self.name(of: id), for: owners(of: id).first?.1.scope) { await work(self) }
+    }
+
+    private func completed(_ id: VertexID, _ outcome: VertexOutcome, _ ancestors: [VertexID]) {
+        announce(id)
+        for ancestor in ancestors { broadcaster(of: ancestor).complete(isCached: true) }
+        let broadcaster = broadcaster(of: id)
+        let isCached = if case .cached = outcome { true } else { false }
+        broadcaster.complete(isCached: isCached)
+        // A source that the coordinator read itself was never placed.
+        let isLoaded = solver.vertex(id)?.isReadByCoordinator == true
+        if case .executed = outcome, !isLoaded { countSharing(of: id) }
+        broadcaster.updateReport { report in
+            switch outcome {
+            case .executed(let node):
+                report.outcome = isLoaded ? .loaded : .executed
+                report.node = dialer.name(of: node)
+            case .merged(let node):
+                report.outcome = .merged
+                report.node = dialer.name(of: node)
+            case .cached(let node):
+                report.outcome = node == dialer.selfID ? .cachedLocal : .cachedPeer
+                report.node = dialer.name(of: node)
+            }
+        }
+    }
+
+    // MARK: Prefetching
+
+    func secondaryReads(of rest: ArraySlice<VertexID>) -> [SnapshotSelection] {
+        rest.flatMap { solver.secondaryReads(of: $0) }.map {
+            SnapshotSelection(tree: $0.input, selections: $0.selections)
+        }
+    }
+
+    /// Asks the nodes that will read a new result to prefetch it.
+    private func announce(_ id: VertexID) {
+        for (node, reading) in solver.prefetchTargets(of: id) {
+            let reading = SnapshotSelection(tree: reading.input, selections: reading.selections)
+            jobs.start { [dispatcher] in await dispatcher.prefetch(reading, at: node) }
+        }
+    }
+
+    // MARK: Work
+
+    private func identifySource(_ id: VertexID) async {
+        guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
+        let broadcaster = broadcaster(of: id)
+        broadcaster.begin()
+        let span = beginSpan("cache request: ", of: id)
+        defer { span?.end() }
+        let held = LayerPins(layers)
+        defer { held.release() }
+        do {
+            let reader = SourceClients(
+                owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
+                sessions: sessions(of: id), held: held)
+            let identity = try await sources.identify(vertex, for: reader) { broadcaster.status($0) }
+            handle(.sourceIdentified(id, identity.key, result: identity.result))
+        } catch {
+            // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.
+            guard !Task.isCancelled else { return }
+            handle(.failed(id, VertexFailure("\(error)")))
+        }
+    }
+
+    /// The session that provides a client-side source: the one that the source names, whichever build requests it.
+    private func owner(of vertex: Vertex, id: VertexID, _ client: Client) async throws -> (any ClientSession)? {
+        guard case .source(let source) = vertex.operation.op, let named = SourceSession(of: source) else {
+            return client.session
+        }
+        if let session = sessions(of: id).first(where: { $0.id == named.id }) { return session }
+        guard let session = try await client.findSession(named.id) else {
+            throw SourceSessionMissingError(source: source.identifier, session: named.id)
+        }
+        return session
+    }
+
+    private func digest(
+        _ id: VertexID, _ input: Int, _ tree: Assignment.Input, _ selections: [ContentSelection]
+    ) async {
+        do {
+            let digest = try await sources.digest(tree, selections)
+            handle(.contentDigested(id, input: input, digest))
+        } catch is LayersUnavailable {
+            // The holders are gone, so the input must be rebuilt first.
+            handle(.inputLost(id, input: input))
+        } catch {
+            guard !Task.isCancelled else { return }
+            let text =
+                "failed to compute cache key: failed to calculate checksum of ref \(tree.chain.id.hex.prefix(12)): \(error)"
+            var failure = VertexFailure(text)
+            failure.unreadInput = input
+            failure.inputs = [tree]
+            handle(.failed(id, failure))
+        }
+    }
+
+    func placed(_ id: VertexID, on node: PeerID) {
+        for build in solver.builds(of: id) { clients[build]?.executors.insert(node) }
+        handle(.placed(id, on: node))
+    }
+}
+
+extension SolverShell {
+    /// The solver shell's state for one build.
+    package struct Client: Sendable {
+        var identity: BuildIdentity
+        var session: (any ClientSession)?
+        var progress: BuildProgress
+        /// Other sessions of this node's clients, whose directories the build's graphs may read.
+        var findSession: BuildRequest.SessionFinder = { _ in nil }
+        /// The remote caches that the build imports.
+        var imports: [RemoteCacheImports] = []
+        /// The snapshots of failed steps that its client may inspect.
+        var debugSnapshots = DebugSnapshots()
+        /// The nodes that ran its steps before and are avoided now.
+        var antiAffinity = StepAntiAffinity()
+        /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
+        var resetMounts: Set<String> = []
+        var limits = BuildLimits()
+        /// Identifies the build in logs and traces.
+        var scope = BuildScope.current
+        var traits = ClientTraits()
+        /// Tells steps that the build has migrated to another coordinator.
+        var link: RequesterConnection?
+        /// Replicates the results that are built on this node, so that they outlive it.
+        var checkpoints: CheckpointReplicator?
+        /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
+        var generation: Int64 = 0
+        /// Whether it has steps that ignore the cache.
+        var refreshes = false
+        /// The nodes that crashed while they ran its steps.
+        var crashes = StepCrashes()
+        /// The nodes on which its steps were placed.
+        var executors: Set<PeerID> = []
+    }
+}
+
+extension SolverShell.Client {
+    /// A build without a client session, remote caches or limits.
+    package init(identity: BuildIdentity) { self.init(identity: identity, session: nil, progress: BuildProgress()) }
+}
+
+extension SolverShell {
+    /// Starts a span for a vertex, with BuildKit's name and attribute.
+    func beginSpan(_ prefix: String, of id: VertexID) -> Span? {
+        Span.begin(prefix + (solver.vertex(id)?.name ?? ""), ["vertex": "\(id.digest)"])
+    }
+
+    /// Counts the executions saved because several builds shared the vertex.
+    func countSharing(of id: VertexID) {
+        let others = UInt64(clamping: owners(of: id).count - 1)
+        records.meters.update { $0.stepsSavedByDeduplication += others }
+    }
+}
+
+/// A build's failure with the vertex that caused it.
+struct SolveFailure: Error, CustomStringConvertible {
+    var vertex: Digest
+    var failure: VertexFailure
+
+    var description: String { failure.message }
+}

@@ -1,0 +1,290 @@
+internal import CacheMap
+internal import CacheRecords
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Foundation
+internal import GitSource
+internal import GoFormats
+internal import ImageSource
+internal import Interfaces
+internal import LLB
+internal import OCI
+internal import Snapshots
+internal import Solver
+internal import Synchronization
+
+/// Resolves sources to cache keys on the coordinator, which has the client's session.
+///
+/// Directories, OCI layouts and downloads are read right away. Images are keyed by digest and pulled where they are
+/// needed.
+struct SourceIdentification: SourceResolver {
+    let images: RegistryImageSource
+    let layouts: OCILayoutSource
+    let downloads: HTTPSource
+    let repositories: GitSource
+    let local: LocalSources
+    let contents: ContentDigests
+    let dialer: any PeerDialer
+    let records: RecordIndex
+    let disk: GarbageCollector
+    /// The most attempts if a snapshot is evicted right after it was created or found.
+    private static let attemptsMax = 3
+
+    func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
+        try await contents.digest(tree, selections)
+    }
+
+    func identify(
+        _ vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
+    ) async throws -> SourceIdentity {
+        try await CoordinatorDiskFullError.explaining("the build's sources", at: contents.snapshots.root) {
+            try await identity(of: vertex, for: reader, progress: progress)
+        }
+    }
+
+    private func identity(
+        of vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
+    ) async throws -> SourceIdentity {
+        guard let source = vertex.source else {
+            throw VertexFailure("invalid LLB: op \(vertex.digest) is not a source")
+        }
+        let parts = source.identifier.split(separator: "://", maxSplits: 1, omittingEmptySubsequences: false)
+        let scheme = parts.first.map(String.init) ?? ""
+        let name = parts.count > 1 ? String(parts[1]) : ""
+        switch scheme {
+        case "docker-image": return try await image(name, source, vertex, reader.owner)
+        case "local": return try await directory(name, source, reader, progress)
+        case "oci-layout": return try await layout(name, source, vertex, reader, progress)
+        case "http", "https": return try await download(source, reader, progress)
+        case "git": return try await repository(source, reader, progress)
+        case "docker-image+blob", "oci-layout+blob": return try await blob(source, reader, progress)
+        default:
+            throw VertexFailure(
+                "source \"\(source.identifier)\" has an unsupported scheme; "
+                    + "use docker-image, oci-layout, local, git, http or https")
+        }
+    }
+
+    private func image(
+        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ session: (any StepSession)?
+    ) async throws -> SourceIdentity {
+        let reference = try Reference(parsing: name)
+        let platform = vertex.platform ?? .host
+        let limit = source.attrs["image.layerlimit"] ?? ""
+        let digest = try await images.digest(of: reference, credentials: SessionCredentials(session))
+        // Checked here, where the image still has the name from the definition.
+        try ImageAttributes(attributes: source.attrs).check(digest, of: reference.description)
+        let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
+        return SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: "image", identity: identity))
+    }
+
+    private func directory(
+        _ name: String, _ source: Pb_SourceOp, _ reader: SourceClients,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> SourceIdentity {
+        guard let session = reader.owner else {
+            throw VertexFailure("no local sources enabled: the build has no client session")
+        }
+        let attributes = source.attrs
+        var request = DirectoryRequest(
+            name: SourceSession(of: source)?.name(of: name) ?? name,
+            includePatterns: try Self.list(attributes["local.includepattern"]),
+            excludePatterns: try Self.list(attributes["local.excludepatterns"]),
+            followPaths: try Self.list(attributes["local.followpaths"]),
+            comparison: attributes["local.differ"] == "none" ? .none : .metadata)
+        request.contentPatterns = try Self.contentPatterns(attributes)
+        let label = "transferring \(name):"
+        let received = Mutex<Int64>(0)
+        let hint = attributes["local.sharedkeyhint"] ?? name
+        let chain = try await pinnedSnapshot(for: reader, progress) { [request] in
+            try await local.tree(request, hint: hint, session: session, waits: progress) { bytes in
+                received.withLock { $0 = bytes }
+                progress(ProgressStatus(label, action: "transferring", current: bytes))
+            }
+        }
+        // The last status has the total, because slow clients may miss earlier ones.
+        progress(ProgressStatus(label, action: "transferring", current: received.withLock { $0 }, isDone: true))
+        records.recordUse(of: chain, .localSource, "local source for \(name)")
+        return try contentIdentity(of: chain, kind: "local")
+    }
+
+    /// Frees disk space, creates a snapshot with `make`, and pins it until the solver has it.
+    ///
+    /// It retries if an existing snapshot is evicted at that moment or has a corrupt manifest.
+    func pinnedSnapshot(
+        for reader: SourceClients, _ progress: @escaping OperationContext.Progress,
+        _ make: () async throws -> LayerChain
+    ) async throws -> LayerChain {
+        await disk.reclaimSpace()
+        for _ in 0..<Self.attemptsMax {
+            let chain = try await disk.retryingOnDiskFull(progress, for: make)
+            guard reader.held.hold(chain.layers.map(\.id)) else { continue }
+            do {
+                _ = try await contents.integrity.checking {
+                    try chain.layers.map { try contents.snapshots.manifest(of: $0.id) }
+                }
+                return chain
+            } catch is CorruptDataError { continue }
+        }
+        throw VertexFailure(
+            "the source's snapshot was evicted from this node \(Self.attemptsMax) times; try again")
+    }
+
+    /// The patterns of the files to transfer in a metadata-only transfer; nil for a normal transfer.
+    private static func contentPatterns(_ attributes: [String: String]) throws -> [String]? {
+        let text = attributes["local.metadatatransfer"] ?? "false"
+        guard let isEnabled = GoBool.parse(text) else {
+            throw VertexFailure("invalid source attribute local.metadatatransfer=\(text): use true or false")
+        }
+        return isEnabled ? try list(attributes["local.metadatatransferexclude"]) : nil
+    }
+
+    /// Keys a local snapshot by its content, and by its modification time if one is given.
+    func contentIdentity(of chain: LayerChain, kind: String, time: Int64? = nil) throws -> SourceIdentity {
+        let digest = try contents.digest(chain, [ContentSelection(path: "/")])
+        let identity = [digest.description] + (time.map { [String($0)] } ?? [])
+        return SourceIdentity(
+            key: CacheKeyDerivation.sourceKey(kind: kind, identity: identity),
+            result: VertexResult(outputs: [chain], holders: [dialer.selfID]))
+    }
+
+    private func layout(
+        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ reader: SourceClients,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> SourceIdentity {
+        guard let session = reader.owner, let digest = Reference.layoutDigest(name) else {
+            throw VertexFailure("oci-layout://\(name) needs a client session and a digest after @")
+        }
+        let platform = vertex.platform ?? .host
+        let store = source.attrs["oci.store"] ?? ""
+        let blobs = SessionBlobs(session.contentStore("oci:" + store), name: "oci-layout://" + name)
+        // A client that does not have the image must not get it from the cache.
+        try await layouts.verifyAccess(digest, in: blobs)
+        let key = CacheKeyDerivation.sourceKey(
+            kind: "oci-layout",
+            identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])
+        if let record = records.local(key) {
+            for case let chain? in record.result.outputs {
+                await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
+            }
+            return SourceIdentity(key: key, result: record.result)
+        }
+        let attributes = try ImageAttributes(attributes: source.attrs)
+        let chain = try await pinnedSnapshot(for: reader, progress) {
+            try await layouts.fetch(digest, platform: platform, attributes: attributes, in: blobs, progress: progress)
+        }
+        await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
+        let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
+        try await records.add(
+            FoundRecord(canonicalKey: key, result: result), key: key, aliases: [], cost: 0, name: vertex.name)
+        return SourceIdentity(key: key, result: result)
+    }
+
+    private func download(
+        _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
+    ) async throws -> SourceIdentity {
+        let isUpload = source.identifier.hasPrefix("http://buildkit-session/")
+        let file = try await downloads.resolve(
+            source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
+            context: OperationContext(session: isUpload ? reader.owner : reader.clients, progress: progress),
+            sessions: reader.sessions)
+        let chain = try await pinnedSnapshot(for: reader, progress) { try await downloads.tree(of: file) }
+        records.recordUse(of: chain, .regular, "http url \(source.identifier)")
+        // The time is not content: a `COPY` of the same bytes still hits the cache, a use of the whole snapshot does
+        // not.
+        return try contentIdentity(of: chain, kind: "http", time: file.modified)
+    }
+
+    private static func list(_ json: String?) throws -> [String] {
+        guard let json else { return [] }
+        return try JSONDecoder().decode([String].self, from: Data(json.utf8))
+    }
+}
+
+extension Vertex {
+    /// Whether it is a source that only the coordinator can read.
+    ///
+    /// Resolving it also produces its result.
+    var isReadByCoordinator: Bool { source.map { $0.imageName == nil && !$0.isGit } ?? false }
+
+    /// The operation's platform; nil if it has none.
+    var platform: Platform? {
+        guard operation.hasPlatform, !operation.platform.architecture.isEmpty else { return nil }
+        return Platform(operation.platform)
+    }
+}
+
+extension Reference {
+    /// Parses the digest in `NAME[:tag]@sha256:…`; a layout's name need not be a valid image name.
+    static func layoutDigest(_ text: String) -> Digest? {
+        text.split(separator: "@", maxSplits: 1).last.flatMap { Digest(String($0)) }
+    }
+}
+
+/// Fetches single blobs: `docker-image+blob://REPOSITORY@DIGEST` and `oci-layout+blob://STORE@DIGEST`.
+struct BlobFetcher: Sendable {
+    let images: RegistryImageSource
+    let layouts: OCILayoutSource
+
+    /// Fetches the blob into the content store, from a registry or from the client's layout `store`.
+    func receive(
+        _ identifier: String, store: String, _ session: (any ClientSession)?,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> Digest {
+        let name = identifier.split(separator: "://", maxSplits: 1).last.map(String.init) ?? ""
+        guard let digest = Reference.layoutDigest(name) else {
+            throw VertexFailure("\(identifier) needs a digest after @")
+        }
+        if identifier.hasPrefix("oci-layout") {
+            guard let session else { throw VertexFailure("\(identifier) needs a client session") }
+            let blobs = SessionBlobs(session.contentStore("oci:" + store), name: identifier)
+            try await layouts.receive(digest, from: blobs, progress: progress)
+        } else {
+            try await images.receive(
+                digest, of: try Reference(parsing: name), credentials: SessionCredentials(session), progress: progress)
+        }
+        return digest
+    }
+}
+
+extension SourceIdentification {
+    func blob(
+        _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
+    ) async throws -> SourceIdentity {
+        let digest = try await BlobFetcher(images: images, layouts: layouts).receive(
+            source.identifier, store: source.attrs["oci.store"] ?? "", reader.owner, progress)
+        let attributes = try HTTPAttributes(attributes: source.attrs)
+        let file = HTTPFile(
+            digest: digest,
+            filename: HTTPFile.name(attribute: attributes.filename, disposition: nil, url: "file:///" + digest.hex),
+            mode: attributes.mode, uid: attributes.uid, gid: attributes.gid)
+        let chain = try await pinnedSnapshot(for: reader, progress) { try await downloads.tree(of: file) }
+        return try contentIdentity(of: chain, kind: "http")
+    }
+}
+
+/// The client sessions for which a source is read.
+package struct SourceClients: Sendable {
+    /// The session that provides the directory, layout or upload; nil if the build has none.
+    var owner: (any ClientSession)?
+    /// The combined session of all builds that share the source, for credentials and secrets; nil if there is none.
+    var clients: (any StepSession)?
+    /// The same sessions individually; a resolution for one of them applies to all.
+    var sessions: [any StepSession] = []
+    /// Pins the source's snapshot until the solver has it.
+    let held: LayerPins
+}
+
+/// The session that a source names is not open.
+///
+/// Another client's directory of the same name must not be used instead.
+struct SourceSessionMissingError: Error, CustomStringConvertible {
+    var source: String
+    var session: String
+
+    var description: String {
+        "no active session for \(session): the client that provides \(source) has disconnected or is connected to another node; "
+            + "build linked targets in one call, on one node"
+    }
+}

@@ -1,0 +1,111 @@
+internal import GitSource
+internal import ImageSource
+internal import Interfaces
+internal import LLB
+internal import OCI
+
+/// Resolves source metadata for frontends and clients without building: an image's digest and config, or a ref's
+/// commit.
+struct SourceMetadata: Sendable {
+    let images: RegistryImageSource
+    let layouts: OCILayoutSource
+    let downloads: HTTPSource
+    let repositories: GitSource
+
+    func resolve(
+        _ source: Pb_SourceOp, platform: Platform, resolveMode: String, needsConfig: Bool,
+        session: (any ClientSession)?,
+        progress: @escaping OperationContext.Progress = { _ in }
+    ) async throws -> ResolvedSource {
+        let parts = source.identifier.split(separator: "://", maxSplits: 1, omittingEmptySubsequences: false)
+        let name = parts.count > 1 ? String(parts[1]) : ""
+        switch parts.first {
+        case "docker-image":
+            let reference = try Reference(parsing: name)
+            let mode = resolveMode.isEmpty ? source.attrs["image.resolvemode"] : resolveMode
+            let image = try await images.resolve(
+                reference, platform: platform, mode: ImageResolveMode(attribute: mode),
+                credentials: SessionCredentials(session), progress: progress)
+            var resolved = ResolvedSource(source: source, digest: image.digest, config: image.config)
+            resolved.warning = image.warning
+            return resolved
+        case "oci-layout":
+            guard let session, let digest = Reference.layoutDigest(name) else {
+                throw BuildError("\(source.identifier): needs a client session and a digest after @")
+            }
+            let store = session.contentStore("oci:" + (source.attrs["oci.store"] ?? ""))
+            let blobs = SessionBlobs(store, name: source.identifier)
+            try await layouts.verifyAccess(digest, in: blobs)
+            let image = try await layouts.resolve(digest, platform: platform, in: blobs)
+            return ResolvedSource(source: source, digest: image.digest, config: image.config)
+        case "http", "https":
+            let file = try await downloads.preview(
+                source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
+                context: OperationContext(session: session, progress: progress))
+            var resolved = ResolvedSource(source: source, digest: file.digest, config: [])
+            resolved.filename = file.filename
+            resolved.modified = file.modified
+            return resolved
+        case "git":
+            return try await repository(source, needsObjects: needsConfig, session, progress)
+        default: return ResolvedSource(source: source, digest: nil, config: [])
+        }
+    }
+
+    private func repository(
+        _ source: Pb_SourceOp, needsObjects: Bool, _ session: (any ClientSession)?,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> ResolvedSource {
+        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
+        let context = OperationContext(session: session, progress: progress)
+        if let bundle = request.bundle {
+            _ = try await BlobFetcher(images: images, layouts: layouts).receive(
+                bundle.identifier, store: source.attrs["oci.store"] ?? "", session, progress)
+        }
+        let revision = try await repositories.resolve(request, context: context)
+        var commit = ResolvedSource.Commit(ref: revision.ref, object: revision.object, commit: revision.commit)
+        var resolved = ResolvedSource(source: source, digest: nil, config: [])
+        if needsObjects {
+            let objects = try await repositories.objects(of: revision, request, context: context)
+            commit.commitObject = objects.commit.bytes
+            commit.tagObject = objects.tag?.bytes ?? []
+            resolved.modified = objects.commit.committed
+        }
+        resolved.commit = commit
+        return resolved
+    }
+}
+
+extension SourceMetadata {
+    /// Adds the data for signature verification: an image's attestation chain, or another hash of a download.
+    func addVerificationData(
+        for query: SourceQuery, to resolved: inout ResolvedSource, session: (any ClientSession)?
+    ) async throws {
+        let source = query.source
+        if let types = query.attestedTypes, let name = source.imageName {
+            let mode = query.resolveMode.isEmpty ? source.attrs["image.resolvemode"] : query.resolveMode
+            let chain = try await images.attestationChain(
+                of: try Reference(parsing: name), platform: query.platform ?? .host,
+                mode: ImageResolveMode(attribute: mode), predicateTypes: types,
+                credentials: SessionCredentials(session))
+            // The tag may have moved, and another image's attestations must not be attributed to this one.
+            guard chain.root == resolved.digest else {
+                throw BuildError(
+                    "attestation chain root digest \(chain.root) does not match image digest "
+                        + "\(resolved.digest?.description ?? "none"): \(name) has changed in the meantime; rerun the build"
+                )
+            }
+            resolved.attestations = chain
+        }
+        if let request = query.hashRequest, source.isHTTP {
+            // So far a checksum in the definition was trusted; now the bytes are needed.
+            let file = try await downloads.resolve(
+                source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
+                context: OperationContext(session: session))
+            resolved.digest = file.digest
+            resolved.filename = file.filename
+            resolved.modified = file.modified
+            resolved.hash = try await downloads.hash(of: file, as: request)
+        }
+    }
+}

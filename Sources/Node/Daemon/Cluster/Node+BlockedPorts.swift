@@ -1,0 +1,69 @@
+internal import Cluster
+internal import ClusterModel
+internal import Gossip
+internal import Logging
+internal import Synchronization
+internal import Wire
+internal import Worker
+
+/// Blocks the ports of all nodes for steps.
+///
+/// Members announce their listeners to each other.
+extension Node {
+    /// Returns the label that this node announces, given its machine's current addresses.
+    static func listenerLabel(
+        _ settings: NodeConfiguration, boundPort: UInt16, advertised: [PeerAddress], addresses: [String]
+    ) -> ListenerLabel {
+        ListenerLabel(
+            peers: PeerAddress(host: settings.cluster.bind.host, port: boundPort), clients: otherListeners(settings),
+            advertised: advertised, mark: HostNetwork.mark, addresses: addresses)
+    }
+
+    /// Returns the listeners other than the peer port: the client API, HTTP and multicast DNS.
+    private static func otherListeners(_ settings: NodeConfiguration) -> [PeerAddress] {
+        settings.api.tcpAddresses + [settings.process.httpAddress].compactMap(\.self)
+            + (settings.cluster.usesMulticastDNS ? [PeerAddress(host: "0.0.0.0", port: MDNSResponder.port)] : [])
+    }
+
+    /// Passes the current listeners of all nodes to the executor.
+    func blockPorts() async {
+        var listeners = Set(
+            peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: HostNetwork.mark) })
+        // This node may listen on another port than it advertises.
+        listeners.insert(
+            BlockedPorts.Listener(
+                hosts: [], ports: Set([peers.boundPort] + Self.otherListeners(settings).map(\.port)), isHere: true))
+        do { try await steps.block(BlockedPorts(listeners)) } catch { logOpenPorts(error) }
+    }
+
+    /// Reacts to changed interfaces.
+    ///
+    /// Each new one is another route to this machine's nodes, for local and remote steps.
+    func refreshBlockedPorts() async {
+        do { try await steps.refreshBlockedPorts() } catch { logOpenPorts(error) }
+        let addresses = HostNetwork.routableAddresses()
+        guard addressAnnouncer.withLock({ $0.isDue(addresses, at: .now) }) else { return }
+        let omitted = await peers.cluster.announce { [settings, boundPort = peers.boundPort] metadata in
+            Self.listenerLabel(
+                settings, boundPort: boundPort, advertised: [metadata.address] + metadata.alternatives,
+                addresses: addresses
+            ).write(to: &metadata)
+        }
+        Self.warn(omittedAddresses: omitted, logger)
+    }
+
+    /// Warns about the addresses at which steps of other nodes can reach this node.
+    static func warn(omittedAddresses addresses: [String], _ logger: Logger) {
+        guard !addresses.isEmpty else { return }
+        let named = addresses.prefix(5).joined(separator: ", ") + (addresses.count > 5 ? " and others" : "")
+        logger.warning(
+            """
+            steps of other nodes can reach this node's ports at \(named): gossip has \
+            no room for more addresses; bind the node and its client API to one address each, or use fewer labels
+            """)
+    }
+
+    private func logOpenPorts(_ error: any Error) {
+        logger.error("cannot block the ports of nodes for steps", metadata: ["error": "\(error)"])
+    }
+}

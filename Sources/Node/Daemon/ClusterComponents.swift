@@ -1,0 +1,178 @@
+internal import CacheMap
+internal import CacheRecords
+internal import Cluster
+internal import ClusterCache
+internal import ClusterKeys
+internal import ClusterModel
+internal import Execution
+internal import Gossip
+internal import Logging
+internal import OCI
+internal import Sodium
+internal import Wire
+internal import Worker
+
+/// The components of a node that deal with other nodes: links, membership, keys and the cache map.
+struct ClusterComponents: Sendable {
+    let links: PeerLinks
+    let cluster: ClusterShell
+    let digests: CacheMapShell
+    let keys: KeyShell
+    let stalls: StallMonitor
+    let seeds: SeedResolver
+    let discovery: MDNSDiscovery?
+    /// Persists the known members across restarts.
+    let snapshotFile: MemberSnapshotFile
+    /// The address that peers use.
+    let address: PeerAddress
+    /// The port on which the node listens for peers.
+    let boundPort: UInt16
+    /// The addresses of this machine that were announced at startup.
+    let announcedAddresses: [String]
+    /// The gossip protocol period.
+    ///
+    /// An eviction is announced this long in advance.
+    let gossipPeriod: Duration
+    /// Fires when the load record needs an update.
+    let loadSignal = LoadSignal()
+
+    /// Binds the peer port.
+    ///
+    /// Nothing is sent to the cluster before `ClusterShell.run`.
+    ///
+    /// - Throws: `NodeError.nothingToAdvertise` if peers could not reach the bound address.
+    init(_ settings: NodeConfiguration, root: NodeRoot, jobs: TaskRegistry, logger: Logger) async throws {
+        links = try PeerLinks(configuration: Self.linkConfiguration(settings, root), logger: logger)
+        let bound = try await links.start()
+        let advertised = Self.advertised(settings, bound)
+        guard let address = advertised.first else {
+            await links.stop()
+            throw NodeError.nothingToAdvertise(bound)
+        }
+        (self.address, boundPort) = (address, bound.port)
+        let origin = ContinuousClock.now
+        snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
+        seeds = SeedResolver(seeds: settings.cluster.join, links: links, logger: logger)
+        announcedAddresses = HostNetwork.routableAddresses()
+        var gossip = GossipConfiguration()
+        gossip.packetLimit = settings.cluster.packetLimit
+        if !settings.cluster.join.isEmpty { gossip.seedTimeout = settings.cluster.seedTimeout }
+        gossipPeriod = gossip.period
+        var metadata = Self.metadata(settings, advertised)
+        Node.warn(
+            omittedAddresses: Node.listenerLabel(
+                settings, boundPort: boundPort, advertised: advertised, addresses: announcedAddresses
+            ).write(to: &metadata), logger)
+        let membership = try Membership(
+            configuration: gossip, id: root.selfID, bootID: root.bootID, metadata: metadata,
+            remembered: snapshotFile.load(), random: SplitMix64(seed: settings.process.randomSeed), now: .zero)
+        let shell = MembershipShell(
+            membership: membership, links: links,
+            dependencies: Self.dependencies(settings, root.path, origin, seeds, jobs), logger: logger)
+        cluster = ClusterShell(selfID: root.selfID, own: membership.own, shell: shell, links: links, logger: logger)
+        stalls = StallMonitor(cluster: cluster, links: links, jobs: jobs, logger: logger)
+
+        let loadChanged = { @Sendable [loadSignal] in await loadSignal.fire() }
+        let makeExchange = Self.exchangeMaker(settings, root, membership, period: gossip.period)
+        let savedMap = root.path + "/cache-map"
+        digests = CacheMapShell(
+            exchange: try makeExchange(
+                root.ring.mapKey, max(1, settings.process.startSeconds), 1, CacheMapShell.saved(savedMap)),
+            makeExchange: makeExchange,
+            queries: KeyQueryBatcher(
+                first: UInt32(truncatingIfNeeded: settings.process.randomSeed),
+                datagramBytesMax: membership.directBytesMax),
+            cluster: cluster, jobs: jobs, savePath: savedMap, origin: origin, logger: logger, loadChanged: loadChanged)
+        keys = KeyShell(
+            ring: root.ring, links: links, cluster: cluster, path: root.path + "/keyring",
+            graceSeconds: UInt64(settings.cluster.keyGracePeriod.components.seconds), logger: logger,
+            loadChanged: loadChanged,
+            mapKeyChanged: { [digests] in await digests.rekey($0) })
+        discovery =
+            settings.cluster.usesMulticastDNS
+            ? MDNSDiscovery(
+                beacon: MDNSResponder(
+                    id: root.selfID, addresses: advertised,
+                    random: SplitMix64(seed: settings.process.randomSeed ^ root.identity.id)),
+                links: links, logger: logger) : nil
+    }
+
+    private static func linkConfiguration(_ settings: NodeConfiguration, _ root: NodeRoot) -> PeerLinkConfiguration {
+        var configuration = PeerLinkConfiguration(
+            bind: settings.cluster.bind, identity: root.identity, bootID: root.bootID, keys: root.ring,
+            clusterName: settings.cluster.name)
+        configuration.bulkRateMax = settings.cluster.transferRateLimit
+        configuration.packetLimit = settings.cluster.packetLimit
+        configuration.servedBulkMax = settings.cluster.servedTransfersMax
+        return configuration
+    }
+
+    /// Returns the addresses to advertise, the preferred one first.
+    ///
+    /// Empty if none can be found.
+    private static func advertised(_ settings: NodeConfiguration, _ bound: PeerAddress) -> [PeerAddress] {
+        let given = settings.cluster.advertise.prefix(NodeConfiguration.advertiseMax).map {
+            PeerAddress(host: $0.host, port: $0.port == 0 ? bound.port : $0.port)
+        }
+        guard given.isEmpty else { return given }
+        return PeerAddress.reachable(at: bound, seeds: settings.cluster.join.compactMap { PeerAddress($0) })
+    }
+
+    private static func metadata(_ settings: NodeConfiguration, _ advertised: [PeerAddress]) -> MemberMetadata {
+        var metadata = MemberMetadata(
+            name: settings.name, address: advertised[0], alternatives: Array(advertised.dropFirst()),
+            platforms: settings.worker.platforms.map(\.description), labels: settings.worker.labels,
+            version: settings.process.version,
+            slots: UInt16(clamping: settings.worker.slots))
+        metadata.capabilities = settings.configuredCapabilities.union(
+            LocalCapabilities.detect(CDIDeviceCache(settings.devices)))
+        return metadata
+    }
+
+    private static func dependencies(
+        _ settings: NodeConfiguration, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedResolver,
+        _ jobs: TaskRegistry
+    ) -> MembershipShell.Dependencies {
+        MembershipShell.Dependencies(
+            origin: origin, wallClock: settings.process.wallClock,
+            lookUpSeeds: { await seeds.lookUp() },
+            advanceBootID: {
+                try BootID.next(file: root + "/boot", unixSeconds: UInt32(clamping: PeerLinks.unixSeconds), above: $0)
+            },
+            start: { jobs.start(nil, $0) })
+    }
+
+    /// Returns a factory that builds the cache map exchange from the local records, whenever the cluster's map key
+    /// changes.
+    private static func exchangeMaker(
+        _ settings: NodeConfiguration, _ root: NodeRoot, _ membership: Membership, period: Duration
+    ) -> CacheMapShell.ExchangeMaker {
+        var map = CacheMapDigest.Settings()
+        map.pageBytes = membership.publishBytesMax
+        map.budget = settings.cluster.mapBudget
+        var exchange = MapExchange.Settings()
+        exchange.period = period
+        exchange.datagramBytesMax = membership.directBytesMax
+        let (selfID, records) = (root.selfID, root.stores.records)
+        return { [map, exchange] mapKey, epoch, clusterSize, last in
+            // The key is the same on all nodes of a cluster, and secret from outsiders.
+            guard let hashKey = MapHashKey(bytes: mapKey) else {
+                throw NodeError.root("-", "the cluster key gives no hash key")
+            }
+            return MapExchange(
+                selfID: selfID,
+                own: CacheMapDigest(
+                    epoch: epoch, hashKey: hashKey, clusterSize: clusterSize, entries: try records.mapEntries(),
+                    settings: map, last: last),
+                hashKey: hashKey, settings: exchange)
+        }
+    }
+}
+
+/// Lets the cache map and the key ring request a load report before the node is fully initialized.
+actor LoadSignal {
+    private var action: (@Sendable () async -> Void)?
+
+    func set(_ action: @escaping @Sendable () async -> Void) { self.action = action }
+    func fire() async { await action?() }
+}

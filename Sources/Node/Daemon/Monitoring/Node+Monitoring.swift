@@ -1,0 +1,86 @@
+internal import CacheMap
+internal import CacheRecords
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Coordinator
+package import Dashboard
+package import DashboardModel
+internal import Execution
+internal import Files
+internal import GarbageCollection
+internal import Interfaces
+internal import OCI
+internal import Snapshots
+internal import Synchronization
+package import Telemetry
+internal import Worker
+
+/// Values for the node's metrics and health probes.
+extension Node {
+    /// Whether the node has seeds, has not reached another node yet, and is within its seed timeout.
+    package var isJoining: Bool { joinDeadline.withLock { $0.map { .now < $0 } ?? false } }
+
+    /// The counters since startup.
+    package var meters: MetricCounters { executing.counters.meters }
+
+    /// The counts since startup of corrupt items by kind, results revoked because of them, and bytes read by the scrub.
+    package var integrityCounts: (found: [String: UInt64], revoked: UInt64, scrubbedBytes: UInt64) {
+        let counts = executing.integrity.counts
+        let found = StoreIntegrity.Kind.allCases.map { ($0.rawValue, counts.found[$0, default: 0]) }
+        return (Dictionary(uniqueKeysWithValues: found), counts.revoked, counts.scrubbedBytes)
+    }
+
+    /// The queue of spans for the collector, or nil without a collector.
+    package var spans: SpanQueue? { settings.process.spans }
+
+    /// The free and total bytes of the root directory's file system, and the cache size above which GC evicts.
+    package var diskSizes: (free: Int64, total: Int64, limit: Int64)? {
+        guard let (free, total) = FileSystem.space(at: settings.root) else { return nil }
+        let hardLimit = settings.disk.hardLimit(on: total, share: total).bytesMax ?? total
+        let policies = settings.disk.policies(on: total).filter { $0.filters.isEmpty && $0.keepDuration == 0 }.map(
+            \.bytesMax
+        ).filter { $0 > 0 }
+        return (free, total, min(hardLimit, policies.min() ?? total))
+    }
+
+    /// The URL of this node's HTTP port, such as `http://127.0.0.1:7980`, or nil if it is off.
+    ///
+    /// For a wildcard address, the URL has the host that peers use.
+    package var dashboardURL: String? {
+        guard var address = settings.process.httpAddress else { return nil }
+        if address.host == "0.0.0.0" || address.host == "::" { address.host = peers.address.host }
+        return "\(settings.process.httpHasTLS ? "https" : "http")://\(address)"
+    }
+}
+
+extension Node: DashboardSource {
+    /// The node's dashboard service.
+    package var dashboard: DashboardService { server.dashboard }
+
+    package var timelines: [BuildTimeline] { builds.timelines }
+
+    package var pulls: RecentPulls { executing.counters.pulls }
+
+    package func snapshot() async -> NodeSnapshot {
+        var snapshot = NodeSnapshot()
+        snapshot.disk = FileSystem.space(at: root.path)
+        snapshot.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
+        snapshot.drain = admissionGate.refusal == nil ? nil : server.drains.own.lastProgress
+        snapshot.warnings = await peers.cluster.warnings
+        if let lack = executing.health.missing { snapshot.warnings.insert("cannot run steps: \(lack)", at: 0) }
+        return snapshot
+    }
+}
+
+extension ClusterComponents {
+    /// Creates the node's dashboard service.
+    func dashboardService(_ stores: NodeStores, _ jobs: TaskRegistry) -> DashboardService {
+        let costs = StepCosts {
+            (try? stores.records.cost(of: CacheKey($0))) ?? 0
+        } holders: { [digests] keys in
+            await digests.holders(of: keys.map { CacheKey($0) })
+        }
+        return DashboardService(root: stores.root, costs: costs, dialer: cluster, jobs: jobs)
+    }
+}

@@ -1,0 +1,36 @@
+internal import Dashboard
+package import HTTPServing
+package import Interfaces
+
+/// Routes the requests on a node's HTTP port.
+package struct Routes: Sendable {
+    /// The paths that need no client certificate, because Kubernetes probes have none.
+    ///
+    /// Their responses reveal nothing about builds.
+    package static let openPaths: Set<String> = ["/livez", "/readyz"]
+
+    private let node: Node
+    private let metrics: NodeMetrics
+    private let dashboard: DashboardRoutes
+
+    /// `records` provides the finished builds for the dashboard.
+    ///
+    /// `certificateExpiry` returns the Unix time at which the node's current TLS certificate expires, if it has one.
+    package init(node: Node, records: any DashboardHistoryReader, certificateExpiry: @escaping @Sendable () -> Int?) {
+        self.node = node
+        metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
+        dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records)
+    }
+
+    /// Responds to a request that the server has authorized.
+    package func respond(_ request: HTTPServerRequest) async -> HTTPServerResponse {
+        switch request.path {
+        case "/livez": return .text("ok")
+        case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
+        case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
+        case "/api/v1/load": return LoadReport.response(await node.clusterLoad(), platform: request.query["platform"])
+        case "/metrics": return await metrics.response()
+        default: return await dashboard.respond(request) ?? .text("not found", status: 404)
+        }
+    }
+}

@@ -1,0 +1,284 @@
+internal import CacheRecords
+internal import Cluster
+internal import ClusterCache
+internal import ClusterKeys
+internal import ClusterModel
+internal import ContentStore
+package import Coordinator
+internal import Dashboard
+internal import Execution
+internal import Files
+internal import GarbageCollection
+internal import Gossip
+package import History
+internal import ImageSource
+internal import Interfaces
+package import Logging
+internal import OCI
+internal import Registry
+internal import Scheduler
+internal import Snapshots
+internal import Solver
+internal import Synchronization
+internal import Wire
+internal import Worker
+
+/// A node, assembled from its components.
+///
+/// All nodes are equal. Each component depends only on those before it: the root directory, the cluster, execution, the
+/// coordinator of this node's builds, and the server for peers.
+package final class Node: Sendable {
+    let settings: NodeConfiguration
+    let logger: Logger
+    let jobs = TaskRegistry()
+    let root: NodeRoot
+    let peers: ClusterComponents
+    let registry: RegistryClient
+    let steps: ContainerExecutor
+    let executing: ExecutionParts
+    let coordinator: Coordinator
+    /// The builds of this node's clients.
+    package let builds: BuildController
+    /// Records of the cluster's builds.
+    package let history: ClusterHistory
+    let server: PeerServer
+
+    let machine: MachineSampler
+    let addressAnnouncer: Mutex<AddressAnnouncer>
+    /// The end of the seed timeout.
+    ///
+    /// Nil once the node has reached another node, or if it has no seeds.
+    let joinDeadline: Mutex<ContinuousClock.Instant?>
+    private let listeners = LatestValue<Void>()
+    private let leaving = Mutex<AsyncStream<Void>.Continuation?>(nil)
+
+    var selfID: PeerID { root.selfID }
+    /// The advertised address, for messages.
+    package var peerAddress: String { "\(peers.address)" }
+
+    /// Opens the root directory, cleans up after a crash, and binds the peer port.
+    ///
+    /// Call `run` to join the cluster.
+    package init(_ settings: NodeConfiguration, logger: Logger) async throws {
+        self.settings = settings
+        self.logger = logger
+        root = try NodeRoot(settings, logger)
+        peers = try await ClusterComponents(settings, root: root, jobs: jobs, logger: logger)
+
+        let hasClusterKey = root.ring.hasClusterKey
+        registry = RegistryClient(
+            configuration: RegistryConfiguration(hosts: settings.registries, limits: settings.httpLimits),
+            logger: logger)
+        steps = try Self.stepExecutor(settings, root.stores, logger)
+        executing = try ExecutionParts(
+            ExecutionParts.Settings(
+                slots: settings.worker.slots, spareSlots: settings.worker.spareSlots,
+                leaseRenewalInterval: settings.process.leaseRenewalInterval,
+                hasClusterKey: hasClusterKey, trees: settings.process.treeSender, disk: settings.disk,
+                mounts: settings.mounts),
+            stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
+            registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
+
+        coordinator = try Coordinator(
+            stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
+            platforms: settings.worker.platforms, hasClusterKey: hasClusterKey,
+            replicatesContexts: settings.cluster.replicatesContexts,
+            placementTimeout: settings.cluster.placementTimeout,
+            provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
+            frontends: settings.frontends,
+            logger: logger)
+        builds = BuildController(
+            coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID)
+        ) { [listing = CDIDeviceCache(settings.devices)] in
+            listing.devices.map {
+                WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)
+            }
+        }
+
+        history = try Self.history(
+            settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
+        server = PeerServer(
+            stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
+            dashboard: peers.dashboardService(root.stores, jobs),
+            drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
+            doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
+            spans: settings.process.spans, logger: logger)
+        machine = MachineSampler(root: root.path)
+        joinDeadline = Mutex(settings.cluster.join.isEmpty ? nil : .now + settings.cluster.seedTimeout)
+        addressAnnouncer = Mutex(AddressAnnouncer(peers.announcedAddresses))
+        await connectComponents()
+    }
+
+    private static func stepExecutor(
+        _ settings: NodeConfiguration, _ stores: NodeStores, _ logger: Logger
+    ) throws -> ContainerExecutor {
+        var configuration = ContainerExecutorConfiguration(
+            root: stores.root, runtimePath: settings.worker.runtimePath,
+            forbidsNewPrivileges: settings.worker.forbidsNewPrivileges,
+            network: StepNetworkSettings(mode: settings.worker.networkMode, range: settings.worker.networkRange) {
+                logger.warning("\($0)")
+            }, devices: settings.devices)
+        configuration.network.dns = settings.dns
+        configuration.sharesPIDNamespace = settings.worker.sharesPIDNamespace && ContainerExecutor.isRootless
+        if settings.worker.sharesPIDNamespace, !ContainerExecutor.isRootless {
+            logger.warning("--no-process-sandbox has no effect on a node that runs as root")
+        }
+        configuration.limits = settings.stepLimits
+        configuration.warn = { logger.warning("\($0)") }
+        return try ContainerExecutor(configuration: configuration, snapshots: stores.snapshots)
+    }
+
+    private static func history(
+        _ settings: NodeConfiguration, _ stores: NodeStores, _ executing: ExecutionParts, hasClusterKey: Bool,
+        cluster: ClusterShell, jobs: TaskRegistry, _ logger: Logger
+    ) throws -> ClusterHistory {
+        let store = try HistoryStore(
+            root: stores.root + "/history",
+            limits: settings.history, logger: logger)
+        store.observeDamage { [integrity = executing.integrity] in integrity.recordCorruption(.blob, $0) }
+        let own = LocalCoordinator(hasClusterKey: hasClusterKey) { [orphans = executing.executor.orphans] in
+            orphans.stop(of: $0)
+        }
+        return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
+            [blobs = stores.blobs, fetcher = executing.fetcher] document in
+            let use = blobs.lease()
+            defer { use.end() }
+            // The image may have been exported on the node that holds its layers.
+            _ = try await fetcher.fetchBlob(document)
+            return try blobs.read(document.digest, maximum: document.size)
+        }
+    }
+
+    /// Describes the node as a BuildKit worker (`buildctl debug workers`).
+    private static func worker(_ settings: NodeConfiguration, id: PeerID) -> WorkerDescription {
+        let prefix = NodeInfo.workerPrefix
+        var worker = WorkerDescription(
+            id: "\(id)",
+            labels: settings.worker.labels.merging(NodeInfo.workerLabels) { $1 }.merging([
+                prefix + "hostname": settings.name,
+                prefix + "network": (settings.worker.networkMode == .automatic ? .bridge : settings.worker.networkMode)
+                    .rawValue,
+            ]) { $1 }, platforms: settings.worker.platforms, version: settings.process.version)
+        if let disk = FileSystem.space(at: settings.root) {
+            worker.gcPolicies = settings.disk.policies(on: disk.total)
+        }
+        return worker
+    }
+
+    /// Connects the components to each other and to the node, which is now fully initialized.
+    private func connectComponents() async {
+        await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
+        await peers.digests.start { [server] in server.answer($0) }
+        await executing.records.invalidations.start { [weak solver = coordinator.solver] in
+            await solver?.invalidated($0)
+        }
+        dashboard.show(self)
+        if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
+        builds.observer.fulfil(dashboard)
+        await startGarbageCollector()
+        await blockPorts()
+        jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.blockPorts() } }
+    }
+
+    // MARK: Lifecycle
+
+    /// Joins the cluster and serves peers until the task is cancelled or the node leaves.
+    package func run() async throws {
+        await peers.links.setQueuedMessage { [server] in server.services[$0]?.service.queuedMessage }
+        await peers.links.setHandler { [server] service, peer, stream in
+            await server.serve(service, from: peer, stream)
+        }
+        let (left, continuation) = AsyncStream.makeStream(of: Void.self)
+        leaving.withLock { $0 = continuation }
+        // Background jobs: builds do not wait for them, and `stop` cancels them.
+        let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
+        jobs.start { [executing] in await executing.health.watch(report) }
+        if settings.disk.copiesMin > 1 {
+            jobs.start { [replicator = replicator, counters = executing.counters, logger] in
+                await replicator.run(counters: counters, logger: logger)
+            }
+        }
+        jobs.start { [executing] in await executing.runner.capabilities.watchNetwork() }
+        jobs.start { [dashboard] in await dashboard.run() }
+        let scrubber = Scrubber(
+            executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
+        jobs.start { await scrubber.run() }
+        stores.snapshots.backgroundRemover.begin()
+        await discover()
+        let addresses = await peers.seeds.lookUp()
+        await withTaskGroup(of: Void.self) { group in
+            group.addTask { await self.peers.cluster.run(seeds: addresses, listener: self.listener()) }
+            group.addTask { await self.watchLoad() }
+            group.addTask { await self.coordinator.rebalancer.run() }
+            group.addTask { await self.maintainLayerMetadata() }
+            group.addTask { await self.executing.disk.run() }
+            group.addTask { await self.peers.keys.run() }
+            group.addTask { await self.history.run() }
+            group.addTask { for await _ in left { return } }
+            // A child task ends only when the node leaves, or on cancellation.
+            await group.next()
+            group.cancelAll()
+        }
+    }
+
+    /// Stops builds, steps and links.
+    ///
+    /// Steps that other nodes run for this one continue there for a while.
+    ///
+    /// With `leaving`, the node first announces that it leaves the cluster.
+    package func stop(leaving isLeaving: Bool) async {
+        let reason = "node \(settings.name) is stopping; submit the build again to another node"
+        executing.executor.detachableStreams.begin()
+        await builds.stop(reason: reason)
+        if isLeaving { await peers.cluster.leave() }
+        await peers.discovery?.stop()
+        await jobs.stop()
+        flushUsageTimes()
+        await peers.links.stop()
+        steps.shutdown()
+        stores.snapshots.backgroundRemover.finish()
+        registry.shutdown()
+        coordinator.downloads.shutdown()
+    }
+
+    /// Adds the nodes that multicast DNS discovers to the configured seeds.
+    private func discover() async {
+        guard let discovery = peers.discovery else { return }
+        await peers.seeds.setDiscovered([])
+        // Anyone on the local network can cause a change, so only one lookup runs at a time.
+        let found = LatestValue<[PeerAddress]>()
+        jobs.start { [seeds = peers.seeds, cluster = peers.cluster] in
+            await found.forEach { addresses in
+                await seeds.setDiscovered(addresses)
+                await cluster.seedsResolved(seeds.lookUp())
+            }
+        }
+        await discovery.start { found.put($0) }
+    }
+
+    func finishLeaving() { leaving.withLock(\.self)?.finish() }
+
+    private func listener() -> ClusterShell.Listener {
+        let (digests, snapshotFile) = (peers.digests, peers.snapshotFile)
+        return ClusterShell.Listener(
+            changed: { [weak self] in await self?.memberChanged($0) },
+            delivered: { await digests.received($0, from: $1) },
+            deliveredDirect: { [doctor = server.doctor] in
+                if !doctor.receiveProbe($0, from: $1) { await digests.receivedDirect($0, from: $1) }
+            },
+            mapRootDiffers: { await digests.rootDiffers($0) },
+            persist: { snapshotFile.save($0) })
+    }
+
+    private func memberChanged(_ change: MemberChange) async {
+        let peer = change.member.id
+        if peer != selfID, change.member.isUp { joinDeadline.withLock { $0 = nil } }
+        if change.kind != .load, change.kind != .cacheSummary { listeners.put(()) }
+        await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
+        await executing.reconciliation.memberChanged(change)
+        await executing.records.invalidations.memberChanged(change)
+        guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }
+        await executing.claimServer.nodeLost(peer)
+        await coordinator.solver.nodeLost(peer, hasLeft: change.kind == .left)
+    }
+}

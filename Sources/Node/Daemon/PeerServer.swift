@@ -1,0 +1,246 @@
+internal import CacheMap
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import ContentStore
+internal import Coordinator
+internal import Dashboard
+internal import Execution
+internal import Foundation
+internal import History
+internal import Interfaces
+internal import Logging
+internal import OCI
+internal import Scheduler
+internal import Snapshots
+internal import Solver
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Telemetry
+internal import Wire
+
+/// Serves the streams that peers open.
+struct PeerServer: Sendable {
+    /// The maximum number of keys in one `have` request.
+    static let keysMax = 1_024
+    /// The timeout for the request that opens a pull.
+    ///
+    /// Until it arrives, the stream occupies one of the transfer slots.
+    static let pullRequestTimeout = Duration.seconds(10)
+
+    let cluster: ClusterShell
+    let drains: DrainService
+    let digests: CacheMapShell
+    let keys: KeyShell
+    let stalls: StallMonitor
+    let snapshots: SnapshotStore
+    let blobs: ContentStore
+    let replicaReceiver: ReplicaReceiver
+    let executing: ExecutionParts
+    let execution: ExecutionService
+    let exports: PeerExportService
+    let sessions: SessionServer
+    let contents: ContentDigests
+    let copies: ContextReplicator
+    let times: DurationSharing
+    let scheduler: SchedulerShell
+    let history: HistoryServer
+    let dashboard: DashboardService
+    let doctor: Doctor
+    let logger: Logger
+    private let spans: SpanQueue?
+    private let failures = FailureLog()
+    private(set) var services = PeerServiceRegistry()
+
+    init(
+        stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, coordinator: Coordinator,
+        history: HistoryServer,
+        dashboard: DashboardService, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
+    ) {
+        (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
+        stalls = peers.stalls
+        (snapshots, blobs) = (stores.snapshots, stores.blobs)
+        drains = DrainService(cluster: peers.cluster, own: drain)
+        replicaReceiver = ReplicaReceiver(
+            stores: stores, records: executing.records, fetcher: executing.fetcher, cluster: peers.cluster,
+            digests: peers.digests)
+        self.executing = executing
+        execution = ExecutionService(
+            executor: executing.executor, dialer: peers.cluster,
+            clients: { [solver = coordinator.solver] in await solver.session(of: $0) })
+        (exports, sessions, contents) = (executing.exports, coordinator.sessions, coordinator.contents)
+        (copies, times, scheduler) = (coordinator.contextReplicator, coordinator.times, coordinator.scheduler)
+        self.history = history
+        self.spans = spans
+        self.dashboard = dashboard
+        self.doctor = doctor
+        self.logger = logger
+        services = registry()
+    }
+
+    /// Registers every peer service with its handler.
+    private func registry() -> PeerServiceRegistry {
+        var services = PeerServiceRegistry()
+        services.register(.gossip) { stream, _ in try await cluster.serveExchange(stream) }
+        services.register(.keys) { stream, _ in try await keys.serve(stream) }
+        services.register(.echo) { await stalls.serve($0, from: $1) }
+
+        services.register(unary: .offer) { request, _ in try await scheduler.serve(request) }
+        services.register(unary: .times) { request, _ in try await times.serve(request) }
+        services.register(.claim) { try await executing.claimServer.serve($0, from: $1) }
+        services.register(.execute) { stream, _ in try await execution.serve(stream) }
+        services.register(.export) { stream, _ in try await exports.serve(stream) }
+        services.register(.cachePush) { stream, _ in try await CachePushService(exports).serve(stream) }
+        services.register(.session) { stream, _ in try await sessions.serve(stream) }
+
+        services.register(.digests) { stream, _ in try await digests.serve(stream) }
+        services.register(unary: .have) { request, _ in try have(request) }
+        services.register(unary: .content) { request, _ in try await content(request) }
+        services.register(unary: .lease) { request, _ in try lease(request) }
+        services.register(.reconcile) { try await executing.reconciliation.serve($0, from: $1) }
+        services.register(.invalidations) { stream, _ in try await executing.records.invalidations.serve(stream) }
+        services.register(.copies) { try await replicaReceiver.serve($0, from: $1) }
+        services.register(.mounts) { try await executing.mounts.serve($0, from: $1) { cluster.isDraining } }
+        services.register(.directories) { try await copies.serve($0, from: $1) }
+
+        services.register(.layer) { stream, _ in try await layer(stream) }
+        services.register(.blob) { stream, _ in try await blob(stream) }
+        services.register(.image) { stream, _ in try await executing.sharing.serve(stream) }
+        services.register(unary: .prefetch) { request, _ in try prefetch(request) }
+        services.register(unary: .corruption) { try await corruption($0, from: $1) }
+
+        services.register(.drain) { stream, _ in try await drains.serve(stream) }
+        services.register(.usage) { stream, _ in
+            try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)
+        }
+        services.register(.history) { stream, _ in try await history.serve(stream) }
+        services.register(.live) { stream, _ in try await dashboard.serve(stream) }
+        services.register(.doctor) { try await doctor.serve($0, from: $1) }
+        return services
+    }
+
+    /// Serves one call, in the caller's trace.
+    func serve(_ name: String, from peer: PeerID, _ stream: any PeerStream) async {
+        guard let (service, handler) = services[name] else {
+            failures.log.withLock {
+                $0.log(
+                    .unknownService(peer), to: logger, .warning, "a peer called an unknown service",
+                    ["service": "\(name)", "from": "\(peer)"])
+            }
+            return stream.reset()
+        }
+        do {
+            let use = service.pinsBlobs ? blobs.lease() : nil
+            defer { use?.end() }
+            let scope = BuildScope(build: "", traceparent: stream.traceparent, spans: spans)
+            try await BuildScope.$current.withValue(scope) {
+                try await drains.own.work.during(service) { try await handler(stream, peer) }
+            }
+        } catch {
+            failures.log.withLock {
+                $0.log(
+                    .failure(service, peer), to: logger, .debug, "a call from a peer failed",
+                    ["service": "\(name)", "from": "\(cluster.name(of: peer))", "error": "\(error)"])
+            }
+            stream.reset()
+        }
+    }
+
+    private func have(_ request: Peerbuild_Peer_V1_HaveRequest) throws -> Peerbuild_Peer_V1_HaveResponse {
+        guard request.keys.count <= Self.keysMax else { throw PeerCallError.malformed("\(request.keys.count) keys") }
+        var response = Peerbuild_Peer_V1_HaveResponse()
+        for bytes in request.keys {
+            let leased = executing.records.lease(CacheKey(try PeerMessage.digest(bytes)), to: request.leaseOwner)
+            response.records.append(leased.map { PeerMessage.record($0) } ?? Peerbuild_Peer_V1_Record())
+        }
+        return response
+    }
+
+    /// Responds to a `have` query that arrived as a datagram.
+    func answer(_ request: HaveQuery) -> HaveResponse {
+        let load = executing.slots.current
+        return HaveResponse(
+            number: request.number, sizes: request.keys.map { executing.records.bytes(of: $0) },
+            running: UInt16(clamping: load.running), queued: UInt16(clamping: load.queued))
+    }
+
+    private func content(_ request: Peerbuild_Peer_V1_ContentRequest) async throws -> Peerbuild_Peer_V1_ContentResponse
+    {
+        let selections = request.selections.map(PeerMessage.selection)
+        var response = Peerbuild_Peer_V1_ContentResponse()
+        let chain = try PeerMessage.chain(request.chain) ?? .scratch
+        do {
+            response.digest = Data(
+                try await executing.integrity.checking { try contents.digest(chain, selections) }.bytes)
+        } catch let error where error is SnapshotError || error is CorruptDataError {
+            // This node lacks the snapshot, so the requester tries another holder.
+            throw error
+        } catch {
+            response.error = "\(error)"
+        }
+        return response
+    }
+
+    private func prefetch(_ message: Peerbuild_Peer_V1_Prefetch) throws -> Google_Protobuf_Empty {
+        executing.executor.runner.prefetch([try PeerMessage.prefetch(message)])
+        return Google_Protobuf_Empty()
+    }
+
+    private func lease(_ request: Peerbuild_Peer_V1_LeaseRequest) throws -> Peerbuild_Peer_V1_LeaseResponse {
+        guard request.layers.count <= PeerMessage.layersMax else {
+            throw PeerCallError.malformed("\(request.layers.count) layers")
+        }
+        let layers = executing.records.lease(
+            layers: try request.layers.map(PeerMessage.digest), to: request.owner, releasing: request.releasedOwners)
+        return .with { $0.layers = layers.map { Data($0.bytes) } }
+    }
+
+    /// Receives the digest that a peer wants to pull.
+    private func requestedDigest(_ stream: any PeerStream) async throws -> Digest {
+        let request = try await stream.receive(Peerbuild_Peer_V1_PullRequest.self, timeout: Self.pullRequestTimeout)
+        return try PeerMessage.digest(request.digest)
+    }
+
+    private func layer(_ stream: any PeerStream) async throws {
+        let id = try await requestedDigest(stream)
+        guard snapshots.contains(id) else {
+            stream.reset()
+            return
+        }
+        let counters = executing.counters
+        try await LayerServer(of: snapshots).serve(id, on: stream) {
+            counters.add(\.layerBytesServed, UInt64($0))
+        } onReadFailure: {
+            _ = try? await executing.integrity.verify([id])
+        }
+    }
+
+    /// Verifies content that a peer reports as corrupt, then acknowledges the report.
+    private func corruption(
+        _ request: Peerbuild_Peer_V1_PullRequest, from peer: PeerID
+    ) async throws -> Google_Protobuf_Empty {
+        try await executing.integrity.verifyReported(try PeerMessage.digest(request.digest), by: peer)
+        return Google_Protobuf_Empty()
+    }
+
+    private func blob(_ stream: any PeerStream) async throws {
+        let digest = try await requestedDigest(stream)
+        guard blobs.contains(digest) else {
+            stream.reset()
+            return
+        }
+        executing.counters.add(\.layerBytesServed, UInt64(try blobs.size(of: digest)))
+        try await blobs.serveBlob(digest, on: stream)
+    }
+}
+
+/// Limits the log lines about failed calls to one per cause and minute.
+private final class FailureLog: Sendable {
+    enum Cause: Hashable, Sendable {
+        /// It omits the service's name, so that a peer cannot flood the log with new names.
+        case unknownService(PeerID)
+        case failure(PeerService, PeerID)
+    }
+
+    let log = Mutex(RateLimitedLog<Cause>())
+}

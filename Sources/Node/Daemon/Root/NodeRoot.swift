@@ -1,0 +1,71 @@
+internal import CacheMap
+internal import CacheRecords
+internal import ClusterCache
+internal import ClusterKeys
+internal import ClusterModel
+internal import ContentStore
+internal import Glibc
+internal import Logging
+internal import Snapshots
+internal import Sodium
+internal import Worker
+
+/// The identity, keys and stores in a node's root directory.
+///
+/// They are created on the first start.
+struct NodeRoot: Sendable {
+    /// Held for the lifetime of the node.
+    private let lock: RootLock
+    let identity: NodeIdentity
+    let selfID: PeerID
+    let bootID: UInt64
+    let stores: NodeStores
+    let ring: ClusterKeyRing
+    /// The corruption of the record store, if it had to be replaced.
+    let recordsDamage: String?
+
+    var path: String { stores.root }
+
+    /// Locks and opens the directory, and cleans up after a crash.
+    init(_ settings: NodeConfiguration, _ logger: Logger) throws {
+        let root = settings.root
+        lock = try RootLock(root: root)
+        try RootOwnership(root: root).adopt()
+        if let summary = ContainerExecutor.rootlessSummary { logger.notice("\(summary)") }
+        try RootMetadata(root: root).checkLayerFormat()
+        identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
+        selfID = PeerID(rawValue: identity.id)
+        bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.process.startSeconds)
+        let snapshots = try SnapshotStore(root: root + "/snapshots")
+        try FileSystemCheck(root: root, snapshots: snapshots, logger: logger).run()
+        if snapshots.droppedLayers > 0 {
+            logger.notice("layers of another format were dropped", metadata: ["count": "\(snapshots.droppedLayers)"])
+        }
+        let records: RecordStore
+        (records, recordsDamage) = try Self.openRecords(at: root + "/records.sqlite")
+        stores = NodeStores(
+            root: root, snapshots: snapshots, blobs: try ContentStore(root: root + "/content"), records: records)
+        snapshots.setSizes(try stores.records.layerSizes())
+        guard settings.process.hasClusterKey || settings.cluster.bind.isLoopback else {
+            throw NodeError.publicBind(settings.cluster.bind)
+        }
+        ring = try ClusterKeyRing.atStart(
+            keyFile: settings.process.keys ?? .withoutKey(), kept: root + "/keyring",
+            now: UInt64(settings.process.startSeconds))
+        try ring.keep(at: root + "/keyring")
+        RootMetadata(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
+    }
+
+    /// Opens the record store.
+    ///
+    /// A corrupt one is renamed and replaced, because steps can reproduce its contents.
+    private static func openRecords(at path: String) throws -> (RecordStore, damage: String?) {
+        do throws(RecordStoreError) { return (try RecordStore(path: path), nil) } catch {
+            guard case .corrupt(_, let text) = error else { throw error }
+            // Delete the journal first, so that it is never applied to the new database.
+            for suffix in ["-wal", "-shm"] { unlink(path + suffix) }
+            guard rename(path, path + ".corrupt") == 0 else { throw error }
+            return (try RecordStore(path: path), "record store \(path): \(text); it was moved to \(path).corrupt")
+        }
+    }
+}

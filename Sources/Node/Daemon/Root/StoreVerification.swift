@@ -1,0 +1,105 @@
+internal import CacheRecords
+internal import ContentStore
+internal import Foundation
+package import OCI
+internal import Snapshots
+
+/// Verifies the layers and blobs of a node, even while it is running.
+package final class StoreVerification: Sendable {
+    /// Nil if a node is running.
+    ///
+    /// The stores are then opened read-only.
+    private let lock: RootLock?
+    private let snapshots: SnapshotStore
+    private let content: ContentStore
+    private let root: String
+
+    /// - Throws: `StoreVerificationError` if `quarantining` is set while a node is running on `root`, or `NodeError`,
+    ///   `SnapshotError` or `ContentStoreError` if the store cannot be read.
+    package init(root: String, quarantining: Bool) throws {
+        self.root = root
+        guard FileManager.default.fileExists(atPath: root + "/snapshots") else {
+            throw StoreVerificationError.noStore(root: root)
+        }
+        try RootOwnership(root: root).check()
+        do {
+            lock = try RootLock(root: root)
+        } catch NodeError.rootInUse {
+            guard !quarantining else { throw StoreVerificationError.nodeRuns(root: root) }
+            lock = nil
+            snapshots = try SnapshotStore(reading: root + "/snapshots")
+            content = ContentStore(reading: root + "/content")
+            return
+        }
+        snapshots = try SnapshotStore(root: root + "/snapshots")
+        content = try ContentStore(root: root + "/content")
+    }
+
+    private var inspector: LayerInspector { LayerInspector(of: snapshots) }
+
+    /// Returns all layers, in digest order.
+    package func layers() throws -> [Digest] { try snapshots.list() }
+
+    /// Rehashes a layer, and returns one line for each corrupt path.
+    ///
+    /// With `quarantining`, a corrupt layer is taken out of use. When the node needs it, it fetches only the corrupt
+    /// parts from a peer.
+    package func verify(_ layer: Digest, quarantining: Bool) throws -> [String] {
+        let damages: [LayerDamage]
+        do { damages = try inspector.verify(layer) } catch {
+            // The node has evicted the layer meanwhile.
+            guard snapshots.contains(layer) else { return [] }
+            throw error
+        }
+        guard snapshots.contains(layer) else { return [] }
+        if quarantining, !damages.isEmpty {
+            // The node revokes the results that were built on the layer at its next start.
+            try VerificationLog(in: RecordStore(path: root + "/records.sqlite")).scheduleRevocations(for: layer)
+            try inspector.quarantineUnpinned(damages)
+        }
+        return damages.map(\.description)
+    }
+
+    /// Returns all blobs in digest order: compressed layers, manifests, image configs and downloads.
+    package func blobs() throws -> [Digest] { try content.list() }
+
+    /// Rehashes a blob.
+    ///
+    /// Returns nil if the node has evicted it meanwhile.
+    ///
+    /// With `quarantining`, a corrupt blob is deleted. When the node needs it, it fetches it from a peer or its
+    /// registry.
+    package func verify(blob: Digest, quarantining: Bool) throws -> VerifiedBlob? {
+        let reader: BlobReader
+        do throws(ContentStoreError) { reader = try content.reader(of: blob) } catch {
+            if case .notFound = error { return nil }
+            throw error
+        }
+        let damage = try reader.damage()
+        if quarantining, damage != nil { try content.delete(reader) }
+        return VerifiedBlob(bytes: reader.size, damage: damage?.description)
+    }
+}
+
+/// The result of rehashing a blob.
+package struct VerifiedBlob: Sendable, Hashable {
+    /// The size of its file.
+    package let bytes: Int64
+    /// A description of the blob, its file and the corruption, or nil if the blob is intact.
+    package let damage: String?
+}
+
+/// The reason why a store cannot be verified or repaired.
+package enum StoreVerificationError: Error, CustomStringConvertible {
+    case nodeRuns(root: String)
+    case noStore(root: String)
+
+    package var description: String {
+        switch self {
+        case .noStore(let root): "\(root) has no store; pass the --root directory of a node"
+        case .nodeRuns(let root):
+            "a node is running on \(root); stop it before --repair. "
+                + "Without --repair, verification also works while it runs"
+        }
+    }
+}

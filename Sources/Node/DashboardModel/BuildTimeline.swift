@@ -1,0 +1,77 @@
+/// The dashboard's view of one running or finished build.
+package struct BuildTimeline: Sendable, Hashable {
+    /// The maximum number of steps in a timeline.
+    ///
+    /// More do not fit on a screen.
+    package static let stepsMax = 5_000
+
+    /// The build without its steps.
+    package struct Summary: Sendable, Hashable {
+        package var reference: String
+        /// The display name, or empty if the request has no hint for one.
+        package var name: String
+        package var coordinator = ""
+        /// Nanoseconds since 1970.
+        package var started: Int64
+        package var ended: Int64?
+        /// The error of a failed build.
+        package var error: String?
+        /// The number of all steps, including those beyond `stepsMax`.
+        package var total = 0
+        package var completed = 0
+        package var cached = 0
+
+        /// Names the build after its image, else its target, else its context.
+        package init(reference: String, attributes: [String: String], imageNames: [String], started: Int64) {
+            self.reference = reference
+            self.started = started
+            let image = imageNames.first?.split(separator: ",").first
+            let context = attributes["vcs:localdir:context"]?.split(separator: "/").last
+            let hints = [image.map(String.init), attributes["target"], context.map(String.init)]
+            name = hints.compactMap(\.self).first { !$0.isEmpty && $0 != "." } ?? ""
+        }
+
+        /// The summary's line, with the key `b/REFERENCE`.
+        package var line: ItemLine {
+            var line = ItemLine("b/\(reference)")
+            line.add("name", name)
+            line.add("home", coordinator)
+            line.add("start", time: started)
+            line.add("end", time: ended)
+            line.add("error", error)
+            line.add("total", count: total)
+            line.add("completed", count: completed)
+            line.add("cached", count: cached)
+            return line
+        }
+    }
+
+    package var summary: Summary
+    /// The steps in order of appearance.
+    ///
+    /// Later timelines of a build only append steps.
+    package var steps: [StepTimeline]
+
+    package init(_ summary: Summary, steps: [StepTimeline]) {
+        self.summary = summary
+        self.steps = steps
+    }
+
+    /// All lines, each with a newline, as stored in the build's history record.
+    package var text: [UInt8] {
+        var text = summary.line.bytes + [UInt8(ascii: "\n")]
+        for (index, step) in steps.enumerated() {
+            text += step.line(in: summary.reference, index: index).bytes
+            text.append(UInt8(ascii: "\n"))
+        }
+        return text
+    }
+}
+
+/// Observes the builds that a node coordinates.
+package protocol BuildObserver: Sendable {
+    /// Returns the URL of the build in the dashboard, or nil if there is no dashboard.
+    func link(to reference: String) async -> String?
+    /// Receives a build's final timeline, and the bytes of the images that it used without pulling them.
+    func ended(_ timeline: BuildTimeline, registryBytesSaved: Int64)
+}

@@ -1,0 +1,25 @@
+/// The operator's settings for cache mounts.
+package struct MountSettings: Sendable, Hashable {
+    /// The ids of mounts that this node neither replicates nor locks across the cluster; a trailing `*` matches any
+    /// suffix.
+    package var local: [String] = []
+    /// The maximum size of a snapshot.
+    ///
+    /// A step waits for the previous step's snapshot, which takes a minute or two at this size.
+    package var bytesMax: Int64 = 16 << 30
+    /// The time after a mount's last write before it is replicated to idle nodes, so that this happens once per build.
+    package var warmReplicaDelay = Duration.seconds(5)
+
+    /// Creates settings that share all mounts.
+    package init() {}
+
+    /// Whether the mount with this id is shared with the cluster.
+    ///
+    /// The Dockerfile frontend prefixes the user's id with a namespace and a slash; both forms match.
+    func isShared(_ id: String) -> Bool {
+        let forms = [id[...], id.drop { $0 != "/" }.dropFirst()]
+        return !local.contains { pattern in
+            forms.contains { pattern.hasSuffix("*") ? $0.hasPrefix(pattern.dropLast()) : $0 == pattern }
+        }
+    }
+}

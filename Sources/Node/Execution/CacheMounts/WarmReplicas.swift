@@ -1,0 +1,195 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Files
+internal import Gossip
+internal import Interfaces
+internal import Logging
+internal import Scheduler
+internal import Snapshots
+internal import Solver
+internal import Synchronization
+internal import Transfer
+internal import Worker
+
+/// Replicates cache mounts before any step needs them, so that a first step needs no transfer and writes survive their
+/// node.
+///
+/// A warm replica costs builds nothing: an idle node fetches it at the lowest priority, and only into unused space.
+final class WarmReplicas: Sendable {
+    /// A peer's offer of a replica, with the key and id of its mount.
+    struct Offer: Hashable, Sendable {
+        var key: String
+        var id: String
+        var bytes: Int64
+        var holder: PeerID
+    }
+
+    /// The number of nodes that are offered a warm replica, by rendezvous hashing; all nodes of a small cluster.
+    static let nodesMax = 8
+    /// The directory and its snapshot may take at most the free space divided by this.
+    static let freeSpaceDivisor: Int64 = 10
+    /// The maximum number of offers that wait for this node to be idle; further ones are dropped.
+    static let waitingMax = 64
+    private static let pollInterval = Duration.seconds(1)
+
+    private struct State {
+        var waiting: [Offer] = []
+        var isWorking = false
+    }
+
+    private let shelf: CacheMountStore
+    private let isIdle: @Sendable () -> Bool
+    private let state = Mutex(State())
+
+    /// `isIdle` returns whether no step is running on this node.
+    init(shelf: CacheMountStore, isIdle: @escaping @Sendable () -> Bool) {
+        self.shelf = shelf
+        self.isIdle = isIdle
+    }
+
+    /// Offers a replica to other nodes after no step has written to it for a while.
+    func offer(_ mount: TrackedMount, of mounts: ClusterMounts) {
+        let (job, key) = ("warm replica of \(mount.directory.name)", mount.directory.key)
+        mounts.jobs.cancel(job)
+        mounts.jobs.start(job) {
+            guard (try? await Task.sleep(for: mounts.settings.warmReplicaDelay)) != nil,
+                let snapshot = mount.state.snapshot
+            else { return }
+            let (own, members) = (mounts.dialer.selfID, mounts.dialer.livePeers.map(\.id))
+            let ranked = RendezvousHash.ranked(members + [own], for: ClusterMounts.name(of: key))
+            let message = MountMessage.replicate(id: mount.state.id, bytes: snapshot.layer.bytes, isUrgent: false)
+            await withDiscardingTaskGroup { group in
+                for node in ranked.prefix(Self.nodesMax) where node != own {
+                    group.addTask { try? await mounts.peers.request(message, about: key, at: node) }
+                }
+            }
+        }
+    }
+
+    /// Queues a peer's offer.
+    ///
+    /// Warm replicas are fetched one at a time.
+    func accept(_ offer: Offer, into mounts: ClusterMounts) {
+        let begins = state.withLock { state in
+            state.waiting.removeAll { $0.key == offer.key && $0.holder == offer.holder }
+            if state.waiting.count < Self.waitingMax { state.waiting.append(offer) }
+            defer { state.isWorking = true }
+            return !state.isWorking
+        }
+        if begins { mounts.jobs.start { await self.work(mounts) } }
+    }
+
+    private func work(_ mounts: ClusterMounts) async {
+        while !Task.isCancelled {
+            guard isIdle() else {
+                try? await Task.sleep(for: Self.pollInterval)
+                continue
+            }
+            let next = state.withLock { state in
+                state.isWorking = !state.waiting.isEmpty
+                return state.isWorking ? state.waiting.removeFirst() : nil
+            }
+            guard let offer = next else { return }
+            let (free, bytes) = (
+                FileSystem.space(at: mounts.layers.snapshots.root)?.free ?? 0, expectedGrowth(for: offer, mounts)
+            )
+            guard bytes <= free / Self.freeSpaceDivisor, await !mounts.snapshotter.disk.needsSpace(for: bytes) else {
+                continue
+            }
+            do { try await replicate(offer, mounts) } catch {
+                mounts.logger.debug(
+                    "cannot fetch a warm replica of a cache mount",
+                    metadata: ["id": "\(offer.id)", "error": "\(error)"])
+            }
+        }
+    }
+
+    /// Merges the replica of a leaving node at once.
+    ///
+    /// - Throws: the reason why this node still lacks some of its writes.
+    func keep(_ offer: Offer, _ mounts: ClusterMounts) async throws {
+        guard await mounts.snapshotter.disk.reclaimSpace(forReplicaOf: expectedGrowth(for: offer, mounts)) else {
+            throw VertexFailure("it is out of disk space")
+        }
+        try await replicate(offer, mounts)
+    }
+
+    /// Returns the number of bytes by which a directory and its snapshot are expected to grow.
+    private func expectedGrowth(for offer: Offer, _ mounts: ClusterMounts) -> Int64 {
+        2 * max(0, offer.bytes - (mounts.replicas(of: offer.key).compactMap(\.state.snapshot?.layer.bytes).max() ?? 0))
+    }
+
+    private func replicate(_ offer: Offer, _ mounts: ClusterMounts) async throws {
+        let key = offer.key
+        guard let status = await mounts.peers.find(key, mounts.generation(of: key), at: [offer.holder]).first?.1 else {
+            throw VertexFailure("it cannot reach node \(mounts.dialer.name(of: offer.holder))")
+        }
+        guard mounts.adopt(status.generation, of: key).id == status.generation.id,
+            !mounts.status(of: key).vector.covers(status.vector)
+        else { return }
+        let (directory, release) = try await shelf.lease(key, mounts.pendingReset(of: key))
+        defer { release() }
+        var update = MountSync(mounts.mount(of: directory, id: offer.id), of: mounts)
+        update.snapshotter.fetcher = mounts.snapshotter.fetcher.forReplication
+        try await update.pull(status.vector, from: offer.holder)
+        PersistentDirectory(path: directory.path).recordUse(
+            "cached mount \(offer.id) from node \(mounts.dialer.name(of: offer.holder))",
+            at: UnixTime.seconds)
+    }
+}
+
+/// Replicates cache mounts at once to nodes in service, for a drain or the failover of a build.
+package actor MountReplicator {
+    /// The maximum number of nodes that are offered one mount in a pass.
+    private static let targetsMax = 4
+
+    private let mounts: ClusterMounts
+    /// The node that has confirmed a merge, and the writes that it covers, by mount key.
+    private var confirmed: [String: (node: PeerID, vector: VersionVector)] = [:]
+    /// The number of mounts in the last pass with writes that no node in service has.
+    package private(set) var remaining = 0
+    /// The reason for the most recent refusal or failure.
+    package private(set) var lastError: String?
+
+    package init(_ mounts: ClusterMounts) { self.mounts = mounts }
+
+    private var targets: [PeerID] { mounts.dialer.peersInService }
+
+    /// Offers each mount with unreplicated writes; ends early if the task is cancelled.
+    ///
+    /// With `ids`, only the mounts with those ids are offered.
+    package func runPass(only ids: Set<String>? = nil) async {
+        let chosen = mounts.all.filter { ids?.contains($0.state.id) != false }
+        for mount in chosen where mounts.isExchanged(mount.state.id) { await mounts.save(mount) }
+        var (unreplicated, unsaved) = ([(key: String, vector: VersionVector)](), 0)
+        for key in Set(chosen.map(\.directory.key)).sorted() {
+            let status = mounts.status(of: key)
+            let isKept = confirmed[key].map { $0.vector.covers(status.vector) && targets.contains($0.node) } ?? false
+            if !status.vector.isEmpty, !isKept { unreplicated.append((key, status.vector)) }
+            guard let failure = status.failure else { continue }
+            unsaved += 1
+            lastError = "a cache mount cannot be saved: \(failure.reason)"
+        }
+        remaining = unreplicated.count + unsaved
+        if remaining > 0, targets.isEmpty { lastError = "no other node accepts replicas" }
+        for (key, vector) in unreplicated where !Task.isCancelled { await replicate(key, vector) }
+    }
+
+    private func replicate(_ key: String, _ vector: VersionVector) async {
+        let replicas = mounts.replicas(of: key).map(\.state)
+        let (id, bytes) = (replicas.first?.id ?? "", replicas.compactMap(\.snapshot?.layer.bytes).max() ?? 0)
+        // These nodes are offered warm replicas, so the first one usually has the writes already.
+        for target in RendezvousHash.ranked(targets, for: ClusterMounts.name(of: key)).prefix(Self.targetsMax) {
+            do {
+                try await mounts.peers.request(.replicate(id: id, bytes: bytes, isUrgent: true), about: key, at: target)
+                confirmed[key] = (target, vector)
+                remaining -= 1
+                return
+            } catch {
+                guard !Task.isCancelled else { return }
+                lastError = "node \(mounts.dialer.name(of: target)) did not accept the cache mount \(id): \(error)"
+            }
+        }
+    }
+}

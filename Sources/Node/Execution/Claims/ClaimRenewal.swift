@@ -1,0 +1,136 @@
+internal import CacheMap
+internal import Cluster
+internal import ClusterModel
+internal import Gossip
+internal import Interfaces
+internal import Scheduler
+internal import Solver
+internal import Synchronization
+internal import Tasks
+
+/// Renews a run's claim at whichever node arbitrates its key, for as long as the run lasts.
+///
+/// An arbiter that dies forgets who holds the key, and one that joins or returns never knew. Renewal lets a build that
+/// needs the key join this run instead of starting another one. This matters most for a build that fails over after its
+/// coordinator, which was also the arbiter, has died.
+struct ClaimRenewal: Sendable {
+    /// The maximum number of claims per run; beyond it, the run continues with those that it has.
+    private static let claimsMax = 64
+
+    private enum Event: Sendable {
+        case work(Result<StepRequest.Outcome, any Error>)
+        /// The final claims, and the result that another node has produced meanwhile, if any.
+        case claims([GrantedClaim], FoundRecord?)
+    }
+
+    let claims: ClaimClient
+    let key: CacheKey
+    let run: SharedRun
+    let runs: SharedRuns
+    /// The interval at which the run checks for a new arbiter.
+    ///
+    /// The loss of an old one is noticed at once.
+    var pollInterval = Duration.seconds(1)
+    /// Returns a record as one of its holders currently has it; nil if none does.
+    let confirm: @Sendable (FoundRecord) async -> FoundRecord?
+
+    /// Runs `work` under a claim; returns its result and the run's claims, which the caller must finish or release.
+    ///
+    /// If another node has produced the result while this one was hung or partitioned, `work` is cancelled and that
+    /// result is used. The run's followers receive the outcome before any arbiter, because reporting to arbiters may
+    /// take longer.
+    func perform(
+        under claim: GrantedClaim, _ work: @escaping @Sendable () async throws -> StepRequest.Outcome
+    ) async -> (result: Result<StepRequest.Outcome, any Error>, claims: [GrantedClaim]) {
+        await withTaskGroup(of: Event.self) { group in
+            group.addTask {
+                do { return .work(.success(try await work())) } catch { return .work(.failure(error)) }
+            }
+            group.addTask { await renew(claim) }
+            var (result, held): (Result<StepRequest.Outcome, any Error>?, [GrantedClaim]) = (nil, [])
+            for await event in group {
+                switch event {
+                case .work(let outcome): result = result ?? outcome
+                case .claims(let claims, let record):
+                    held = claims
+                    if let record {
+                        result =
+                            result ?? .success(.finished(record, merged: true, moved: TransferredBytes(), seconds: 0))
+                    }
+                }
+                guard let result else { continue }
+                group.cancelAll()
+                runs.remove(run, for: key)
+                run.end(result)
+            }
+            return (result ?? .failure(CancellationError()), held)
+        }
+    }
+
+    /// Renews the claim until this task is cancelled or another node has produced the result.
+    private func renew(_ first: GrantedClaim) async -> Event {
+        let (signals, signal) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
+        let lostClaims = LostClaims(signal)
+        return await withTaskGroup(of: Void.self) { group in
+            defer { group.cancelAll() }
+            group.addTask { while (try? await claims.dialer.clock.sleep(for: pollInterval)) != nil { signal.yield() } }
+            group.addTask { await lostClaims.watch(first, 0) }
+            var (held, count) = ([0: first], 1)
+            for await _ in signals {
+                for number in lostClaims.take() { await held.removeValue(forKey: number)?.release() }
+                guard count < Self.claimsMax else { continue }
+                switch await claimAtCurrentArbiter(besides: held.values.compactMap(\.arbiter)) {
+                case .granted(let claim):
+                    held[count] = claim
+                    group.addTask { [count] in await lostClaims.watch(claim, count) }
+                    count += 1
+                case .outcome(.record(let record)): return .claims(held.sorted { $0.key < $1.key }.map(\.value), record)
+                case .outcome(.failed), nil: continue
+                }
+            }
+            return .claims(held.sorted { $0.key < $1.key }.map(\.value), nil)
+        }
+    }
+
+    /// Claims the key at its current arbiter; returns nil if that is one of `known`, or if no arbiter responds.
+    private func claimAtCurrentArbiter(besides known: [PeerID]) async -> ClaimResponse? {
+        let dialer = claims.dialer
+        var search = ClaimSearch(key: key, claimant: dialer.selfID)
+        var effect = search.handle(.started(members: dialer.livePeers.map(\.id)))
+        var (rejected, rejections): (PeerID?, Int) = (nil, 0)
+        while case .ask(let arbiter) = effect, !known.contains(arbiter), !Task.isCancelled {
+            let response = try? await claims.acquire(key, rejected, from: arbiter) {
+                [run, own = dialer.selfID] holder in
+                // The arbiter may notice the end of this node's old claim slightly later.
+                if holder != own { run.superseded() }
+            }
+            switch response {
+            case .outcome(.record(let record)):
+                if let confirmed = await confirm(record) { return .outcome(.record(confirmed)) }
+                // The result that the arbiter remembers no longer exists.
+                (rejected, rejections) = (record.result.holders.first, rejections + 1)
+                guard rejections < ExecutionState.rejectionsMax else { return nil }
+            case .granted, .outcome(.failed): return response
+            case nil: effect = search.handle(.unanswered(members: dialer.livePeers.map(\.id)))
+            }
+        }
+        return nil
+    }
+}
+
+/// The numbers of the claims whose arbiters have lost their connection to this node.
+private final class LostClaims: Sendable {
+    private let numbers = Mutex<[Int]>([])
+    private let signal: AsyncStream<Void>.Continuation
+
+    init(_ signal: AsyncStream<Void>.Continuation) { self.signal = signal }
+
+    /// Waits until the claim is lost and records that; also returns if the task is cancelled.
+    func watch(_ claim: GrantedClaim, _ number: Int) async {
+        guard await claim.waitUntilLost() else { return }
+        numbers.withLock { $0.append(number) }
+        signal.yield()
+    }
+
+    func take() -> [Int] { numbers.withLock { exchange(&$0, with: []) } }
+}

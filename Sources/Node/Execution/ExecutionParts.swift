@@ -1,0 +1,132 @@
+package import Cluster
+package import ClusterCache
+internal import ContentStore
+internal import Files
+package import GarbageCollection
+package import GitSource
+package import ImageSource
+package import Interfaces
+package import Logging
+package import Registry
+internal import Scheduler
+package import Worker
+
+/// The components of a node that run steps for the whole cluster and fetch their inputs.
+package struct ExecutionParts: Sendable {
+    /// The operator's settings for these components.
+    package struct Settings: Sendable {
+        /// The number of steps that run concurrently.
+        let slots: Int
+        /// Extra slots for small or high-priority builds; nil selects the default.
+        let spareSlots: Int?
+        /// The interval at which leases on peers' layers are renewed.
+        let leaseRenewalInterval: Duration
+        /// Whether the cluster has a key, which is required to send clients' credentials to members.
+        let hasClusterKey: Bool
+        /// Sends directories to the clients of other coordinators; nil if the node has no client API.
+        let trees: (any TreeSender)?
+        /// The garbage collection settings.
+        let disk: DiskLimits
+        /// The settings for sharing cache mounts with the cluster.
+        let mounts: MountSettings
+
+        package init(
+            slots: Int, spareSlots: Int?, leaseRenewalInterval: Duration, hasClusterKey: Bool, trees: (any TreeSender)?,
+            disk: DiskLimits, mounts: MountSettings
+        ) {
+            self.slots = slots
+            self.spareSlots = spareSlots
+            self.leaseRenewalInterval = leaseRenewalInterval
+            self.hasClusterKey = hasClusterKey
+            self.trees = trees
+            self.disk = disk
+            self.mounts = mounts
+        }
+    }
+
+    package let counters = RuntimeCounters()
+    package let disk: GarbageCollector
+    package let slots: Slots
+    /// The empty container that checks whether steps can run.
+    package let probe: RuntimeProbe
+    package let health: RuntimeHealth
+    package let records: RecordIndex
+    /// Verifies stored data and quarantines what is corrupt.
+    package let integrity: StoreIntegrity
+    package let reconciliation: RecordReconciliation
+    package let claimServer: ClaimServer
+    /// Synchronizes cache mounts with other nodes.
+    package let mounts: ClusterMounts
+    package let leases: LeaseRenewal
+    package let fetcher: LayerFetcher
+    package let loader: ImageLoader
+    package let images: RegistryImageSource
+    package let repositories: GitSource
+    package let sharing: ImageShare
+    package let exports: PeerExportService
+    package let runner: WorkerStepRunner
+    package let executor: Executor
+
+    /// Creates and connects the components without starting any work.
+    package init(
+        _ settings: Settings, stores: NodeStores, steps: ContainerExecutor, capabilities: LocalCapabilities,
+        registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell, jobs: TaskRegistry, logger: Logger
+    ) throws {
+        let (snapshots, blobs) = (stores.snapshots, stores.blobs)
+        disk = GarbageCollector(settings.disk, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
+            [root = stores.root] in
+            FileSystem.space(at: root)
+        }
+        slots = Slots(
+            count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),
+            clock: cluster.clock,
+            memory: { [group = steps.cgroup] in
+                StepMemory(below: group.path, isUnified: group.isUnified, KernelFile.content(of:))
+            })
+        records = RecordIndex(
+            store: stores.records, snapshots: snapshots, digests: digests,
+            invalidations: try Invalidations(
+                store: stores.records, digests: digests, dialer: cluster, jobs: jobs, logger: logger),
+            dialer: cluster, counters: counters, logger: logger)
+        integrity = try StoreIntegrity(stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
+        leases = LeaseRenewal(dialer: cluster, interval: settings.leaseRenewalInterval, logger: logger)
+        fetcher = LayerFetcher(
+            snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases,
+            integrity: integrity, disk: disk, logger: logger)
+        reconciliation = RecordReconciliation(
+            store: stores.records, records: records, fetcher: fetcher, dialer: cluster, jobs: jobs, logger: logger)
+
+        loader = ImageLoader(
+            content: blobs, snapshots: snapshots, index: try LayerBlobIndex(directory: stores.root + "/layer-blobs"))
+        let resolutions = ResolutionCache()
+        sharing = ImageShare(
+            content: blobs, registry: registry, resolutions: resolutions, dialer: cluster, counters: counters,
+            reputation: fetcher.reputation, hasClusterKey: settings.hasClusterKey, logger: logger)
+        images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
+        repositories = try GitSource(
+            snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },
+            forwardAgent: { try await ForwardedAgent.withSocket($0, of: $1, $2) })
+        exports = PeerExportService(
+            runner: ExportRunner(
+                loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports"),
+            dialer: cluster, trees: settings.trees)
+
+        probe = RuntimeProbe(steps: steps, snapshots: snapshots)
+        health = RuntimeHealth(logger: logger) { [probe] in try await probe.run() }
+        claimServer = ClaimServer()
+        mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer] in
+            ClusterMounts(
+                $0, settings.mounts, fetcher: fetcher, disk: disk, slots: slots,
+                claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger), jobs: jobs,
+                logger: logger)
+        }
+        runner = WorkerStepRunner(
+            steps: steps, files: FileOperations(snapshots: snapshots), images: images, repositories: repositories,
+            records: records, fetcher: fetcher, prefetcher: Prefetcher(fetcher, jobs: jobs), disk: disk,
+            health: health, capabilities: capabilities, dialer: cluster, logger: logger)
+        executor = Executor(
+            runner: runner, layers: snapshots, records: records, slots: slots, claimServer: claimServer,
+            dialer: cluster,
+            clock: cluster.clock, counters: counters, jobs: jobs, logger: logger)
+    }
+}

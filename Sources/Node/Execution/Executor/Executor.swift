@@ -1,0 +1,264 @@
+internal import CacheMap
+package import Cluster
+package import ClusterCache
+internal import ClusterModel
+internal import Foundation
+internal import Interfaces
+internal import LLB
+package import Logging
+internal import OCI
+internal import Scheduler
+internal import Solver
+package import Tasks
+internal import Telemetry
+internal import Worker
+
+/// Runs vertices on this node: it acquires the claim, fetches inputs, takes a slot, runs the operation and stores the
+/// record.
+///
+/// The order matters. The claim comes first, so that waiting for another node's run takes no slot and pulls nothing.
+/// Inputs are pulled before the slot is taken. The record is durable before it is announced.
+package struct Executor: Sendable {
+    /// The limit of concurrent file operations, which wait for the disk half of their time.
+    private static let fileOperationsMax = 2 * CPULimit.count
+
+    package let runner: any StepRunner
+    package let layers: any LayerStore
+    package let records: any RecordProvider
+    package let slots: Slots
+    /// The slots for file, merge and diff operations.
+    ///
+    /// More concurrency than disks and CPUs support would only delay other work.
+    let fileSlots: Slots
+    let claims: ClaimClient
+    let dialer: any PeerDialer
+    let counters: RuntimeCounters
+    let jobs: TaskRegistry
+    /// The steps that run under a claim, which other requesters can join.
+    let runs = SharedRuns()
+    /// Steps that have no slot yet.
+    package let waiting: WaitingSteps
+    /// The streams on which other nodes run steps for this node.
+    package let detachableStreams = DetachableStreams()
+    /// The steps that keep running without a coordinator.
+    package let orphans = OrphanList()
+    /// Evicts the steps of other coordinators during a drain.
+    package let evictions = Evictions()
+    let logger: Logger
+    let clock: any NodeClock
+
+    package init(
+        runner: any StepRunner, layers: any LayerStore, records: any RecordProvider, slots: Slots,
+        claimServer: ClaimServer, dialer: any PeerDialer, clock: any NodeClock, counters: RuntimeCounters,
+        jobs: TaskRegistry, logger: Logger
+    ) {
+        self.runner = runner
+        self.layers = layers
+        self.records = records
+        self.slots = slots
+        self.dialer = dialer
+        self.clock = clock
+        self.counters = counters
+        self.jobs = jobs
+        self.logger = logger
+        claims = ClaimClient(claimServer: claimServer, dialer: dialer, logger: logger)
+        fileSlots = Slots(
+            count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax), clock: clock)
+        waiting = WaitingSteps(clock: clock)
+    }
+
+    /// Runs vertices on other nodes.
+    package var remote: RemoteExecution {
+        RemoteExecution(dialer: dialer, detachableStreams: detachableStreams, jobs: jobs)
+    }
+
+    /// Runs the vertex unless a record of its key is found; waits while another node runs it.
+    package func execute(_ execution: StepRequest, _ observer: StepRequest.Observer) async throws -> StepRequest.Outcome
+    {
+        var execution = execution
+        if execution.ignoresCache {
+            guard let key = execution.keyInBuild else { return try await run(execution, observer) }
+            (execution.key, execution.commonKey) = (key, execution.key)
+        }
+        let waiter = ClaimWaiter(claims: claims, runs: runs, remote: remote, logger: logger)
+        var state = ExecutionState()
+        var effect = state.handle(.started)
+        while true {
+            switch effect {
+            case .lookUp: effect = state.handle(.lookedUp(usable(records.local(execution.key), for: execution)))
+            case .claim(let rejected):
+                if case .exec = execution.operation.op { runner.warmUp() }
+                let response = try await Span.around("claim") {
+                    try await waiter.acquire(for: execution, rejecting: rejected, observer)
+                }
+                switch response {
+                case .granted(let claim): return try await runClaimed(execution, claim, observer)
+                case .outcome(let outcome): effect = state.handle(.outcome(outcome))
+                }
+            case .confirm(let holder):
+                effect = state.handle(.confirmed(usable(await confirm(execution.key, at: holder), for: execution)))
+            case .take(let record): return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
+            case .fail(let failure): return .failed(failure)
+            case .runUnclaimed: return try await run(execution, observer)
+            }
+        }
+    }
+
+    /// Returns the record of a holder, which may be this node; nil if it has none or does not respond.
+    func confirm(_ key: CacheKey, at holder: PeerID) async -> FoundRecord? {
+        guard holder != dialer.selfID else { return records.local(key) }
+        return dialer.isLive(holder) ? await records.confirm(key, at: holder) : nil
+    }
+
+    /// Runs the step as a shared run, which continues after this caller leaves if it has other followers.
+    private func runClaimed(
+        _ execution: StepRequest, _ claim: GrantedClaim, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome {
+        if let outcome = try await joined(execution, claim, observer) { return outcome }
+        // A key whose arbiter has changed may run twice here, so each run has its own job.
+        let name = "run \(execution.key) \(UUID())"
+        let orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock, list: orphans)
+        let run = SharedRun(
+            abandon: { [jobs] in jobs.cancel(name) },
+            orphaned: {
+                [step = execution.name, build = execution.build.id, scope = BuildScope.current] run, gracePeriod in
+                BuildScope.$current.withValue(scope) { orphans.keep(run, gracePeriod, step: step, of: build.rawValue) }
+            })
+        runs.add(run, for: execution.key)
+        var shared = execution
+        if shared.session != nil { shared.session = run.session }
+        // Join before starting, because a run without followers is cancelled.
+        guard let number = run.join(.init(execution, observer)) else { throw CancellationError() }
+        jobs.start(name, for: .current) { [shared] in await perform(shared, claim, run) }
+        return try await run.outcome(for: number)
+    }
+
+    /// Joins a local run of the key that another arbiter granted; returns nil if there is none or it has no usable
+    /// outcome.
+    private func joined(
+        _ execution: StepRequest, _ claim: GrantedClaim, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome? {
+        guard let run = runs.run(of: execution.key) else { return nil }
+        do {
+            switch try await run.follow(.init(execution, observer)) {
+            case .finished(let record, _, _, _) where usable(record, for: execution) != nil:
+                await claim.finish(.record(record))
+                return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
+            case .failed(let failure) where failure.exitCode != nil && failure.cause == .work:
+                // The step would fail again, and its output has already been streamed.
+                await claim.finish(.failed(failure))
+                return .failed(failure)
+            case .finished, .failed, .inputLost, .requeued, .rejected, nil: return nil
+            }
+        } catch {
+            guard Task.isCancelled else { return nil }
+            await claim.release()
+            throw error
+        }
+    }
+
+    private func perform(_ execution: StepRequest, _ granted: GrantedClaim, _ shared: SharedRun) async {
+        let renewal = ClaimRenewal(claims: claims, key: execution.key, run: shared, runs: runs) { record in
+            for holder in record.result.holders {
+                if let known = usable(await confirm(execution.key, at: holder), for: execution) { return known }
+            }
+            return nil
+        }
+        let (result, kept) = await renewal.perform(under: granted) {
+            // The step may have finished here between the coordinator's lookup and this grant.
+            guard let known = usable(records.local(execution.key), for: execution) else {
+                return try await run(execution, shared.observer)
+            }
+            return .finished(known, merged: true, moved: TransferredBytes(), seconds: 0)
+        }
+        let outcome: ClaimOutcome? =
+            switch result {
+            case .success(.finished(let record, _, _, _)): .record(record)
+            case .success(.failed(let failure))
+            where failure.exitCode != nil && failure.cause == .work
+                && (execution.session as? SharedSession)?.hasLostAgent != true:
+                .failed(failure)
+            // After a missing secret, a full disk or a disconnected SSH agent, the next claimant may succeed with
+            // another client or on another node.
+            case .success, .failure: nil
+            }
+        for claim in kept {
+            if let outcome { await claim.finish(outcome) } else { await claim.release() }
+        }
+    }
+
+    private func run(
+        _ execution: StepRequest, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome {
+        let stats = TransferStats()
+        // Pins the inputs and outputs until the outcome is known, also while GC frees space for another attempt.
+        let held = LayerPins(layers)
+        defer { held.release() }
+        return try await TransferStats.$current.withValue(stats) {
+            try await runner.supervise(execution, observer) {
+                do {
+                    return try await run(execution, in: held, observer, stats)
+                } catch let requeue as WaitingSteps.Requeued {
+                    return .requeued(for: requeue.node)
+                } catch let full as Slots.Full {
+                    let text = "the node's queue is full (\(full.waiting) steps); add nodes, or build later"
+                    return .failed(VertexFailure(text, cause: .unknown))
+                }
+            }
+        }
+    }
+
+    private func run(
+        _ execution: StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ stats: TransferStats
+    ) async throws -> StepRequest.Outcome {
+        var execution = execution
+        // Read the generation before the step reads anything, so that a later invalidation applies to this run too.
+        if !execution.refreshes {
+            execution.generation = max(
+                execution.generation, records.invalidations.table[execution.key]?.generation ?? 0)
+        }
+        let lost = try await waiting.arriving(execution) {
+            try await Span.around("fetch inputs") { try await runner.fetchInputs(of: &execution, in: held, observer) }
+        }
+        if let lost { return .inputLost(lost) }
+        let ready = execution
+        let (outputs, seconds) = try await inQueue(ready, observer) { share in
+            try await runner.waitForDiskSpace(observer.progress)
+            observer.started()
+            let start = clock.elapsed
+            let outputs = try await Span.around("run") { try await runner.run(ready, observer, share) }
+            return (outputs, (clock.elapsed - start).inSeconds)
+        }
+        _ = held.hold(outputs.layers.map(\.id))
+        counters.add(\.verticesExecuted, 1)
+        let record = try await record(outputs, of: execution, seconds: seconds)
+        return .finished(record, merged: false, moved: stats.value, seconds: seconds)
+    }
+
+    /// Runs `body` in a slot, unless the step is requeued while it waits for one.
+    private func inQueue<T: Sendable>(
+        _ execution: StepRequest, _ observer: StepRequest.Observer,
+        _ body: @escaping @Sendable (StepResourceOptions) async throws -> T
+    ) async throws -> T {
+        try await waiting.queueing(execution) { begin in
+            try await inSlot(execution, observer) { share in
+                try begin()
+                return try await body(share)
+            }
+        }
+    }
+
+    /// Sets the creation time of the layers that this run produced.
+    ///
+    /// The time is part of the record, so an image has the same one wherever and whenever it is exported.
+    static func settingCreationTime(_ outputs: [LayerChain?], at time: Int64) -> [LayerChain?] {
+        outputs.map { chain in
+            guard var chain else { return nil }
+            for index in chain.layers.indices
+            where chain.layers[index].created == nil && chain.layers[index].blob == nil {
+                chain.layers[index].created = time
+            }
+            return chain
+        }
+    }
+}

@@ -1,0 +1,88 @@
+package import ClusterModel
+internal import LLB
+internal import OCI
+package import Scheduler
+internal import Solver
+internal import Synchronization
+package import Worker
+
+/// This node's current capabilities, and the executor's check of a step against them.
+package final class LocalCapabilities: Sendable {
+    /// The time for which detected emulators and devices are cached.
+    private static let detectionInterval = Duration.seconds(3)
+    private static let networkRetryInterval = Duration.seconds(10)
+
+    /// The parts of the node's description that do not change while it runs.
+    private let configured: NodeInfo
+    private let devices: CDIDeviceCache
+    private let steps: ContainerExecutor
+    private let detected = Mutex<(capabilities: NodeCapabilities, at: ContinuousClock.Instant)?>(nil)
+
+    /// `configured` has the node's id, name, labels, platforms and the entitlements that it allows.
+    package init(_ configured: NodeInfo, devices: CDIDeviceCache, steps: ContainerExecutor) {
+        self.configured = configured
+        self.devices = devices
+        self.steps = steps
+    }
+
+    /// Detects the emulators and devices of this machine.
+    package static func detect(_ devices: CDIDeviceCache) -> NodeCapabilities {
+        NodeCapabilities(emulators: Emulation.architectures).union(devices.devices.isEmpty ? [] : .devices)
+    }
+
+    /// The entitlements that this node's operator allows.
+    package var entitlements: [Entitlement] { configured.capabilities.entitlements }
+
+    /// The description of this node, without its load.
+    package var node: NodeInfo {
+        var node = configured
+        node.capabilities.formUnion(
+            detected.withLock { last in
+                if let last, ContinuousClock.now - last.at < Self.detectionInterval { return last.capabilities }
+                let capabilities = Self.detect(devices)
+                last = (capabilities, .now)
+                return capabilities
+            })
+        if steps.networkProblem != nil { node.capabilities.insert(.noStepNetwork) }
+        return node
+    }
+
+    /// Detects emulators and devices again if the constraints depend on them: they may have been installed just now.
+    package func refresh(for constraints: PlacementConstraints) {
+        let isForeign = constraints.platform.map { $0.architecture != Platform.host.architecture } ?? false
+        if isForeign || !constraints.devices.isEmpty { detected.withLock { $0 = nil } }
+    }
+
+    /// Probes a broken step network until it works again; ends when the task is cancelled.
+    package func watchNetwork() async {
+        while (try? await Task.sleep(for: Self.networkRetryInterval)) != nil {
+            if steps.networkProblem != nil { await steps.probeNetwork(maxAge: Self.networkRetryInterval / 2) }
+        }
+    }
+
+    /// Whether this node may run the vertex.
+    ///
+    /// Gossip can be out of date, and only this node's policy grants entitlements.
+    ///
+    /// `awaitsProbe` waits for the first probe of the step network, which is only useful if another node could run the
+    /// step.
+    func admits(_ execution: StepRequest, awaitsProbe: Bool) async -> Bool {
+        var constraints = execution.constraints
+        constraints.excludedNodes = []
+        if case .exec(let exec) = execution.operation.op {
+            constraints.entitlements = exec.requiredEntitlements.filter(execution.build.entitlements.contains)
+        }
+        if constraints.needsNetwork, awaitsProbe { await steps.probeNetwork(maxAge: nil) }
+        refresh(for: constraints)
+        return constraints.isSatisfied(by: node)
+    }
+
+    /// Whether a step that needed a network failed while this node had none, so that the failure may not be its own.
+    func lostNetwork(
+        during execution: StepRequest, since start: ContinuousClock.Instant, _ error: any Error
+    ) async -> Bool {
+        guard execution.constraints.needsNetwork, case OperationError.exit = error else { return false }
+        await steps.probeNetwork(maxAge: .zero)
+        return steps.networkFailedAt.map { $0 > start } ?? false
+    }
+}

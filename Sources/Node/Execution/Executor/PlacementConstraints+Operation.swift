@@ -1,0 +1,85 @@
+internal import Cluster
+package import ClusterModel
+internal import GoFormats
+package import LLB
+internal import OCI
+internal import Scheduler
+package import Solver
+
+extension PlacementConstraints {
+    /// Derives the requirements that an operation states itself.
+    ///
+    /// `granted` are the build's entitlements: a step that needs another one fails on any node. With
+    /// `requiresOptionalDevices`, optional devices are required too.
+    ///
+    /// - Throws: `VertexFailure` for an invalid worker constraint.
+    package init(of operation: Pb_Op, granted: Set<Entitlement>, requiresOptionalDevices: Bool) throws(VertexFailure) {
+        let named = operation.platform
+        let os = named.os.isEmpty ? "linux" : named.os
+        self.init(
+            platform: named.architecture.isEmpty
+                ? nil : Platform(os: os, architecture: named.architecture, variant: named.variant))
+        for filter in operation.constraints.filter { labels += try Self.conditions(of: filter) }
+        guard case .exec(let exec) = operation.op else { return }
+        entitlements = exec.requiredEntitlements.filter(granted.contains)
+        devices = exec.cdiDevices.filter { requiresOptionalDevices || !$0.optional }.map(\.name)
+        needsNetwork = exec.network == .unset
+    }
+
+    private static func conditions(of filter: String) throws(VertexFailure) -> [LabelConstraint] {
+        let terms: [ContainerdFilter.Term]
+        do { terms = try ContainerdFilter([filter]).alternatives[0] } catch {
+            throw VertexFailure("invalid worker constraint: \(error)")
+        }
+        return try terms.map { term throws(VertexFailure) in
+            switch term.test {
+            case .present: try LabelConstraint(field: term.field, .exists)
+            case .absent, .ordered: throw VertexFailure("invalid worker constraint: \(filter)")
+            case .equal(let value): try LabelConstraint(field: term.field, .equals, value)
+            case .unequal(let value): try LabelConstraint(field: term.field, .differs, value)
+            case .pattern(let regexp): try LabelConstraint(field: term.field, .matches, regexp.pattern)
+            }
+        }
+    }
+}
+
+extension Pb_ExecOp {
+    /// The entitlements without which the step does not run.
+    package var requiredEntitlements: [Entitlement] {
+        (network == .host ? [.networkHost] : []) + (security == .insecure ? [.securityInsecure] : [])
+    }
+}
+
+extension PeerMessage {
+    /// Encodes the constraints that concern a peer; excluded nodes are sent in the request itself.
+    static func constraints(_ constraints: PlacementConstraints) -> Peerbuild_Peer_V1_Constraints {
+        var message = Peerbuild_Peer_V1_Constraints()
+        message.platform = constraints.platform?.description ?? ""
+        message.nativeOnly = !constraints.allowsEmulation
+        message.entitlements = constraints.entitlements.map(\.rawValue)
+        message.labels = constraints.labels.map { label in
+            var entry = Peerbuild_Peer_V1_Constraints.Label()
+            (entry.field, entry.comparison, entry.value) = (label.field, label.comparison.rawValue, label.value)
+            return entry
+        }
+        message.devices = constraints.devices
+        message.needsNetwork = constraints.needsNetwork
+        return message
+    }
+
+    /// Decodes constraints; throws for an invalid label constraint.
+    static func constraints(_ message: Peerbuild_Peer_V1_Constraints) throws -> PlacementConstraints {
+        var constraints = PlacementConstraints(platform: Platform(message.platform))
+        constraints.allowsEmulation = !message.nativeOnly
+        constraints.entitlements = message.entitlements.map { Entitlement($0) }
+        constraints.labels = try message.labels.map { label in
+            guard let comparison = LabelConstraint.Operator(rawValue: label.comparison) else {
+                throw PeerCallError.malformed("a label constraint with the operator \(label.comparison)")
+            }
+            return try LabelConstraint(field: label.field, comparison, label.value)
+        }
+        constraints.devices = message.devices
+        constraints.needsNetwork = message.needsNetwork
+        return constraints
+    }
+}

@@ -1,0 +1,64 @@
+internal import Interfaces
+internal import Logging
+internal import Synchronization
+package import Worker
+
+/// Tracks whether this node can run steps, by probing with an empty container.
+///
+/// The probe runs when the node starts, periodically while it fails, and after each failure that the node may have
+/// caused.
+package actor RuntimeHealth {
+    /// The time between probes while the node cannot run steps.
+    static let retryInterval = Duration.seconds(10)
+
+    /// Runs an empty container and returns the missing capability; throws if it was cancelled.
+    private let probe: @Sendable () async throws -> MissingCapability?
+    private let logger: Logger
+    private let known = Mutex<MissingCapability?>(nil)
+    /// Fulfilled when the running probe ends; nil while none is running.
+    private var running: Promise<Void>?
+
+    init(logger: Logger, probe: @escaping @Sendable () async throws -> MissingCapability?) {
+        self.logger = logger
+        self.probe = probe
+    }
+
+    /// The capability that the last probe found missing; nil if the node is healthy.
+    package nonisolated var missing: MissingCapability? { known.withLock { $0 } }
+
+    /// Runs a probe, or waits for the one in progress, and returns the missing capability.
+    package func check() async -> MissingCapability? {
+        if let running {
+            _ = try? await running.value
+            return missing
+        }
+        running = Promise()
+        // A cancelled probe does not change the state.
+        do { record(try await probe()) } catch { logger.debug("a runtime probe was cancelled") }
+        running.take()?.fulfil(())
+        return missing
+    }
+
+    private func record(_ found: MissingCapability?) {
+        let before = known.withLock { exchange(&$0, with: found) }
+        guard before?.fault != found?.fault else { return }
+        if let found {
+            logger.error("this node cannot run steps, so they are scheduled on other nodes: \(found)")
+        } else {
+            logger.notice("this node can run steps again")
+        }
+    }
+
+    /// Probes now, and repeatedly while steps cannot run, until the task is cancelled.
+    ///
+    /// Calls `onProbe` after each probe.
+    package func watch(_ onProbe: @Sendable () async -> Void) async {
+        _ = await check()
+        await onProbe()
+        while (try? await Task.sleep(for: Self.retryInterval)) != nil {
+            guard missing != nil else { continue }
+            _ = await check()
+            await onProbe()
+        }
+    }
+}

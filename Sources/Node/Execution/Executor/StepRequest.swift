@@ -1,0 +1,141 @@
+package import CacheMap
+package import Cluster
+package import ClusterModel
+package import Interfaces
+package import LLB
+package import Scheduler
+package import Solver
+internal import Synchronization
+
+/// A request to run one vertex.
+package struct StepRequest: Sendable {
+    /// Identifies the step's client sessions at the coordinator.
+    var requester: Requester
+    /// The first build that requested the step, with the highest priority of all builds that share it.
+    package var build: BuildIdentity
+    package var coordinator: PeerID
+    package var operation: Pb_Op
+    var resources: Pb_LinuxResources?
+    package var name: String
+    package var key: CacheKey
+    var aliases: [CacheKey]
+    package var inputs: [Assignment.Input]
+    var session: (any StepSession)?
+    /// Tracks whether the requester has disconnected or the build has failed over.
+    package var link: RequesterConnection?
+    /// Whether to run even if a record exists: for `--no-cache`, or because the records are unusable.
+    package var ignoresCache: Bool
+    /// Whether the user requested `--no-cache`, in which case the result invalidates all older ones.
+    package var refreshes = false
+    /// The lowest generation that the result may have (`Invalidation`).
+    package var generation: Int64 = 0
+    /// See `Assignment.lineage`.
+    package var lineage = Lineage()
+    package var reads = Lineage()
+    /// The build-specific key of a step that ignores the cache, under which a later coordinator of the build finds the
+    /// run.
+    package var keyInBuild: CacheKey?
+    /// The key that all builds share, while `key` is build-specific.
+    ///
+    /// The result is stored under it too.
+    var commonKey: CacheKey?
+    /// See `OperationContext.resetMounts`.
+    package var resetMounts: Set<String> = []
+    var priority: Slots.Priority
+    /// The coordinator's estimate of the step's duration; nil if it sent none.
+    package var estimate: DurationEstimate?
+    /// Existing inputs of the segment's later vertices, which may be fetched while this one runs.
+    var prefetch: [SnapshotSelection] = []
+    /// Receives the mounts of a failed step; nil if no client will debug it.
+    var failedMounts: FailedStepMounts?
+    /// The nodes to which the step must not be requeued while it waits for a slot; nil if it must stay here.
+    package var excludedNodes: [PeerID]?
+    /// The requirements by which the coordinator chose this node.
+    package var constraints = PlacementConstraints()
+
+    package init(
+        requester: Requester, build: BuildIdentity, coordinator: PeerID, operation: Pb_Op,
+        resources: Pb_LinuxResources?, name: String,
+        key: CacheKey, aliases: [CacheKey], inputs: [Assignment.Input],
+        session: (any StepSession)?, ignoresCache: Bool, priority: Slots.Priority, prefetch: [SnapshotSelection] = [],
+        isDebuggable: Bool = false
+    ) {
+        self.requester = requester
+        self.build = build
+        self.coordinator = coordinator
+        self.operation = operation
+        self.resources = resources
+        self.name = name
+        self.key = key
+        self.aliases = aliases
+        self.inputs = inputs
+        self.session = session
+        self.ignoresCache = ignoresCache
+        self.priority = priority
+        self.prefetch = prefetch
+        failedMounts = isDebuggable ? FailedStepMounts() : nil
+    }
+
+    /// Receives a step's events as they happen.
+    package struct Observer: Sendable {
+        /// Called when the step starts: its claim is granted and its inputs are local.
+        var started: @Sendable () -> Void
+        var log: @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void
+        var progress: OperationContext.Progress
+
+        package init(
+            started: @escaping @Sendable () -> Void,
+            log: @escaping @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void,
+            progress: @escaping OperationContext.Progress
+        ) {
+            self.started = started
+            self.log = log
+            self.progress = progress
+        }
+
+        /// Notifies the coordinators that the step's process starts on `node` (`StepAttempt`).
+        func beginAttempt(on node: PeerID, named name: String) {
+            progress(ProgressStatus(name, action: StepAttempt.statusName, current: Int64(bitPattern: node.rawValue)))
+        }
+    }
+
+    /// The outcome of a request.
+    package enum Outcome: Sendable {
+        /// With `merged`, another requester ran the step meanwhile, and nothing ran for this one.
+        case finished(FoundRecord, merged: Bool, moved: TransferredBytes, seconds: Double)
+        case failed(VertexFailure)
+        case inputLost(Int)
+        /// The step did not start, and that node has a free slot.
+        ///
+        /// A draining node names itself.
+        case requeued(for: PeerID)
+        /// The node does not satisfy the constraints, or lost its step network during the run; it has these capabilities.
+        case rejected(NodeCapabilities)
+
+        /// The snapshots that the coordinator may fetch: results, or the mounts of a failed step.
+        var trees: [LayerChain] {
+            switch self {
+            case .finished(let record, _, _, _): record.result.outputs.compactMap(\.self)
+            case .failed(let failure): failure.left.compactMap { $0?.chain }
+            case .inputLost, .requeued, .rejected: []
+            }
+        }
+    }
+}
+
+/// Holds the mounts of a failed operation until its failure is reported.
+final class FailedStepMounts: Sendable {
+    private let state = Mutex<(trees: [LayerChain?], action: Int?)>(([], nil))
+
+    /// The handler through which the operation passes its mounts.
+    var handler: OperationContext.FailureHandler {
+        { [self] trees, action in state.withLock { $0 = (trees, action) } }
+    }
+
+    /// Attaches the mounts to the failure.
+    func add(to failure: inout VertexFailure, holder: PeerID) {
+        let (trees, action) = state.withLock(\.self)
+        failure.left = trees.map { tree in tree.map { .init(chain: $0, holders: [holder]) } }
+        failure.action = action
+    }
+}

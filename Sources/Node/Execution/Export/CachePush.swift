@@ -1,0 +1,230 @@
+internal import Cluster
+internal import ClusterCache
+package import ClusterModel
+internal import Exporters
+internal import Foundation
+package import Interfaces
+package import OCI
+internal import RemoteCache
+internal import Solver
+internal import SwiftProtobuf
+internal import Telemetry
+
+/// Writes layers to a remote cache, on a node that holds them.
+package struct CachePush: Sendable {
+    /// The number of layers that are packed and written concurrently.
+    private static let concurrentLayersMax = 4
+    private static let concurrentChecksMax = 16
+
+    /// The layers for one `--cache-to` of a build.
+    package struct Request: Sendable {
+        package var build: BuildIdentity
+        /// The cache as the client specified it.
+        package var cache: CacheOption
+        package var layers: [LayerDescriptor]
+        /// The nodes that hold the layers, if this one does not.
+        package var holders: [PeerID]
+        package var session: (any StepSession)?
+
+        package init(
+            build: BuildIdentity, cache: CacheOption, layers: [LayerDescriptor], holders: [PeerID],
+            session: (any StepSession)?
+        ) {
+            self.build = build
+            self.cache = cache
+            self.layers = layers
+            self.holders = holders
+            self.session = session
+        }
+    }
+
+    /// Provides the registry client, fetcher and image writer.
+    let runner: ExportRunner
+
+    /// Writes the blobs that the cache lacks.
+    ///
+    /// - Returns: the blob of each layer; layers that no node can deliver are omitted.
+    package func run(
+        _ request: Request, progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        let stores = CacheBackends(registry: runner.registry, session: request.session)
+        let target = try CacheTarget(exporting: request.cache)
+        guard let writer = try stores.writer(to: target) else { return [:] }
+        let held = LayerPins(runner.fetcher.snapshots)
+        defer { held.release() }
+        let fetcher = runner.fetcher
+        let exporter = runner.imageWriter(for: request.session, progress: progress)
+        return try await withThrowingTaskGroup(of: (Digest, Descriptor)?.self) { group in
+            var blobs: [Digest: Descriptor] = [:]
+            for (index, layer) in request.layers.enumerated() {
+                if index >= Self.concurrentLayersMax, let (id, blob) = try await group.next() ?? nil {
+                    blobs[id] = blob
+                }
+                group.addTask {
+                    let tree = Assignment.Input(chain: LayerChain([layer]), holders: request.holders)
+                    do {
+                        _ = try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+                    } catch is LayersUnavailable {
+                        return nil
+                    }
+                    let blob = try await fetcher.integrity.checking {
+                        try await Self.write(tree.chain, to: writer, as: target, by: exporter, progress)
+                    }
+                    return blob.map { (layer.id, $0) }
+                }
+            }
+            for try await case let (id, blob)? in group { blobs[id] = blob }
+            return blobs
+        }
+    }
+
+    /// Packs a single layer and writes its blob.
+    private static func write(
+        _ layer: LayerChain, to writer: any CacheWriter, as target: CacheTarget, by exporter: ImageWriter,
+        _ progress: OperationContext.Progress
+    ) async throws -> Descriptor? {
+        let blobs = try await exporter.blobs(
+            of: layer, compression: target.compression, isForced: target.isCompressionForced)
+        guard let blob = blobs.first else { return nil }
+        let descriptor = annotatedDescriptor(blob)
+        let id = "writing layer \(descriptor.digest)"
+        progress(.started(id))
+        try await writer.write(descriptor) { try await exporter.source(of: blob) }
+        progress(.done(id))
+        return descriptor
+    }
+
+    /// Returns the blobs that the cache has, as seen from this node.
+    package func present(_ blobs: [Descriptor], in request: Request) async throws -> Set<Digest> {
+        let stores = CacheBackends(registry: runner.registry, session: request.session)
+        guard let writer = try stores.writer(to: try CacheTarget(exporting: request.cache)) else { return [] }
+        return try await withThrowingTaskGroup(of: Digest?.self) { group in
+            var present: Set<Digest> = []
+            for (index, blob) in blobs.enumerated() {
+                if index >= Self.concurrentChecksMax, let digest = try await group.next() ?? nil {
+                    present.insert(digest)
+                }
+                group.addTask { try await writer.has(blob) ? blob.digest : nil }
+            }
+            for try await case let digest? in group { present.insert(digest) }
+            return present
+        }
+    }
+
+    private static func annotatedDescriptor(_ blob: ImageWriter.Blob) -> Descriptor {
+        var descriptor = blob.descriptor
+        descriptor.annotations = (descriptor.annotations ?? [:]).merging([
+            ImportedCache.diffIDAnnotation: blob.diffID.description, ImportedCache.createdAnnotation: blob.created,
+        ]) { $1 }
+        return descriptor
+    }
+}
+
+/// The client and server of the `cachePush` service, by which a coordinator has a holder write layers to a remote
+/// cache.
+package struct CachePushService: Sendable {
+    /// The maximum number of layers per request, so that request and response each fit one stream message.
+    package static let layersMax = 256
+
+    package let push: CachePush
+    let dialer: any PeerDialer
+
+    package init(_ exports: PeerExportService) {
+        push = CachePush(runner: exports.runner)
+        dialer = exports.dialer
+    }
+
+    /// Serves a coordinator's request, and stops if the coordinator ends the stream.
+    package func serve(_ stream: any PeerStream) async throws {
+        let message = try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self)
+        let request = try request(message)
+        try await BuildScope.joining(message.build.id) {
+            try await stream.respond {
+                await outcome(of: request, progress: $0)
+            } progress: { status in
+                .with { $0.progress = status }
+            }
+        }
+    }
+
+    private func outcome(
+        of request: CachePush.Request, progress: @escaping OperationContext.Progress
+    ) async -> Peerbuild_Peer_V1_CachePushEvent {
+        do {
+            let blobs = try await Span.around("export cache from a holder") {
+                try await push.run(request, progress: progress)
+            }
+            return .with {
+                $0.done.blobs = blobs.sorted { $0.key < $1.key }.map { layer, blob in
+                    .with {
+                        $0.layer = Data(layer.bytes)
+                        $0.mediaType = blob.mediaType
+                        $0.digest = Data(blob.digest.bytes)
+                        $0.size = blob.size
+                        $0.annotations = blob.annotations ?? [:]
+                    }
+                }
+            }
+        } catch {
+            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", cause: FailureCause(of: error))) }
+        }
+    }
+
+    private func request(_ message: Peerbuild_Peer_V1_CachePushRequest) throws -> CachePush.Request {
+        guard message.layers.count <= Self.layersMax else {
+            throw PeerCallError.malformed("\(message.layers.count) layers for a cache")
+        }
+        let coordinator = PeerID(rawValue: message.coordinator)
+        return CachePush.Request(
+            build: PeerMessage.identity(message.build),
+            cache: CacheOption(type: message.type, attributes: message.attributes),
+            layers: try message.layers.map(PeerMessage.layer), holders: [coordinator],
+            session: message.hasSession_p
+                ? RemoteSession(requester: .build(BuildID(message.build.id)), coordinator: coordinator, dialer: dialer)
+                : nil)
+    }
+
+    /// Asks a peer to write layers that it holds.
+    ///
+    /// - Throws: if the peer is unreachable or the write fails.
+    package func push(
+        _ request: CachePush.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        try await dialer.withStream(.cachePush, to: peer) { stream in
+            try await stream.send(
+                Peerbuild_Peer_V1_CachePushRequest.with {
+                    $0.build = PeerMessage.identity(request.build)
+                    $0.coordinator = dialer.selfID.rawValue
+                    $0.hasSession_p = request.session != nil
+                    $0.type = request.cache.type
+                    $0.attributes = request.cache.attributes
+                    $0.layers = request.layers.map(PeerMessage.layer)
+                })
+            while true {
+                switch try await stream.receive(Peerbuild_Peer_V1_CachePushEvent.self).event {
+                case .progress(let status): progress(PeerMessage.progress(status))
+                case .done(let done): return try Self.blobs(done, of: request)
+                case .failed(let failure): throw PeerMessage.failure(failure)
+                case nil: throw PeerCallError.malformed("a response of an unknown type")
+                }
+            }
+        }
+    }
+
+    private static func blobs(
+        _ done: Peerbuild_Peer_V1_CachePushEvent.Done, of request: CachePush.Request
+    ) throws -> [Digest: Descriptor] {
+        let wanted = Set(request.layers.map(\.id))
+        var blobs: [Digest: Descriptor] = [:]
+        for blob in done.blobs {
+            let layer = try PeerMessage.digest(blob.layer)
+            guard wanted.contains(layer), (0...LayerDescriptor.bytesMax).contains(blob.size) else {
+                throw PeerCallError.malformed("a blob of \(blob.size) bytes for layer \(layer)")
+            }
+            blobs[layer] = Descriptor(
+                mediaType: blob.mediaType, digest: try PeerMessage.digest(blob.digest), size: blob.size,
+                annotations: blob.annotations)
+        }
+        return blobs
+    }
+}

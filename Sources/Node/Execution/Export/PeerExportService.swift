@@ -1,0 +1,210 @@
+internal import Cluster
+internal import ClusterCache
+package import ClusterModel
+internal import Exporters
+internal import Foundation
+package import Interfaces
+internal import OCI
+internal import Solver
+internal import SwiftProtobuf
+internal import Telemetry
+
+/// The client and server of the `export` service, by which a coordinator has a result exported by the node that holds
+/// it.
+package struct PeerExportService: Sendable {
+    private static let itemsMax = 64
+
+    package let runner: ExportRunner
+    let dialer: any PeerDialer
+    let trees: (any TreeSender)?
+
+    /// Serves a coordinator's request, and stops if the coordinator ends the stream.
+    package func serve(_ stream: any PeerStream) async throws {
+        let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
+        let request = try Self.request(message, dialer)
+        try await BuildScope.joining(message.build.id) {
+            try await stream.respond {
+                await result(of: request, progress: $0)
+            } progress: { status in
+                .with { $0.progress = status }
+            }
+        }
+    }
+
+    private func result(
+        of request: ExportRunner.Request, progress: @escaping OperationContext.Progress
+    ) async -> Peerbuild_Peer_V1_ExportEvent {
+        do {
+            let outcome = try await Span.around("export from a holder") { try await export(request, progress) }
+            return .with {
+                $0.done.response = outcome.response
+                PeerMessage.set(outcome.moved, in: &$0.done)
+            }
+        } catch {
+            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", cause: FailureCause(of: error))) }
+        }
+    }
+
+    private func export(
+        _ request: ExportRunner.Request, _ progress: @escaping OperationContext.Progress
+    ) async throws -> (response: [String: String], moved: TransferredBytes) {
+        for draft in request.items.flatMap(\.statements) {
+            guard try await runner.fetcher.fetchBlob(draft.predicate, first: request.coordinator) else {
+                throw PeerCallError.malformed("a statement \(draft.predicate.digest) that no node has")
+            }
+        }
+        var request = request
+        if request.exporter.destination(request.attributes) != .registry {
+            guard let trees, let coordinator = request.coordinator else {
+                throw PeerCallError.malformed("an export of type \(request.exporter.type), which this node cannot send")
+            }
+            request.session = RemoteClient(
+                build: request.build.id, coordinator: coordinator, dialer: dialer, trees: trees)
+        }
+        return try await TransferStats.counting { try await runner.run(request, progress: progress) }
+    }
+
+    private static func request(
+        _ message: Peerbuild_Peer_V1_ExportRequest, _ dialer: any PeerDialer
+    ) throws -> ExportRunner.Request {
+        guard message.items.count <= itemsMax else { throw PeerCallError.malformed("\(message.items.count) images") }
+        guard let exporter = ExporterRegistry.exporter(for: ExporterType(message.exporter)) else {
+            throw PeerCallError.malformed("an export of the unknown type \(message.exporter)")
+        }
+        let metadata = message.metadata.mapValues { [UInt8]($0) }
+        let platforms = try ResultPlatforms(metadata).entries
+        let items = try message.items.map { item in
+            ExportRunner.Item(
+                id: item.platform,
+                platform: platforms.first { $0.id == item.platform }?.platform ?? Platform(item.platform) ?? .host,
+                tree: try PeerMessage.input(item.tree),
+                config: item.config.isEmpty ? nil : [UInt8](item.config),
+                baseConfig: item.baseConfig.isEmpty ? nil : [UInt8](item.baseConfig),
+                statements: try PeerMessage.statements(item.statements))
+        }
+        let session =
+            message.hasSession_p
+            ? RemoteSession(
+                requester: .build(BuildID(message.build.id)), coordinator: PeerID(rawValue: message.coordinator),
+                dialer: dialer) : nil
+        var request = ExportRunner.Request(
+            build: PeerMessage.identity(message.build), exporter: exporter, index: Int(message.index), items: items,
+            attributes: message.attributes, metadata: metadata, isMultiPlatform: message.platforms, session: session)
+        request.coordinator = PeerID(rawValue: message.coordinator)
+        return request
+    }
+
+    /// Asks a peer to export a result to a registry or to the client.
+    ///
+    /// A failure of the export itself is a `BuildError`; any other error means that the peer is unreachable or unable.
+    package func export(
+        _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
+    ) async throws -> (response: [String: String], moved: TransferredBytes) {
+        try await dialer.withStream(.export, to: peer) { stream in
+            try await stream.send(message(request))
+            while true {
+                switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
+                case .progress(let status): progress(PeerMessage.progress(status))
+                case .done(let done): return (done.response, PeerMessage.moved(done))
+                case .failed(let failure) where failure.cause == FailureCause.work.code:
+                    throw BuildError(failure.message)
+                case .failed(let failure): throw PeerMessage.failure(failure)
+                case nil: throw PeerCallError.malformed("a response of an unknown type")
+                }
+            }
+        }
+    }
+
+    private func message(_ request: ExportRunner.Request) -> Peerbuild_Peer_V1_ExportRequest {
+        .with {
+            $0.build = PeerMessage.identity(request.build)
+            $0.coordinator = dialer.selfID.rawValue
+            $0.hasSession_p = request.session != nil
+            $0.attributes = request.attributes
+            $0.metadata = request.metadata.mapValues { Data($0) }
+            $0.exporter = request.exporter.type.description
+            $0.index = UInt32(clamping: request.index)
+            $0.platforms = request.isMultiPlatform
+            $0.items = request.items.map { item in
+                .with {
+                    $0.platform = item.id
+                    $0.tree = PeerMessage.input(item.tree)
+                    $0.config = Data(item.config ?? [])
+                    $0.baseConfig = Data(item.baseConfig ?? [])
+                    $0.statements = item.statements.map(PeerMessage.statement)
+                }
+            }
+        }
+    }
+}
+
+extension PeerMessage {
+    /// The maximum number of attestation statements per platform.
+    private static let statementsMax = 1_024
+    private static let subjectsMax = 65_536
+
+    static func statement(_ draft: StatementDraft) -> Peerbuild_Peer_V1_ExportRequest.Statement {
+        .with {
+            $0.name = draft.name
+            $0.predicateType = draft.predicateType
+            $0.predicate = Data(draft.predicate.digest.bytes)
+            $0.size = draft.predicate.size
+            $0.inlineOnly = draft.isInlineOnly
+            $0.coreSbom = draft.isCoreSBOM
+            $0.subjects = draft.subjects.map { subject in
+                .with {
+                    switch subject {
+                    case .exported(let name): ($0.name, $0.exported) = (name, true)
+                    case .named(let name, let digests): ($0.name, $0.digests) = (name, digests)
+                    }
+                }
+            }
+        }
+    }
+
+    static func statements(
+        _ messages: [Peerbuild_Peer_V1_ExportRequest.Statement]
+    ) throws(PeerCallError) -> [StatementDraft] {
+        guard messages.count <= statementsMax, messages.allSatisfy({ $0.subjects.count <= subjectsMax }) else {
+            throw .malformed("\(messages.count) attestation statements for one platform")
+        }
+        var drafts: [StatementDraft] = []
+        for message in messages {
+            let predicate = Descriptor(
+                mediaType: "application/json", digest: try digest(message.predicate), size: message.size)
+            drafts.append(
+                StatementDraft(
+                    name: message.name, predicateType: message.predicateType, predicate: predicate,
+                    subjects: message.subjects.map {
+                        $0.exported ? .exported(name: $0.name) : .named($0.name, digests: $0.digests)
+                    }, isInlineOnly: message.inlineOnly, isCoreSBOM: message.coreSbom))
+        }
+        return drafts
+    }
+}
+
+extension PeerStream {
+    /// Runs `work`, sends its progress and then the event that it returns; cancels it if the peer ends the stream.
+    func respond<Event: Message & Sendable>(
+        with work: @escaping @Sendable (@escaping OperationContext.Progress) async -> Event,
+        progress: @escaping @Sendable (Peerbuild_Peer_V1_ExecuteEvent.Progress) -> Event
+    ) async throws {
+        // A slow coordinator loses the oldest progress. The result is the newest event, so it is never dropped.
+        let (events, continuation) = AsyncStream.makeStream(of: Event.self, bufferingPolicy: .bufferingNewest(256))
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask {
+                continuation.yield(await work { continuation.yield(progress(PeerMessage.progress($0))) })
+                continuation.finish()
+            }
+            group.addTask { for await event in events { try await self.send(event) } }
+            group.addTask {
+                while try await self.receive() != nil {}
+                throw CancellationError()
+            }
+            // Waits for the work and the sender. The third task only ends by throwing.
+            for _ in 0..<2 { try await group.next() }
+            await finish()
+            group.cancelAll()
+        }
+    }
+}

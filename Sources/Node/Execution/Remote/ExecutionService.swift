@@ -1,0 +1,236 @@
+internal import CacheMap
+package import Cluster
+internal import ClusterCache
+package import ClusterModel
+internal import Foundation
+package import Interfaces
+internal import LLB
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Telemetry
+
+/// Runs vertices for other nodes: the server of the `execute` service.
+package struct ExecutionService: Sendable {
+    private static let inputsMax = 4_096
+    /// More than a coordinator needs to list; it rejects any further node itself.
+    private static let excludedNodesMax = 256
+    /// The maximum number of snapshots to prefetch for one step.
+    static let prefetchMax = 64
+
+    package let executor: Executor
+    let dialer: any PeerDialer
+    /// Returns the client sessions of this node's own builds for a requester; nil if they have disconnected.
+    let clients: @Sendable (Requester) async -> (any StepSession)?
+
+    package init(
+        executor: Executor, dialer: any PeerDialer,
+        clients: @escaping @Sendable (Requester) async -> (any StepSession)?
+    ) {
+        self.executor = executor
+        self.dialer = dialer
+        self.clients = clients
+    }
+
+    /// Runs the vertex that a peer sends, or lets the peer join the local run of its key, until the stream ends.
+    package func serve(_ stream: any PeerStream) async throws {
+        let request = try await stream.receive(Peerbuild_Peer_V1_ExecuteRequest.self)
+        try await BuildScope.joining(request.build.id) { try await serve(request, on: stream) }
+    }
+
+    private func serve(_ request: Peerbuild_Peer_V1_ExecuteRequest, on stream: any PeerStream) async throws {
+        let session = try await session(for: request)
+        let link = RequesterConnection()
+        // A request without an operation joins the run of the key.
+        guard request.operation.isEmpty else {
+            let execution = try Self.execution(request, session, link)
+            do {
+                return try await serve(stream, StepEventQueue(), link) {
+                    try await executor.executeInSpan(execution, $0)
+                }
+            } catch is Evictions.Evicted where request.movable {
+                try await stream.send(Self.event(.requeued(for: dialer.selfID)))
+                return await stream.finish()
+            }
+        }
+        guard let run = executor.runs.run(of: CacheKey(try PeerMessage.digest(request.key))) else {
+            try await stream.send(Peerbuild_Peer_V1_ExecuteEvent.with { $0.busy = true })
+            return await stream.finish()
+        }
+        let events = StepEventQueue()
+        events.add(.with { $0.busy = false })
+        try await serve(stream, events, link) { observer in
+            let follower = SharedRun.Follower(observer: observer, session: session, link: link)
+            guard let outcome = try await run.follow(follower) else { throw PeerCallError.ended }
+            return outcome
+        }
+    }
+
+    private func session(for request: Peerbuild_Peer_V1_ExecuteRequest) async throws -> (any StepSession)? {
+        guard request.hasSession_p else { return nil }
+        let (requester, coordinator) = (
+            try PeerMessage.requester(request.requester), PeerID(rawValue: request.coordinator)
+        )
+        guard coordinator == dialer.selfID else {
+            return RemoteSession(requester: requester, coordinator: coordinator, dialer: dialer)
+        }
+        // A peer that waits for a run on this node may do so for one of this node's own builds.
+        return await clients(requester)
+    }
+
+    /// Streams a run's events, then its outcome.
+    private func serve(
+        _ stream: any PeerStream, _ events: StepEventQueue, _ link: RequesterConnection,
+        _ run: @escaping @Sendable (StepRequest.Observer) async throws -> StepRequest.Outcome
+    ) async throws {
+        try await withThrowingTaskGroup(of: Peerbuild_Peer_V1_ExecuteEvent?.self) { group in
+            group.addTask {
+                defer { events.finish() }
+                let outcome = try await run(events.observer)
+                // Lease the outputs until the coordinator, which only learns of them now, renews the lease.
+                executor.records.retain(outcome.trees.flatMap(\.layers).map(\.id), for: BuildScope.current?.build ?? "")
+                return Self.event(outcome)
+            }
+            group.addTask {
+                try await link.detectingLoss { try await events.send(to: stream) }
+                return nil
+            }
+            group.addTask {
+                // An end or reset of the stream cancels the request; a message means that the build is failing over.
+                if try await link.detectingLoss({ try await stream.receive() }) != nil { link.markLost() }
+                throw CancellationError()
+            }
+            group.addTask { throw try await executor.evictions.next() }
+            var last: Peerbuild_Peer_V1_ExecuteEvent?
+            var ended = 0
+            while ended < 2, let value = try await group.next() {
+                ended += 1
+                last = value ?? last
+            }
+            if let last { try await stream.send(last) }
+            await stream.finish()
+            group.cancelAll()
+        }
+    }
+
+    private static func execution(
+        _ request: Peerbuild_Peer_V1_ExecuteRequest, _ session: (any StepSession)?, _ link: RequesterConnection
+    ) throws -> StepRequest {
+        guard request.inputs.count <= inputsMax else { throw PeerCallError.malformed("\(request.inputs.count) inputs") }
+        let operation = try Pb_Op(serializedBytes: request.operation)
+        try OperationValidator.check(operation, inputs: request.inputs.count, name: request.name)
+        var execution = StepRequest(
+            requester: try PeerMessage.requester(request.requester), build: PeerMessage.identity(request.build),
+            coordinator: PeerID(rawValue: request.coordinator),
+            operation: operation,
+            resources: request.resources.isEmpty ? nil : try Pb_LinuxResources(serializedBytes: request.resources),
+            name: request.name, key: CacheKey(try PeerMessage.digest(request.key)),
+            aliases: try request.aliases.map { CacheKey(try PeerMessage.digest($0)) },
+            inputs: try request.inputs.map(PeerMessage.input),
+            session: session,
+            ignoresCache: request.ignoresCache, priority: .peer,
+            prefetch: try request.prefetch.prefix(prefetchMax).map(PeerMessage.prefetch),
+            isDebuggable: request.debuggable)
+        execution.link = link
+        (execution.refreshes, execution.generation) = (request.refreshes, request.generation)
+        execution.lineage = try PeerMessage.lineage(request.lineage)
+        execution.reads = try PeerMessage.lineage(request.reads)
+        execution.constraints = try PeerMessage.constraints(request.constraints)
+        execution.resetMounts = Set(request.resetMounts)
+        if request.movable {
+            execution.excludedNodes = request.excludedNodes.prefix(excludedNodesMax).map { PeerID(rawValue: $0) }
+        }
+        if request.hasEstimate { execution.estimate = PeerMessage.estimate(request.estimate) }
+        if !request.keyInBuild.isEmpty {
+            execution.keyInBuild = CacheKey(try PeerMessage.digest(request.keyInBuild))
+        }
+        return execution
+    }
+
+    private static func event(_ outcome: StepRequest.Outcome) -> Peerbuild_Peer_V1_ExecuteEvent {
+        .with {
+            switch outcome {
+            case .finished(let record, let merged, let moved, let seconds):
+                $0.finished.record = PeerMessage.record(record)
+                $0.finished.merged = merged
+                PeerMessage.set(moved, in: &$0.finished)
+                $0.finished.seconds = seconds
+            case .failed(let failure): $0.failed = PeerMessage.failure(failure)
+            case .inputLost(let index): $0.inputLost = UInt32(index)
+            case .requeued(let node): $0.requeuedFor = node.rawValue
+            case .rejected(let capabilities): $0.rejected = capabilities.rawValue
+            }
+        }
+    }
+}
+
+/// Evicts the steps that a draining node runs for other coordinators, which then reschedule them.
+package final class Evictions: Sendable {
+    /// The node has evicted the step, which is not a failure of either.
+    struct Evicted: Error {}
+
+    private let nextEviction = Mutex(Promise<Evicted>())
+
+    /// Evicts the steps that are currently here.
+    package func evict() { nextEviction.withLock { exchange(&$0, with: Promise()) }.fulfil(Evicted()) }
+
+    /// Waits for the next eviction; throws `CancellationError`.
+    func next() async throws -> Evicted { try await nextEviction.withLock { $0 }.value }
+}
+
+/// Buffers a step's events for a coordinator that reads them slowly.
+///
+/// Queued log output is concatenated and queued progress is replaced, so nothing is lost. The step's log limit bounds
+/// the queue.
+final class StepEventQueue: Sendable {
+    typealias Event = Peerbuild_Peer_V1_ExecuteEvent
+
+    /// The maximum amount of log output per message.
+    private static let logBytesMax = 256 << 10
+
+    private let waiting = Mutex<[Event]>([])
+    private let signals: AsyncStream<Void>
+    private let signal: AsyncStream<Void>.Continuation
+
+    init() { (signals, signal) = AsyncStream.makeStream(bufferingPolicy: .bufferingNewest(1)) }
+
+    var observer: StepRequest.Observer {
+        StepRequest.Observer(
+            started: { [self] in add(.with { $0.started = true }) },
+            log: { [self] stream, bytes in
+                add(
+                    .with {
+                        $0.log.stream = Int32(stream)
+                        $0.log.bytes = Data(bytes)
+                    })
+            },
+            progress: { [self] status in add(.with { $0.progress = PeerMessage.progress(status) }) })
+    }
+
+    func add(_ event: Event) {
+        waiting.withLock { waiting in
+            guard let last = waiting.last else { return waiting.append(event) }
+            switch (last.event, event.event) {
+            case (.log(let before), .log(let log))
+            where before.stream == log.stream && before.bytes.count + log.bytes.count <= Self.logBytesMax:
+                waiting[waiting.count - 1].log.bytes.append(log.bytes)
+            case (.progress(let before), .progress(let progress)) where before.id == progress.id:
+                waiting[waiting.count - 1] = event
+            default: waiting.append(event)
+            }
+        }
+        signal.yield()
+    }
+
+    func finish() { signal.finish() }
+
+    /// Sends the added events until `finish` is called.
+    func send(to stream: any PeerStream) async throws {
+        for await _ in signals { try await sendWaiting(to: stream) }
+        try await sendWaiting(to: stream)
+    }
+
+    private func sendWaiting(to stream: any PeerStream) async throws {
+        let events = waiting.withLock { exchange(&$0, with: []) }
+        for event in events { try await stream.send(event) }
+    }
+}

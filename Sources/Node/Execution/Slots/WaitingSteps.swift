@@ -1,0 +1,132 @@
+package import ClusterModel
+internal import Interfaces
+internal import LLB
+internal import OCI
+package import Scheduler
+package import Solver
+internal import Synchronization
+internal import Tasks
+
+/// The steps on this node that have no slot yet, because they are fetching their inputs or are queued.
+package final class WaitingSteps: Sendable {
+    /// A step has left the queue because that node has a free slot.
+    struct Requeued: Error {
+        var node: PeerID
+    }
+
+    private struct State {
+        /// The duration estimate of each step that is fetching its inputs.
+        var arriving: [DurationEstimate?] = []
+        var count = 0
+        /// Oldest first.
+        ///
+        /// Whoever removes an entry decides whether its step starts here or is requeued.
+        var movable: [(step: RebalancePolicy.Step, target: Promise<PeerID>)] = []
+
+        mutating func take(_ number: Int) -> Promise<PeerID>? {
+            guard let index = movable.firstIndex(where: { $0.step.number == number }) else { return nil }
+            return movable.remove(at: index).target
+        }
+    }
+
+    /// Yields when a movable step is queued.
+    package let arrivals: AsyncStream<Void>
+    private let signal: AsyncStream<Void>.Continuation
+    private let state = Mutex(State())
+    private let clock: any NodeClock
+
+    init(clock: any NodeClock) {
+        self.clock = clock
+        (arrivals, signal) = AsyncStream.makeStream(bufferingPolicy: .bufferingNewest(1))
+    }
+
+    /// The current time on the clock of `movable`.
+    package var now: MonotonicInstant { .zero + clock.elapsed }
+
+    /// The queued steps that may run on another node, oldest first.
+    package var movable: [RebalancePolicy.Step] { state.withLock { $0.movable.map(\.step) } }
+
+    /// Whether a movable step is queued.
+    package var hasMovable: Bool { state.withLock { !$0.movable.isEmpty } }
+
+    /// Whether a movable step would accept any free slot.
+    package var isRebalancing: Bool {
+        state.withLock { [now] in $0.movable.contains { $0.step.canMoveAnywhere(at: now) } }
+    }
+
+    /// Returns the load for an offer.
+    ///
+    /// It includes steps that are fetching inputs, because they will need a slot first.
+    package func load(of slots: Slots) -> (running: Int, queued: Int) {
+        let load = slots.current
+        return Candidate.load(load, arriving: state.withLock { $0.arriving.count }, slots: slots.count)
+    }
+
+    /// Returns the expected wait for a slot in seconds; `isWaiting` means that the step is already queued.
+    package func expectedWait(of step: DurationEstimate, for slots: Slots, isWaiting: Bool = false) async -> Double {
+        await slots.expectedWait(of: step, behind: state.withLock { $0.arriving }, isWaiting: isWaiting)
+    }
+
+    /// Requeues a step in favour of `node`; does nothing if the step has started or is gone.
+    package func requeue(_ number: Int, to node: PeerID) {
+        // Fulfilled under the lock, so that a step whose entry is gone also sees the reason.
+        state.withLock { _ = $0.take(number)?.fulfil(node) }
+    }
+
+    /// Counts a step as load while `body` fetches its inputs.
+    func arriving<Value>(_ execution: StepRequest, _ body: () async throws -> Value) async rethrows -> Value {
+        guard case .exec = execution.operation.op else { return try await body() }
+        let estimate = execution.estimate
+        state.withLock { $0.arriving.append(estimate) }
+        defer {
+            state.withLock { state in _ = state.arriving.firstIndex(of: estimate).map { state.arriving.remove(at: $0) }
+            }
+        }
+        return try await body()
+    }
+
+    /// Runs `body`, which waits for a slot and calls its argument before the step starts.
+    ///
+    /// - Throws: `Requeued` if the step was requeued before that call.
+    func queueing<Value: Sendable>(
+        _ execution: StepRequest,
+        _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
+    ) async throws -> Value {
+        guard let excludedNodes = execution.excludedNodes, case .exec = execution.operation.op else {
+            return try await body {}
+        }
+        let target = Promise<PeerID>()
+        let number = add(execution, excludedNodes, target)
+        defer { remove(number) }
+        return try await withThrowingTaskGroup(of: Value?.self) { group in
+            defer { group.cancelAll() }
+            group.addTask {
+                try await body { [self] in
+                    remove(number)
+                    if case .success(let node) = target.outcome { throw Requeued(node: node) }
+                }
+            }
+            group.addTask {
+                guard let node = try? await target.value else { return nil }
+                throw Requeued(node: node)
+            }
+            for try await case let value? in group { return value }
+            throw CancellationError()
+        }
+    }
+
+    private func add(_ execution: StepRequest, _ excludedNodes: [PeerID], _ target: Promise<PeerID>) -> Int {
+        var step = RebalancePolicy.Step(
+            number: 0, since: .zero, constraints: execution.constraints, inputs: execution.inputs,
+            excludedNodes: excludedNodes, estimate: execution.estimate)
+        defer { signal.yield() }
+        return state.withLock { state in
+            state.count += 1
+            (step.number, step.since) = (state.count, now)
+            state.movable.append((step, target))
+            return step.number
+        }
+    }
+
+    private func remove(_ number: Int) { state.withLock { _ = $0.take(number) } }
+}

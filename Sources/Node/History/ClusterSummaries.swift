@@ -1,0 +1,90 @@
+internal import Cluster
+internal import ClusterModel
+internal import Gossip
+package import Interfaces
+
+/// Caches the build summaries of all live nodes; concurrent callers share one query to each node.
+actor ClusterSummaries {
+    private let store: HistoryStore
+    private let peers: HistoryClient
+    private var known: [PeerID: (mark: UInt64, outlines: [HistoryEntry])] = [:]
+    /// The start of the query that produced `known`.
+    private var refreshedAt: ContinuousClock.Instant?
+    private var isRefreshing = false
+    private var waiting: [CheckedContinuation<Void, Never>] = []
+    /// The merged list, which is valid until something changes.
+    private var list: (mark: UInt64, outlines: [HistoryEntry])?
+
+    init(store: HistoryStore, peers: HistoryClient) {
+        self.store = store
+        self.peers = peers
+    }
+
+    /// Returns one summary per reference, oldest first.
+    ///
+    /// The peers' summaries are at most `age` old.
+    func merged(noOlderThan age: Duration) async -> [HistoryEntry] {
+        await refresh(noOlderThan: age)
+        // Read before the list, so that a concurrent change invalidates the cached list.
+        let mark = store.mark
+        if let list, list.mark == mark { return list.outlines }
+        let outlines = HistoryMerge.merged(known.values.map(\.outlines) + [store.outlines()])
+        list = (mark, outlines)
+        return outlines
+    }
+
+    /// Returns the current summaries of each live peer.
+    func ofPeers() async -> [[HistoryEntry]] {
+        await refresh(noOlderThan: .zero)
+        return known.values.map(\.outlines)
+    }
+
+    private func refresh(noOlderThan age: Duration) async {
+        let earliest = ContinuousClock.now - age
+        while refreshedAt.map({ $0 < earliest }) ?? true, !Task.isCancelled {
+            if isRefreshing {
+                // The running query may be too old; the first waiter to wake then starts a new one for all.
+                await withCheckedContinuation { waiting.append($0) }
+            } else {
+                await queryPeers()
+            }
+        }
+    }
+
+    /// Queries all live peers, which takes at most `HistoryClient.responseTimeout`.
+    private func queryPeers() async {
+        isRefreshing = true
+        let began = ContinuousClock.now
+        let answers = await peers.outlines(since: known.mapValues(\.mark))
+        // A cancelled query may lack answers that other callers need.
+        if !Task.isCancelled {
+            refreshedAt = began
+            let live = Set(peers.dialer.livePeers.map(\.id))
+            if known.keys.contains(where: { !live.contains($0) }) {
+                known = known.filter { live.contains($0.key) }
+                list = nil
+            }
+            for (peer, answer) in answers {
+                guard live.contains(peer), let outlines = answer.outlines else { continue }
+                known[peer] = (answer.mark, outlines)
+                list = nil
+            }
+        }
+        isRefreshing = false
+        for waiter in waiting { waiter.resume() }
+        waiting = []
+    }
+}
+
+/// Merges the history entries of several nodes.
+package enum HistoryMerge {
+    /// Returns the newest entry for each reference, oldest build first.
+    package static func merged(_ lists: [[HistoryEntry]]) -> [HistoryEntry] {
+        var latest: [String: HistoryEntry] = [:]
+        for entry in lists.joined() {
+            if let known = latest[entry.reference], !entry.supersedes(known) { continue }
+            latest[entry.reference] = entry
+        }
+        return latest.values.sorted { ($0.created, $0.reference) < ($1.created, $1.reference) }
+    }
+}

@@ -1,0 +1,71 @@
+internal import Client
+internal import ClusterModel
+internal import DockerfileFrontend
+internal import Foundation
+internal import GoFormats
+internal import OCI
+
+/// Client-side validation.
+extension BuildPlan {
+    /// Rejects values that the node would reject later, so that they are reported as usage errors.
+    func checkValues(_ options: BuildFlags) throws(BuildPlanError) {
+        func require(
+            _ flag: String, _ values: [String?], _ form: String, _ isValid: (String) -> Bool
+        ) throws(BuildPlanError) {
+            for case let value? in values where !value.isEmpty && !isValid(value) {
+                throw BuildPlanError(usage: "\(flag) \(value): must be \(form)")
+            }
+        }
+        guard !options.noCache || options.noCacheFilter.isEmpty else {
+            throw BuildPlanError(usage: "--no-cache and --no-cache-filter cannot be used together")
+        }
+        try require("--tag", options.tags, "an image name, such as example.com/app:1") {
+            (try? Reference(parsing: $0)) != nil
+        }
+        try require("--priority", [options.priority], "low, normal or high") { ["low", "normal", "high"].contains($0) }
+        try require("--max-parallelism", [options.maxParallelism], "1 or more") { Int($0) ?? 0 > 0 }
+        try require("--timeout", [options.timeout], "a time such as 90s, 30m or 1h30m") {
+            GoDuration.parse($0) != nil
+        }
+        try require("--constraint", options.constraints, "KEY=VALUE or KEY!=VALUE") {
+            $0.split(separator: ",").allSatisfy { $0.contains("=") && !$0.hasPrefix("=") && !$0.hasPrefix("!=") }
+        }
+        try require("--allow", request.entitlements, "network.host, security.insecure or device[=NAME]") {
+            [.networkHost, .securityInsecure].contains(Entitlement($0)) || Entitlement($0).isDevice
+        }
+        if let problem = DockerfileBuild.problem(in: request.attributes) { throw BuildPlanError(usage: problem) }
+    }
+
+    /// Returns whether the policy next to the Dockerfile applies.
+    ///
+    /// Throws if `--policy` asks to evaluate a policy.
+    static func usesDefaultPolicy(_ options: BuildFlags) throws(BuildPlanError) -> Bool {
+        var applies = true
+        for text in options.policies {
+            let fields = try CSVFields(text, flag: "--policy")
+            let known = ["reset", "disabled", "strict", "log-level"]
+            guard fields.fields.allSatisfy({ known.contains($0.key) }) else {
+                throw BuildPlanError(usage: "--policy \(text): \(policyHint)")
+            }
+            if ["reset", "disabled"].contains(where: { BuildxSyntax.boolean(fields[$0] ?? "") == true }) {
+                applies = false
+            }
+        }
+        return applies
+    }
+
+    /// Rejects a local Dockerfile that has a Rego policy next to it.
+    func rejectLocalPolicy() throws(BuildPlanError) {
+        guard let directory = request.directories["dockerfile"], let name = request.attributes["filename"] else {
+            return
+        }
+        for name in [name] + (name == Self.defaultDockerfile ? ["dockerfile"] : []) {
+            let path = "\(directory)/\(name)"
+            guard [path, path + ".rego"].allSatisfy(FileManager.default.fileExists(atPath:)) else { continue }
+            throw BuildPlanError("\(path).rego: \(Self.policyHint), or skip the policy with --policy disabled=true")
+        }
+    }
+
+    private static let policyHint =
+        "`peerbuild build` cannot evaluate Rego policies; build with `docker buildx build` against the same node"
+}

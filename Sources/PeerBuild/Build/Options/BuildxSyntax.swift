@@ -1,0 +1,66 @@
+/// Rewrites a command line from the syntax of Docker's tools (spf13/pflag) to that of swift-argument-parser.
+///
+/// In pflag, a switch accepts `=true` or `=false`, a value may be empty or start with a dash, and a short option's
+/// value may follow it directly, as in `-tname`.
+enum BuildxSyntax {
+    /// The flags of `peerbuild build` that take no value.
+    static let switches: Set<String> = [
+        "no-cache", "pull", "push", "load", "quiet", "check", "debug", "detach", "compress", "squash", "rm", "force-rm",
+        "help", "help-hidden", "version",
+    ]
+    private static let letters: [Character: String] = [
+        "q": "quiet", "D": "debug", "d": "detach", "h": "help", "f": "file", "t": "tag", "o": "output", "m": "memory",
+        "c": "cpu-shares", "H": "addr",
+    ]
+
+    /// Rewrites the arguments.
+    ///
+    /// Invalid ones are left unchanged for the parser to report.
+    static func normalized(_ arguments: [String]) -> [String] {
+        var (rest, result) = (arguments[...], [String]())
+        while let argument = rest.popFirst() {
+            guard argument != "--" else { return result + [argument] + rest }
+            guard let flags = flags(in: argument) else {
+                result.append(argument)
+                continue
+            }
+            for (name, inline) in flags {
+                let flag = "--" + name
+                if switches.contains(name), let isOn = boolean(inline ?? "true") {
+                    // The last occurrence wins.
+                    result.removeAll { $0 == flag }
+                    if isOn { result.append(flag) }
+                } else if let value = inline ?? rest.popFirst() {
+                    result += value.hasPrefix("-") || switches.contains(name) ? [flag + "=" + value] : [flag, value]
+                } else {
+                    result.append(flag)
+                }
+            }
+        }
+        return result
+    }
+
+    /// Parses a Boolean like Go's `strconv.ParseBool`.
+    static func boolean(_ text: String) -> Bool? {
+        ["1": true, "t": true, "true": true, "0": false, "f": false, "false": false][text.lowercased()]
+    }
+
+    /// Returns the long names in one argument, each with its inline value.
+    ///
+    /// Returns nil if the argument is not a flag.
+    private static func flags(in argument: String) -> [(name: String, value: String?)]? {
+        if argument.hasPrefix("--") {
+            let parts = argument.dropFirst(2).split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
+            return [(String(parts[0]), parts.dropFirst().first.map(String.init))]
+        }
+        guard argument.hasPrefix("-"), argument != "-" else { return nil }
+        var (rest, flags) = (argument.dropFirst(), [(name: String, value: String?)]())
+        while let letter = rest.popFirst() {
+            guard let name = letters[letter] else { return nil }
+            if rest.hasPrefix("=") { return flags + [(name, String(rest.dropFirst()))] }
+            if !switches.contains(name), !rest.isEmpty { return flags + [(name, String(rest))] }
+            flags.append((name, nil))
+        }
+        return flags
+    }
+}

@@ -1,0 +1,63 @@
+internal import GoFormats
+
+/// A flag value of comma-separated fields with CSV quoting, such as `type=oci,"dest=a,b.tar"`.
+struct CSVFields: Hashable {
+    private(set) var fields: [Field] = []
+
+    struct Field: Hashable {
+        let key: String
+        /// Nil for a field without `=`.
+        let value: String?
+    }
+
+    /// Parses `text`.
+    ///
+    /// `flag` appears in errors.
+    ///
+    /// Keys are lowercased unless `keepsCase` is set, which is for keys that are passed on, such as to an SBOM scanner.
+    init(_ text: String, flag: String, keepsCase: Bool = false) throws(BuildPlanError) {
+        for part in try Self.split(text, flag: flag) {
+            let pair = part.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
+            let key = keepsCase ? pair[0] : pair[0].lowercased().filter { $0 != " " }
+            fields.append(Field(key: pair.count == 2 ? key : pair[0], value: pair.count == 2 ? pair[1] : nil))
+        }
+    }
+
+    subscript(key: String) -> String? { fields.last { $0.key == key }?.value }
+
+    /// Returns the fields as attributes, except for the given keys.
+    func attributes(without names: Set<String>) -> [String: String] {
+        var attributes: [String: String] = [:]
+        for field in fields where !names.contains(field.key) { attributes[field.key] = field.value ?? "" }
+        return attributes
+    }
+
+    /// Formats attributes as one line that parses to the same attributes.
+    static func text(_ attributes: [String: String]) -> String {
+        attributes.sorted { $0.key < $1.key }.map { name, value in
+            let field = value.isEmpty ? name : "\(name)=\(value)"
+            guard field.contains(where: { ",\"".contains($0) }) else { return field }
+            return "\"" + field.replacing("\"", with: "\"\"") + "\""
+        }.joined(separator: ",")
+    }
+
+    private static func split(_ text: String, flag: String) throws(BuildPlanError) -> [String] {
+        guard let parts = CSVRecord.fields(of: text) else {
+            throw BuildPlanError(usage: "\(flag) \(text): a quote is not closed")
+        }
+        guard !parts.contains("") else { throw BuildPlanError(usage: "\(flag) \(text): a field is empty") }
+        return parts
+    }
+}
+
+/// An error that prevents a build from being submitted.
+struct BuildPlanError: Error, Hashable, CustomStringConvertible, UserFacing {
+    let description: String
+    let isUsage: Bool
+
+    /// A failure that depends on files or on the environment.
+    init(_ description: String) { (self.description, isUsage) = (description, false) }
+
+    /// A usage error: an invalid flag value.
+    init(usage description: String) { (self.description, isUsage) = (description, true) }
+}

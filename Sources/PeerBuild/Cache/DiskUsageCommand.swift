@@ -1,0 +1,28 @@
+internal import ArgumentParser
+internal import Client
+internal import Protos
+
+/// `peerbuild du`.
+struct DiskUsageCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "du", abstract: "Show the disk usage of the build cache")
+
+    @OptionGroup var options: ConnectionFlags
+    @OptionGroup var nodes: NodeSelectionFlags
+    @Option(help: "Filter the records, such as type==regular") var filter: [String] = []
+    @Option(help: "Format the output") var format = OutputFormat.table
+
+    func run() async throws {
+        let (names, filter) = (nodes.node, filter)
+        let printer = UsagePrinter(format, of: .kept)
+        try await printer.show(requestedNodes: names) { onEvent in
+            try await options.withNode { try await $0.diskUsage(at: names, filter: filter, onEvent: onEvent) }
+        }
+    }
+}
+
+/// Selects the nodes whose cache a command works on.
+struct NodeSelectionFlags: ParsableArguments {
+    @Option(help: "Select a node by name (repeatable; default: all nodes)") var node: [String] =
+        []
+}

@@ -1,0 +1,60 @@
+package import CacheMap
+package import ClusterModel
+
+/// Chooses the arbiters at which a node claims a key, and decides when the step runs without a claim.
+///
+/// A key's arbiter is found by rendezvous hashing over the live members. An arbiter that does not answer is skipped
+/// before gossip declares it dead, and all claimants fail over to the same next one.
+package struct ClaimSearch: Sendable {
+    /// The number of arbiters that may fail before the step runs without a claim.
+    ///
+    /// Running twice is better than not running.
+    package static let attemptsMax = 3
+
+    package enum Event: Sendable {
+        /// The node needs the key; `members` are its live peers.
+        case started(members: [PeerID])
+        /// The last arbiter ended the claim without a grant or an outcome.
+        case unanswered(members: [PeerID])
+    }
+
+    package enum Effect: Hashable, Sendable {
+        /// Claim the key at this arbiter, which may be the claimant itself.
+        case ask(PeerID)
+        case runUnclaimed
+    }
+
+    private let key: CacheKey
+    private let claimant: PeerID
+    private var queried: [PeerID] = []
+
+    package init(key: CacheKey, claimant: PeerID) {
+        self.key = key
+        self.claimant = claimant
+    }
+
+    /// Handles an event and returns the next action.
+    package mutating func handle(_ event: Event) -> Effect {
+        let members: [PeerID]
+        switch event {
+        case .started(let others):
+            precondition(queried.isEmpty, "the claim of \(key) was restarted after \(queried.count) arbiters")
+            members = others
+        case .unanswered(let others):
+            precondition(!queried.isEmpty, "no arbiter was asked for \(key), so none can fail to answer")
+            members = others
+        }
+        guard queried.count < Self.attemptsMax else { return .runUnclaimed }
+        // The claimant always remains a candidate, even after it has refused its own claim.
+        let rank = { [key] (peer: PeerID) in (RendezvousHash.weight(of: peer, for: key.digest), peer) }
+        // Like `RendezvousHash.owner`; each weight is computed once, because there may be hundreds of members.
+        var first = rank(claimant)
+        for member in members {
+            let next = rank(member)
+            if next > first, !queried.contains(member) { first = next }
+        }
+        let arbiter = first.1
+        queried.append(arbiter)
+        return .ask(arbiter)
+    }
+}

@@ -1,0 +1,190 @@
+package import ClusterModel
+package import OCI
+
+/// The requirements that a node has to meet to run a vertex.
+///
+/// Placement and rebalancing filter nodes by them, and the executor checks them again before it runs the vertex. To add
+/// one, see docs/dev/extending/placement-constraint.md; for the design,
+/// docs/dev/decisions/005-placement-constraints.md.
+package struct PlacementConstraints: Hashable, Sendable {
+    /// The platform whose programs the node has to run; nil for any.
+    package var platform: Platform?
+    /// Whether an emulator satisfies `platform`.
+    package var allowsEmulation = true
+    /// The entitlements that the node has to allow.
+    package var entitlements: [Entitlement] = []
+    /// Conditions on the node's labels; all of them have to hold.
+    package var labels: [LabelConstraint] = []
+    /// The CDI devices that the node has to have.
+    ///
+    /// Gossip only says whether a node has any device; the executor checks the names.
+    package var devices: [String] = []
+    /// Whether the node has to give steps a network.
+    package var needsNetwork = false
+    /// The coordinator, if no other node may run the vertex.
+    package var coordinator: PeerID?
+    /// Whether a node without slots may run the vertex: only for operations that run no program, at their coordinator.
+    package var allowsZeroSlots = false
+    /// Nodes that must not get the vertex, for example because it failed there.
+    package var excludedNodes: [PeerID] = []
+
+    package init(platform: Platform? = nil) { self.platform = platform }
+
+    /// Whether the node meets all requirements.
+    ///
+    /// Its load and health are not considered.
+    package func isSatisfied(by node: NodeInfo) -> Bool {
+        !excludedNodes.contains(node.peer) && unmet(by: node).isEmpty
+    }
+
+    /// Returns the constraints to enforce in a cluster of these nodes.
+    ///
+    /// A platform or a network that no suitable node has is not required: a single builder would try the step too, and
+    /// many such steps succeed. Emulation is ruled out while a node can take the step natively.
+    package func resolved(among nodes: [NodeInfo]) -> PlacementConstraints {
+        guard platform != nil || needsNetwork else { return self }
+        // Draining and excluded nodes count: a step must not lose its network because a node is cordoned.
+        func isOffered(_ constraints: PlacementConstraints) -> Bool {
+            nodes.contains { $0.condition != .notReady && constraints.unmet(by: $0).isEmpty }
+        }
+        var resolved = self
+        resolved.needsNetwork = false
+        if !isOffered(resolved) { resolved.platform = nil }
+        resolved.needsNetwork = needsNetwork
+        if !isOffered(resolved) { resolved.needsNetwork = false }
+        var native = resolved
+        native.allowsEmulation = false
+        let runsNatively =
+            native.platform != nil
+            && nodes.contains { !$0.isSuspect && $0.condition < .draining && native.isSatisfied(by: $0) }
+        return runsNatively ? native : resolved
+    }
+
+    /// Whether one of the nodes takes the vertex, so that there is no reason to wait for a new node.
+    ///
+    /// The first node is the coordinator, which takes its own steps also while it drains. A missing network is not
+    /// waited for: `resolved` drops that requirement.
+    package func canBePlaced(among nodes: [NodeInfo]) -> Bool {
+        var required = self
+        required.needsNetwork = false
+        return nodes.enumerated().contains { ($0 == 0 || $1.condition != .draining) && required.isSatisfied(by: $1) }
+    }
+
+    /// The architecture of the nodes that run the vertex natively; nil if any node does.
+    package var nativeArchitecture: String? {
+        platform.map { platform in
+            NodeInfo.compatible.first { $0.value == platform.architecture }?.key ?? platform.architecture
+        }
+    }
+
+    /// Describes the node that the vertex waits for, such as "linux/arm64, the entitlement network.host".
+    package var summary: String {
+        let all =
+            entitlements.map(Requirement.entitlement) + labels.map(Requirement.label) + devices.map(Requirement.device)
+        return ([(platform ?? .host).description] + all.map(\.name)).joined(separator: ", ")
+    }
+
+    /// Names the requirements that nodes do not meet and, for each node, why it cannot run the vertex.
+    ///
+    /// - Returns: nil if no node lacks a capability, so that the requirements are not the cause.
+    package func explanation(among nodes: [NodeInfo]) -> String? {
+        var required: [Requirement] = []
+        var reasons: [(text: String, names: [String])] = []
+        for node in nodes.sorted(by: { $0.name < $1.name }) {
+            let missing = unmet(by: node)
+            required += missing.filter { $0 != .coordinator && !required.contains($0) }
+            let lacks = missing.contains(.coordinator) ? [.coordinator] : missing
+            let text = lacks.isEmpty ? state(of: node) : lacks.map { $0.mismatch(at: node) }.joined(separator: " and ")
+            if let index = reasons.firstIndex(where: { $0.text == text }) {
+                reasons[index].names.append(node.name)
+            } else {
+                reasons.append((text, [node.name]))
+            }
+        }
+        guard !required.isEmpty else { return nil }
+        let lines = reasons.prefix(Self.listedMax).map { Self.list($0.names) + ": " + $0.text }
+        let rest = reasons.count > Self.listedMax ? ["`peerbuild status` lists the other nodes"] : []
+        return "the step requires \(required.map(\.name).joined(separator: " and ")), which no available node offers "
+            + "(\((lines + rest).joined(separator: "; "))); \(required[0].remedy)"
+    }
+
+    /// The maximum number of reasons, and of node names per reason, in an error message.
+    private static let listedMax = 8
+
+    private static func list(_ names: [String]) -> String {
+        let more = names.count > listedMax ? " and \(names.count - listedMax) more" : ""
+        return names.prefix(listedMax).joined(separator: ", ") + more
+    }
+
+    /// Explains why a node that meets the requirements does not get the vertex.
+    private func state(of node: NodeInfo) -> String {
+        if excludedNodes.contains(node.peer) { return "has already failed the step" }
+        return node.condition == .draining ? "is cordoned or draining" : "cannot run steps"
+    }
+
+    private func unmet(by node: NodeInfo) -> [Requirement] {
+        var unmet: [Requirement] = []
+        if let coordinator, coordinator != node.peer { unmet.append(.coordinator) }
+        for name in entitlements where !node.capabilities.entitlements.contains(name) {
+            unmet.append(.entitlement(name))
+        }
+        for label in labels where !label.isSatisfied(by: node) { unmet.append(.label(label)) }
+        if let device = devices.first, !node.capabilities.contains(.devices) { unmet.append(.device(device)) }
+        if let platform, !node.runsNatively(platform), !(allowsEmulation && node.emulates(platform)) {
+            unmet.append(.platform(platform))
+        }
+        if needsNetwork, node.capabilities.contains(.noStepNetwork) { unmet.append(.network) }
+        if node.slots == 0, !allowsZeroSlots { unmet.append(.slot) }
+        return unmet
+    }
+}
+
+/// One requirement, with its texts for error messages.
+private enum Requirement: Hashable {
+    case coordinator
+    case entitlement(Entitlement)
+    case label(LabelConstraint)
+    case device(String)
+    case platform(Platform)
+    case network
+    case slot
+
+    var name: String {
+        switch self {
+        case .coordinator: "the coordinator"
+        case .entitlement(let name): "the entitlement \(name)"
+        case .label(let label): "\(label)"
+        case .device(let name): "the device \(name)"
+        case .platform(let platform): "the platform \(platform)"
+        case .network: "a network"
+        case .slot: "a slot"
+        }
+    }
+
+    func mismatch(at node: NodeInfo) -> String {
+        switch self {
+        case .coordinator: "may not use the client's secrets, because the cluster has no key"
+        case .entitlement(let name): "does not allow \(name)"
+        case .label(let label): label.mismatch(at: node)
+        // BuildKit's message.
+        case .device(let name): "required device \"\(name)\" is not registered"
+        case .platform(let platform):
+            "is \(node.platforms?.first?.description ?? "another platform") without an emulator for "
+                + platform.architecture
+        case .network: "gives steps no network"
+        case .slot: "only coordinates (--slots 0)"
+        }
+    }
+
+    var remedy: String {
+        switch self {
+        case .coordinator: "give the nodes a key with --cluster-key-file"
+        case .entitlement(let name): "start a node with --allow-insecure-entitlement \(name)"
+        case .label: "change the constraint, or start a node with a matching --label"
+        case .device: "add a CDI specification of the device to /etc/cdi on a node"
+        case .platform: "add a node of that platform, or register QEMU in binfmt_misc with flag F"
+        case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
+        case .slot: "add a node with slots, or let steps wait for one with --placement-timeout"
+        }
+    }
+}

@@ -1,0 +1,228 @@
+package import ClusterModel
+package import LLB
+package import OCI
+package import Solver
+
+/// Identifies one placement; later placements have higher numbers.
+package struct PlacementID: Hashable, Sendable, Comparable {
+    package var number: Int
+
+    package init(number: Int) { self.number = number }
+
+    package static func < (left: PlacementID, right: PlacementID) -> Bool { left.number < right.number }
+}
+
+/// A vertex to place, with the inputs of the decision.
+package struct PlacementRequest: Hashable, Sendable {
+    package var assignment: Assignment
+    /// The requirements for its node, including the nodes that the assignment excludes.
+    package var constraints: PlacementConstraints
+    /// The names of the segment's remaining vertices, for estimating their run time.
+    package var segment: [String]
+    /// The build and priority, by which a node may offer a spare slot.
+    package var step: SlotRequest?
+    /// The ids of the step's `shared` cache mounts (`MountAffinity`).
+    package var sharedMounts: Set<String> = []
+
+    package init(
+        assignment: Assignment, constraints: PlacementConstraints = PlacementConstraints(), segment: [String]
+    ) {
+        self.assignment = assignment
+        self.constraints = constraints
+        self.constraints.excludedNodes += assignment.excluded
+        self.segment = segment
+    }
+}
+
+/// The node chosen for a segment, with the candidates that were scored.
+package struct PlacementDecision: Hashable, Sendable {
+    package var node: PeerID
+    /// The scored candidates, best first; empty if there was no choice.
+    package var candidates: [RankedCandidate]
+    /// The constraints that were enforced (`PlacementConstraints.resolved`); they travel with the vertex.
+    package var constraints: PlacementConstraints
+    /// Whether the step shares a cache mount with another step on the node, and so must not be rebalanced.
+    package var isPinned = false
+
+    package init(
+        node: PeerID, candidates: [RankedCandidate] = [], constraints: PlacementConstraints = PlacementConstraints()
+    ) {
+        self.node = node
+        self.candidates = candidates
+        self.constraints = constraints
+    }
+}
+
+/// A query for offers: each node reports its load and how many bytes of these layers it lacks.
+package struct OfferQuery: Hashable, Sendable {
+    package var includesCoordinator: Bool
+    /// The peers to query, the most promising first.
+    package var peers: [PeerID]
+    /// The layers that the executor needs, without duplicates.
+    package var layers: [LayerDescriptor]
+    /// The number of leading layers that form the segment's primary input.
+    package var primary: Int
+    /// See `PlacementRequest.step`; nil for a rebalancer's query, which is not offered a spare slot.
+    package var step: SlotRequest?
+    /// If set, offers include the expected wait for a slot.
+    package var estimate: DurationEstimate?
+}
+
+/// Chooses nodes for a coordinator's segments.
+///
+/// Gossiped load narrows the choice. The best few nodes and the holders of the inputs are queried for offers, and the
+/// lowest score wins.
+///
+/// Segments are placed one at a time, because two concurrent placements would both choose the same idle node. Vertices
+/// that this coordinator has placed on a node count as its load until they end.
+package struct PlacementQueue: Sendable {
+    package enum Event: Sendable {
+        /// A segment needs a node.
+        case requested(PlacementID, PlacementRequest)
+        /// The current nodes: the coordinator and its live peers.
+        case nodesListed(PlacementID, coordinator: NodeInfo, peers: [NodeInfo])
+        /// The offers that arrived before the timeout.
+        case offered(PlacementID, [Candidate])
+        /// A vertex that was placed on this node has ended or was requeued.
+        case ended(on: PeerID)
+        /// A step with this name ran for `seconds`.
+        case ran(String, seconds: Double)
+        /// A download from a registry or a remote cache has finished.
+        case downloaded(bytes: Int64, seconds: Double)
+    }
+
+    /// The next action of a placement.
+    package enum Action: Hashable, Sendable {
+        /// Reply with `nodesListed`.
+        case listNodes
+        case ask(OfferQuery)
+        /// The placement is finished.
+        ///
+        /// The decision is nil if no available node satisfies the constraints.
+        case finish(PlacementDecision?)
+    }
+
+    package struct Effect: Hashable, Sendable {
+        package var placement: PlacementID
+        package var action: Action
+    }
+
+    private let coordinator: PeerID
+    private var estimates = RunTimeEstimates()
+    /// The download rate from registries and remote caches.
+    private var downloads = DownloadRate()
+    /// The number of unfinished vertices that this coordinator has placed on each node.
+    private var outstanding: [PeerID: Int] = [:]
+    private var receivers = InputReceivers()
+    private var affinity = MountAffinity()
+    /// The placements in arrival order; the first is in progress.
+    private var pending: [(id: PlacementID, request: PlacementRequest)] = []
+    private var newest = PlacementID(number: 0)
+    /// The search for the first placement, once the nodes are listed.
+    private var search: PlacementSearch?
+
+    package init(coordinator: PeerID) { self.coordinator = coordinator }
+
+    /// Handles an event and returns at most one action per placement.
+    package mutating func handle(_ event: Event) -> [Effect] {
+        switch event {
+        case .requested(let id, let request):
+            precondition(id > newest, "placement \(id.number) was requested after \(newest.number)")
+            newest = id
+            pending.append((id, request))
+            return pending.count == 1 ? begin() : []
+        case .nodesListed(let id, let coordinator, let peers):
+            precondition(
+                coordinator.peer == self.coordinator,
+                "\(coordinator.peer) was listed as the coordinator instead of \(self.coordinator)")
+            return choose(for: id, coordinator, peers)
+        case .offered(let id, let candidates):
+            _ = turn(of: id)
+            guard let action = search?.offered(candidates, outstanding) else {
+                preconditionFailure("placement \(id.number) received offers without a query")
+            }
+            return follow(action, for: id)
+        case .ended(let node):
+            let count = outstanding[node] ?? 0
+            precondition(count > 0, "a vertex ended on \(node), which has \(count)")
+            outstanding[node] = count > 1 ? count - 1 : nil
+            return []
+        case .ran(let name, let seconds):
+            estimates.record(RunTimeEstimates.normalize(name), seconds: seconds)
+            return []
+        case .downloaded(let bytes, let seconds):
+            downloads.record(bytes: bytes, seconds: seconds)
+            return []
+        }
+    }
+
+    /// Records that a step has left its node, so that it no longer attracts steps that share its cache mounts.
+    package mutating func releaseMounts(of vertex: VertexID) { affinity.remove(vertex) }
+
+    /// Returns the known run times of the graph's steps, and the normalized names of the steps without one.
+    package func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
+        var (seconds, unknown) = ([Digest: Double](), [String]())
+        for vertex in graph.vertices {
+            guard case .exec = vertex.operation.op else { continue }
+            let name = RunTimeEstimates.normalize(vertex.name)
+            if let known = estimates.known(name) { seconds[vertex.digest] = known } else { unknown.append(name) }
+        }
+        return (seconds, unknown)
+    }
+
+    /// Returns the known run times of these normalized names.
+    package func known(_ names: [String]) -> [String: Double] {
+        names.reduce(into: [:]) { $0[$1] = estimates.known($1) }
+    }
+
+    /// Adds this coordinator's estimates of the step's run time and of the download rate to a remote cache hit.
+    package func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
+        var offer = offer
+        offer.bytesPerSecond = downloads.bytesPerSecond
+        offer.runSeconds = estimates.known(RunTimeEstimates.normalize(name))
+        return offer
+    }
+
+    /// Returns the expected run time of a step with this name; nil if none has run.
+    package func knownSeconds(of name: String) -> Double? { estimates.known(RunTimeEstimates.normalize(name)) }
+
+    private func turn(of id: PlacementID) -> PlacementRequest {
+        guard let first = pending.first, first.id == id else {
+            preconditionFailure(
+                "placement \(id.number) received an event during placement \(pending.first?.id.number ?? 0)")
+        }
+        return first.request
+    }
+
+    /// Starts the first pending placement.
+    private func begin() -> [Effect] { pending.first.map { [Effect(placement: $0.id, action: .listNodes)] } ?? [] }
+
+    private mutating func choose(for id: PlacementID, _ coordinator: NodeInfo, _ peers: [NodeInfo]) -> [Effect] {
+        var request = turn(of: id)
+        request.assignment.node = affinity.node(for: request) ?? request.assignment.node
+        precondition(search == nil, "placement \(id.number) received its list of nodes twice")
+        let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.normalize($1)) }
+        let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
+        var choice = PlacementSearch(
+            request, coordinator: coordinator, peers: peers, receivers: near, runSeconds: seconds)
+        let action = choice.begin(outstanding)
+        search = choice
+        return follow(action, for: id)
+    }
+
+    private mutating func follow(_ action: Action, for id: PlacementID) -> [Effect] {
+        guard case .finish(let decision) = action else { return [Effect(placement: id, action: action)] }
+        return [finish(decision)] + begin()
+    }
+
+    private mutating func finish(_ decision: PlacementDecision?) -> Effect {
+        search = nil
+        var decision = decision
+        if let node = decision?.node { decision?.isPinned = affinity.add(pending[0].request, on: node) }
+        if let decision, !decision.candidates.isEmpty {
+            receivers.record(pending[0].request.assignment, at: decision.node)
+        }
+        if let decision { outstanding[decision.node, default: 0] += 1 }
+        return Effect(placement: pending.removeFirst().id, action: .finish(decision))
+    }
+}

@@ -1,0 +1,191 @@
+package import ClusterModel
+internal import OCI
+package import Solver
+
+/// Finds free slots on other nodes for the steps in one node's queue.
+///
+/// The node with the queue searches, because only it knows that a step has not started. It requeues the step at its
+/// coordinator and names a free node, and the coordinator places the step again (`RequeueState`). A step moves once it
+/// has waited as long as its inputs take to transfer, so the cluster never spends more time on moves than steps have
+/// lost in queues. While no slot is free, steps move to nodes where they would start much sooner (`QueueBalancer`).
+package struct RebalancePolicy: Sendable {
+    /// The interval between two rounds of queries, and the shortest wait that justifies a move.
+    package static let interval = Duration.milliseconds(200)
+    /// The timeout of a query: a node that hangs must not keep free slots idle.
+    package static let queryTimeout = Duration.milliseconds(300)
+    /// A degraded node only gets steps that have waited this many seconds.
+    package static let degradedWaitSeconds = 5.0
+    /// The target number of queries that each node receives per interval from all queues, so that a free node is rarely
+    /// missed.
+    private static let queriesPerNode = 4
+    /// The maximum number of load queries in one round, and of offer queries after them.
+    private static let queriedMax = 256
+
+    /// A step that waits for a slot and may run elsewhere.
+    package struct Step: Hashable, Sendable {
+        package var number: Int
+        /// The time at which the step was queued.
+        package var since: MonotonicInstant
+        /// The requirements for a target node.
+        package var constraints: PlacementConstraints
+        /// The input layers, without duplicates.
+        package var layers: [LayerDescriptor]
+        /// The coordinator's estimate, if it sent one.
+        package var estimate: DurationEstimate?
+        /// The time from which the step has waited long enough to move to any free node.
+        package let canMoveAnywhereFrom: MonotonicInstant
+
+        package init(
+            number: Int, since: MonotonicInstant, constraints: PlacementConstraints = PlacementConstraints(),
+            inputs: [Assignment.Input], excludedNodes: [PeerID] = [], estimate: DurationEstimate? = nil
+        ) {
+            self.number = number
+            self.since = since
+            self.constraints = constraints
+            self.constraints.excludedNodes += excludedNodes
+            var seen: Set<Digest> = []
+            layers = inputs.flatMap(\.chain.layers).filter { seen.insert($0.id).inserted }
+            self.estimate = estimate
+            let pullSeconds = DurationEstimate.clamped(Double(layers.totalBytes) / Placement.assumedLinkRate)
+            canMoveAnywhereFrom = MonotonicInstant(nanoseconds: since.nanoseconds &+ Int64(pullSeconds * 1e9))
+        }
+
+        /// Whether the step has waited long enough to move to any free node.
+        package func canMoveAnywhere(at now: MonotonicInstant) -> Bool { now >= canMoveAnywhereFrom }
+    }
+
+    package enum Event: Sendable {
+        /// A round starts, with the queued steps (oldest first) and the live peers.
+        case due([Step], peers: [NodeInfo])
+        /// The offers that arrived before the timeout.
+        case offered([Candidate])
+    }
+
+    package enum Effect: Hashable, Sendable {
+        /// Query nodes for offers.
+        ///
+        /// This is always the last effect; without it the round is over.
+        case ask(OfferQuery)
+        /// Requeue this step at its coordinator, unless it has started.
+        case requeue(Int, to: PeerID)
+    }
+
+    /// The position in the list of peers at which the next round continues; each node starts at a different one.
+    private var cursor: Int
+    /// The number of nodes that the next round queries.
+    private var fanOut = 2 * Self.queriesPerNode
+    private var steps: ArraySlice<Step> = []
+    /// The step whose offers are awaited, and the queried nodes; nil during the load query.
+    private var offered: (step: Step, queried: Set<PeerID>)?
+    /// The nodes whose load was queried; after the replies, those that still have a free slot.
+    private var nodes: [NodeInfo] = []
+    /// The free slots of those nodes, minus the steps moved to them: a node's next offer may be sent before such a step
+    /// arrives.
+    private var remainingSlots: [PeerID: Int] = [:]
+    private var offersLeft = 0
+
+    private var balancer: QueueBalancer
+    /// The step whose expected wait is being compared, and the queried nodes.
+    private var compared: (step: Step, queried: [NodeInfo])?
+
+    package init(node: PeerID) {
+        balancer = QueueBalancer(node: node)
+        cursor = Int(SplitMix64.mix(node.rawValue) >> 40)
+    }
+
+    /// Handles an event and returns the next actions.
+    package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
+        let effects = advance(event, at: now)
+        // Release the slice, or the caller's next change to its queue would copy all steps.
+        if effects.isEmpty || compared != nil { steps = [] }
+        return effects
+    }
+
+    private mutating func advance(_ event: Event, at now: MonotonicInstant) -> [Effect] {
+        switch event {
+        case .due(let waiting, let peers): return begin(waiting, peers, at: now)
+        case .offered(let offers):
+            if let (step, queried) = compared {
+                return balancer.target(of: step, among: queried, offers).map { [.requeue(step.number, to: $0)] } ?? []
+            }
+            guard let (step, queried) = offered else {
+                recordLoads(offers)
+                guard !remainingSlots.isEmpty else { return compareWaits(at: now) }
+                steps = steps.sorted { $0.estimate?.urgency ?? 0 > $1.estimate?.urgency ?? 0 }[...]
+                return queryForNextStep(at: now)
+            }
+            return move(step, offers, of: queried, at: now) + queryForNextStep(at: now)
+        }
+    }
+
+    private mutating func begin(_ waiting: [Step], _ peers: [NodeInfo], at now: MonotonicInstant) -> [Effect] {
+        let latest = now.nanoseconds - Self.interval.nanoseconds
+        steps = waiting.prefix(waiting.lastIndex { $0.since.nanoseconds <= latest }.map { $0 + 1 } ?? 0)
+        (offered, compared, offersLeft) = (nil, nil, Self.queriedMax)
+        nodes.removeAll(keepingCapacity: true)
+        guard !steps.isEmpty else { return [] }
+        balancer.refresh(from: peers, at: now)
+        for _ in peers.indices {
+            guard nodes.count < fanOut else { break }
+            cursor = (cursor + 1) % peers.count
+            if !peers[cursor].isSuspect, peers[cursor].condition <= .degraded { nodes.append(peers[cursor]) }
+        }
+        return nodes.isEmpty ? [] : [query(nodes, [])]
+    }
+
+    /// Records the free slots and adapts the fan-out.
+    ///
+    /// The fewer nodes have a queue, the more nodes each one queries until it finds free slots.
+    private mutating func recordLoads(_ offers: [Candidate]) {
+        let queried = nodes.count
+        remainingSlots = [:]
+        for offer in offers where offer.freeSlots > 0 { remainingSlots[offer.peer] = offer.freeSlots }
+        if !remainingSlots.isEmpty { nodes.removeAll { remainingSlots[$0.peer] == nil } }
+        let oldest = steps.first?.constraints ?? PlacementConstraints()
+        let fit = remainingSlots.isEmpty ? 0 : nodes.count { $0.condition == .healthy && oldest.isSatisfied(by: $0) }
+        let enough = offers.count(where: \.isRebalancing) + fit / max(1, steps.count)
+        // Zero counts as a quarter, so two such rounds reach the maximum fan-out.
+        fanOut = min(Self.queriedMax, 4 * Self.queriesPerNode * (queried + 1) / (4 * enough + 1) + 1)
+    }
+
+    private mutating func queryForNextStep(at now: MonotonicInstant) -> [Effect] {
+        while !nodes.isEmpty, offersLeft > 0, let step = steps.popFirst() {
+            let condition: NodeCondition =
+                (now - step.since).inSeconds < Self.degradedWaitSeconds ? .healthy : .degraded
+            let fit = nodes.filter { $0.condition <= condition && step.constraints.isSatisfied(by: $0) }
+            guard !fit.isEmpty else { continue }
+            offered = (step, Set(fit.map(\.peer)))
+            offersLeft -= fit.count
+            return [query(fit, step.layers)]
+        }
+        return []
+    }
+
+    /// Moves the step to the free node that lacks the fewest bytes, if the step has waited as long as that transfer
+    /// takes.
+    private mutating func move(
+        _ step: Step, _ offers: [Candidate], of queried: Set<PeerID>, at now: MonotonicInstant
+    ) -> [Effect] {
+        let best = offers.filter { $0.freeSlots > 0 }.min { $0.pullSeconds < $1.pullSeconds }
+        let target = best.flatMap { $0.pullSeconds <= (now - step.since).inSeconds ? $0.peer : nil }
+        if let target { remainingSlots[target, default: 0] -= 1 }
+        // A node that did not answer is not queried again in this round.
+        let free = Set(offers.filter { $0.freeSlots > 0 }.map(\.peer))
+        nodes.removeAll { queried.contains($0.peer) && !free.contains($0.peer) || remainingSlots[$0.peer] == 0 }
+        return target.map { [.requeue(step.number, to: $0)] } ?? []
+    }
+
+    /// Queries the expected wait of one step here and on some other nodes, when no slot is free.
+    private mutating func compareWaits(at now: MonotonicInstant) -> [Effect] {
+        compared = balancer.next(of: steps, beside: nodes, at: now)
+        guard let (step, queried) = compared else { return [] }
+        let query = OfferQuery(
+            includesCoordinator: true, peers: queried.map(\.peer), layers: step.layers, primary: 0,
+            estimate: step.estimate)
+        return [.ask(query)]
+    }
+
+    private func query(_ nodes: [NodeInfo], _ layers: [LayerDescriptor]) -> Effect {
+        .ask(OfferQuery(includesCoordinator: false, peers: nodes.map(\.peer), layers: layers, primary: 0))
+    }
+}

@@ -1,0 +1,397 @@
+package import ClusterModel
+package import Solver
+
+/// Decides which of a node's waiting steps starts next.
+///
+/// - **Order.** Higher priority goes first, then a small build, then the build with fewer running steps. Equal builds
+///   take turns; a long critical path gives a bounded lead (`DurationEstimate`), and within a round steps from peers go
+///   first. One build's steps start by the length of their critical path, then in arrival order.
+/// - **Spare slots.** A running step cannot be preempted. Instead, a small build gets a spare slot while a big build
+///   has more slots than it, and any build gets one while a build of lower priority runs. A long step in a spare slot
+///   takes over the next regular slot that becomes free. On a crowded node, a build that is known to be large gets no
+///   spare slot.
+/// - **Priority slot.** If it cannot start otherwise, a high-priority build without a running step gets one extra slot.
+/// - **Memory.** A step starts only if its estimated memory fits beside that of the running steps. Other steps may
+///   overtake it only if they leave room for it. No step overtakes an exclusive step.
+///
+/// If no step is running, a waiting step always starts.
+package struct SlotQueue: Sendable {
+    /// The caller's number for a request, unique among the waiting and running steps.
+    package typealias Ticket = Int
+
+    package enum Event: Sendable {
+        case requested(Ticket, SlotRequest)
+        /// The step has ended, or was cancelled or requeued.
+        ///
+        /// An unknown ticket is ignored.
+        case left(Ticket)
+        /// A step with this normalized name had this peak memory.
+        case measured(name: String, peakBytes: Int64)
+        /// The memory available to all steps together has changed; nil, the initial value, means unknown.
+        case memoryChanged(bytes: Int64?)
+        /// The current memory use of all running steps.
+        ///
+        /// It counts if it exceeds their estimates.
+        case memoryHeld(bytes: Int64)
+        /// The time in `wakeAt` has been reached.
+        case woke
+    }
+
+    package enum Effect: Hashable, Sendable {
+        /// The step starts, and holds its slot until the event `left`.
+        case grant(Ticket, isSpare: Bool)
+        /// The queue is full; the ticket is dropped.
+        case refuse(Ticket)
+    }
+
+    /// The default queue limit: several times as many steps as one coordinator dispatches, so that it cannot fill all
+    /// nodes.
+    package static let waitingMaxDefault = 4_096
+    /// A step that has run this long is likely to continue, and makes its build count as big.
+    package static let longStep = Duration.seconds(3)
+    /// A build that has used this much slot time counts as big.
+    static let bigUse = Duration.seconds(10)
+    /// A build counts as small until it has used this much slot time.
+    ///
+    /// After that it is small only beside a build that has used `bigFactor` times as much.
+    static let smallUse = Duration.seconds(60)
+    static let bigFactor = 4
+    /// The interval at which the queue checks whether a build has become big.
+    static let wakeInterval = Duration.seconds(1)
+    /// The slot time of a build without steps is kept at least this long, because its next step may be about to arrive.
+    static let usageTTL = Duration.seconds(60)
+
+    /// A step leads by one turn per this many seconds of its critical path, up to `leadMax` turns.
+    private static let secondsPerTurn = 1.0
+    private static let leadMax = 256.0
+    /// The number of consecutive steps of small builds that go first before a step of another build does.
+    package static let smallStreakMax = 4
+    /// With this many builds on a node, builds that are known to be large leave the spare slots to small ones.
+    private static let crowdedBuildsMin = 3
+
+    /// The lowest rank starts first.
+    private typealias Rank = (priority: Int, size: Int, running: Int, turn: Double, origin: Int, arrival: Int)
+
+    private struct Running: Sendable {
+        var request: SlotRequest
+        var since: MonotonicInstant
+        var isSpare: Bool
+        /// Whether the step overtook one that was waiting for memory.
+        var hasOvertaken: Bool
+    }
+
+    package let slots: Int
+    package let spareSlots: Int
+    private let hasPrioritySlot: Bool
+    package let waitingMax: Int
+    /// The time at which a step may start without any other event; the caller sends `woke` then.
+    package private(set) var wakeAt: MonotonicInstant?
+
+    private var waiting: [Ticket: (request: SlotRequest, arrival: Int)] = [:]
+    private var queuedEstimates = QueuedEstimates()
+    private var running: [Ticket: Running] = [:]
+    private var usageByBuild: [BuildID: BuildSlotUsage] = [:]
+    /// The builds with waiting steps.
+    private var waitingBuilds: Set<BuildID> = []
+    private var sparesTaken = 0
+    /// The step in the priority slot, which is a spare slot that does not count in `sparesTaken`.
+    private var priorityTicket: Ticket?
+    /// The number of consecutive steps of small builds that got a slot.
+    private var smallStreak = 0
+    private var arrivals = 0
+    private var round = 0
+    private var sweptAt: MonotonicInstant?
+    private var memoryBytes: Int64?
+    private var heldBytes: Int64 = 0
+    private var memoryEstimates = MemoryEstimates()
+
+    /// At most `slots + spareSlots` steps run at once, and one more with `hasPrioritySlot`; at most `waitingMax` wait.
+    package init(slots: Int, spareSlots: Int = 0, hasPrioritySlot: Bool = false, waitingMax: Int = waitingMaxDefault) {
+        precondition(slots > 0 && spareSlots >= 0, "a queue with \(slots) slots and \(spareSlots) spare ones")
+        self.slots = slots
+        self.spareSlots = spareSlots
+        self.hasPrioritySlot = hasPrioritySlot
+        self.waitingMax = waitingMax
+    }
+
+    /// Returns the default number of spare slots: enough for the fair share of a second build.
+    package static func spareSlots(beside slots: Int) -> Int { (slots + 1) / 2 }
+
+    /// The number of running steps, including those in spare slots.
+    package var runningCount: Int { running.count }
+    package var waitingCount: Int { waiting.count }
+
+    /// The builds that have running steps, each once, ordered by the start of their oldest step.
+    package var holders: [BuildID] {
+        var seen: Set<BuildID> = []
+        let steps = running.sorted { ($0.value.since, $0.key) < ($1.value.since, $1.key) }
+        return steps.map(\.value.request.build).filter { seen.insert($0).inserted }
+    }
+
+    /// Handles an event and returns the steps that start now, in order.
+    package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
+        switch event {
+        case .requested(let ticket, let request):
+            // An exclusive step is a retry, which was admitted before.
+            guard waiting.count < waitingMax || request.isExclusive else { return [.refuse(ticket)] }
+            enqueue(ticket, request, at: now)
+        case .left(let ticket): remove(ticket, at: now)
+        case .measured(let name, let peak): memoryEstimates.record(name, peak: peak)
+        case .memoryChanged(let bytes): memoryBytes = bytes
+        case .memoryHeld(let bytes): heldBytes = bytes
+        case .woke: break
+        }
+        var effects: [Effect] = []
+        while let effect = startNext(at: now) ?? startInPrioritySlot(at: now) { effects.append(effect) }
+        let mayLend =
+            sparesTaken < spareSlots && waitingBuilds.contains { (usageByBuild[$0]?.running ?? 0) < running.count }
+        wakeAt = mayLend ? wakeAt.flatMap { $0 > now ? $0 : nil } ?? now + Self.wakeInterval : nil
+        return effects
+    }
+
+    /// Returns the reason why a step waits; nil if it is not waiting.
+    package func wait(of ticket: Ticket) -> SlotWait? {
+        guard let request = waiting[ticket]?.request else { return nil }
+        if isAtLimit(request), let steps = request.stepsMax { return .limit(steps: steps) }
+        if request.isExclusive { return .emptyNode }
+        if running.values.contains(where: \.request.isExclusive) { return .otherStep }
+        if !fits(request) { return .memory(bytes: memoryEstimates.expected(request)) }
+        return hasFreeSlot ? .otherStep : .slot
+    }
+
+    /// Whether a new step would start at once in a spare slot.
+    package func wouldGrantSpareSlot(to request: SlotRequest, at now: MonotonicInstant) -> Bool {
+        if !hasFreeSlot, qualifiesForPrioritySlot(request) { return true }
+        let usage = usageByBuild[request.build] ?? BuildSlotUsage(at: now)
+        guard !hasFreeSlot, sparesTaken < spareSlots, usage.waiting.isEmpty else { return false }
+        guard !running.values.contains(where: \.request.isExclusive) else { return false }
+        return slotHolders(at: now).contains { $0.yields(to: request, of: usage, at: now) }
+    }
+
+    /// Returns the seconds until a step would get a slot, if all steps take as long as estimated.
+    ///
+    /// The `arriving` steps will be queued before it. `isWaiting` means that the step is already in this queue.
+    /// Priorities, turns and memory are ignored.
+    package func expectedWait(
+        of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool = false,
+        at now: MonotonicInstant
+    ) -> Double {
+        var remaining = running.values.map { other in
+            let (expected, run) = (other.request.estimate?.seconds ?? 0, (now - other.since).inSeconds)
+            // A step that has exceeded its estimate may run much longer.
+            return expected > run ? expected - run : max(run / 2, expected > 0 ? 0 : DurationEstimate.defaultSeconds)
+        }
+        remaining += repeatElement(0, count: max(0, slots - remaining.count))
+        remaining.sort()
+        remaining.removeFirst(remaining.count - slots)
+        return queuedEstimates.wait(of: step, behind: arriving, isWaiting: isWaiting, remaining: remaining)
+    }
+
+    // MARK: Adding and removing steps
+
+    private mutating func enqueue(_ ticket: Ticket, _ request: SlotRequest, at now: MonotonicInstant) {
+        precondition(waiting[ticket] == nil && running[ticket] == nil, "ticket \(ticket) was requested twice")
+        forgetIdleBuilds(at: now)
+        arrivals += 1
+        waiting[ticket] = (request, arrivals)
+        queuedEstimates.add(ticket, request)
+        var usage = usageByBuild.removeValue(forKey: request.build) ?? BuildSlotUsage(at: now)
+        if waitingBuilds.insert(request.build).inserted { usage.turn = round + 1 }
+        // Priorities can differ within a build: a step shared with a more urgent build has that build's priority.
+        let last = usage.waiting.lastIndex { other in
+            guard let other = waiting[other]?.request else { return true }
+            return (other.priority, other.isExclusive ? 1 : 0, other.estimate?.chainSeconds ?? 0)
+                >= (request.priority, request.isExclusive ? 1 : 0, request.estimate?.chainSeconds ?? 0)
+        }
+        usage.waiting.insert(ticket, at: last.map { $0 + 1 } ?? 0)
+        usageByBuild[request.build] = usage
+    }
+
+    private mutating func remove(_ ticket: Ticket, at now: MonotonicInstant) {
+        if let build = waiting.removeValue(forKey: ticket)?.request.build {
+            queuedEstimates.remove(ticket)
+            if let index = usageByBuild[build]?.waiting.firstIndex(of: ticket) {
+                usageByBuild[build]?.waiting.remove(at: index)
+            }
+            if usageByBuild[build]?.waiting.isEmpty == true { waitingBuilds.remove(build) }
+        } else if let step = running.removeValue(forKey: ticket) {
+            usageByBuild[step.request.build]?.add(running: -1, at: now)
+            if step.isSpare { freeSpareSlot(of: ticket) } else { takeOverSlot(at: now) }
+        }
+    }
+
+    /// Moves the oldest long step from a spare slot to the regular slot that became free.
+    private mutating func takeOverSlot(at now: MonotonicInstant) {
+        guard sparesTaken > 0 || priorityTicket != nil else { return }
+        let long = running.filter { $0.value.isSpare && now - $0.value.since >= Self.longStep }
+        guard let oldest = long.min(by: { ($0.value.since, $0.key) < ($1.value.since, $1.key) }) else { return }
+        running[oldest.key]?.isSpare = false
+        freeSpareSlot(of: oldest.key)
+    }
+
+    private mutating func freeSpareSlot(of ticket: Ticket) {
+        if ticket == priorityTicket { priorityTicket = nil } else { sparesTaken -= 1 }
+    }
+
+    private mutating func forgetIdleBuilds(at now: MonotonicInstant) {
+        if let sweptAt, now - sweptAt < Self.usageTTL { return }
+        sweptAt = now
+        usageByBuild = usageByBuild.filter { !$0.value.isIdle || now - $0.value.countedAt < Self.usageTTL }
+    }
+
+    // MARK: Starting steps
+
+    private var hasFreeSlot: Bool { running.count - sparesTaken - (priorityTicket == nil ? 0 : 1) < slots }
+
+    private func qualifiesForPrioritySlot(_ request: SlotRequest) -> Bool {
+        hasPrioritySlot && priorityTicket == nil && request.priority == .high && !request.isExclusive
+            && usageByBuild[request.build]?.running ?? 0 == 0 && fits(request)
+    }
+
+    /// Starts a high-priority step, even beside an exclusive step, because that step may hang.
+    private mutating func startInPrioritySlot(at now: MonotonicInstant) -> Effect? {
+        guard hasPrioritySlot, priorityTicket == nil else { return nil }
+        let qualified = waitingBuilds.compactMap { build -> (ticket: Ticket, request: SlotRequest, arrival: Int)? in
+            guard let ticket = usageByBuild[build]?.waiting.first, let (request, arrival) = waiting[ticket] else {
+                return nil
+            }
+            return qualifiesForPrioritySlot(request) ? (ticket, request, arrival) : nil
+        }
+        guard let first = qualified.min(by: { $0.arrival < $1.arrival }) else { return nil }
+        priorityTicket = first.ticket
+        return start(first.ticket, first.request, hasOvertaken: false, at: now)
+    }
+
+    private mutating func startNext(at now: MonotonicInstant) -> Effect? {
+        guard !waitingBuilds.isEmpty, hasFreeSlot || sparesTaken < spareSlots else { return nil }
+        guard !running.values.contains(where: \.request.isExclusive) else { return nil }
+        var blocked: SlotRequest?
+        for ticket in candidates(at: now) {
+            guard let request = waiting[ticket]?.request else { continue }
+            guard running.isEmpty || (!request.isExclusive && fits(request)) else {
+                if request.isExclusive { return nil }
+                blocked = blocked ?? request
+                continue
+            }
+            if let blocked {
+                let passing = running.values.filter(\.hasOvertaken)
+                guard fits(blocked, beside: passing, and: memoryEstimates.expected(request)) else { continue }
+            }
+            return start(ticket, request, hasOvertaken: blocked != nil, at: now)
+        }
+        return nil
+    }
+
+    private mutating func start(
+        _ ticket: Ticket, _ request: SlotRequest, hasOvertaken: Bool, at now: MonotonicInstant
+    ) -> Effect {
+        let isSpare = ticket == priorityTicket || !hasFreeSlot
+        remove(ticket, at: now)
+        running[ticket] = Running(request: request, since: now, isSpare: isSpare, hasOvertaken: hasOvertaken)
+        if isSpare, ticket != priorityTicket { sparesTaken += 1 }
+        if request.estimate?.isSmall != true { smallStreak = 0 } else if !isSpare { smallStreak += 1 }
+        round = max(round, usageByBuild[request.build]?.turn ?? 0)
+        usageByBuild[request.build]?.turn = round + 1
+        usageByBuild[request.build]?.add(running: 1, at: now)
+        return .grant(ticket, isSpare: isSpare)
+    }
+
+    /// Returns the first waiting step of each build that may have a slot now, in rank order.
+    private func candidates(at now: MonotonicInstant) -> [Ticket] {
+        let slotHolders = hasFreeSlot ? nil : self.slotHolders(at: now)
+        // Fast path: a long queue is checked every second, and usually none of its steps may have a spare slot.
+        if let slotHolders,
+            !queuedEstimates.steps.contains(where: { step in
+                slotHolders.contains { $0.mayYield(to: step.priority, step.estimate) }
+            })
+        {
+            return []
+        }
+        var found: [(ticket: Ticket, rank: Rank)] = []
+        found.reserveCapacity(waitingBuilds.count)
+        for build in waitingBuilds {
+            guard let usage = usageByBuild[build], let ticket = usage.waiting.first,
+                let (request, arrival) = waiting[ticket], !isAtLimit(request)
+            else { continue }
+            if let slotHolders, !slotHolders.contains(where: { $0.yields(to: request, of: usage, at: now) }) {
+                continue
+            }
+            found.append((ticket, rank(request, of: usage, arrival: arrival)))
+        }
+        // Arrival numbers are unique, so the order of the set does not affect the result.
+        return found.sorted { $0.rank < $1.rank }.map(\.ticket)
+    }
+
+    private func rank(_ request: SlotRequest, of usage: BuildSlotUsage, arrival: Int) -> Rank {
+        let isSmall = request.estimate?.isSmall == true
+        let lead = isSmall ? 0 : min(Self.leadMax, (request.estimate?.chainSeconds ?? 0) / Self.secondsPerTurn)
+        let goesFirst = isSmall == (smallStreak < Self.smallStreakMax || !hasFreeSlot)
+        return (
+            -request.priority.rawValue, goesFirst ? 0 : 1, usage.running, Double(usage.turn) - lead,
+            request.isFromPeer ? 0 : 1, arrival
+        )
+    }
+
+    private func isAtLimit(_ request: SlotRequest) -> Bool {
+        request.stepsMax.map { (usageByBuild[request.build]?.running ?? 0) >= max(1, $0) } ?? false
+    }
+
+    /// Whether the request's estimated memory is available now.
+    private func fits(_ request: SlotRequest) -> Bool {
+        fits(request, beside: running.values) && fits(request, beside: [], and: heldBytes)
+    }
+
+    /// Whether the request, these steps and `more` bytes fit in memory together.
+    private func fits(_ request: SlotRequest, beside steps: some Sequence<Running>, and more: Int64 = 0) -> Bool {
+        guard let memoryBytes else { return true }
+        return steps.reduce(memoryEstimates.expected(request) + more) { $0 + memoryEstimates.expected($1.request) }
+            <= memoryBytes
+    }
+
+    // MARK: Spare slots
+
+    /// A step in a regular slot.
+    ///
+    /// It cannot be preempted, so a build that would preempt it gets a spare slot.
+    private struct SlotHolder {
+        var priority: BuildPriority
+        /// The number of running steps and the slot time of its build; nil unless the build is big.
+        var big: (running: Int, used: Duration)?
+        /// A build that is known to have more seconds of work gets no spare slot on account of this step.
+        var yieldsToSecondsMax: Double
+
+        /// Whether it may yield to such a step, regardless of the slot time that the step's build has used here.
+        func mayYield(to other: BuildPriority, _ estimate: DurationEstimate?) -> Bool {
+            guard other == priority else { return other > priority }
+            return big != nil && estimate?.buildSeconds ?? 0 <= yieldsToSecondsMax
+        }
+
+        func yields(to request: SlotRequest, of usage: BuildSlotUsage, at now: MonotonicInstant) -> Bool {
+            guard mayYield(to: request.priority, request.estimate) else { return false }
+            guard request.priority == priority else { return true }
+            guard let big, big.running > usage.running else { return false }
+            let used = usage.used(at: now)
+            return used < SlotQueue.smallUse || used * SlotQueue.bigFactor <= big.used
+        }
+    }
+
+    /// Returns the steps in regular slots.
+    ///
+    /// A build is big if it could fill the node, has a long step, or has used much slot time.
+    private func slotHolders(at now: MonotonicInstant) -> [SlotHolder] {
+        let isCrowded =
+            waitingBuilds.count >= Self.crowdedBuildsMin
+            || waitingBuilds.union(running.values.map(\.request.build)).count >= Self.crowdedBuildsMin
+        return running.values.compactMap { step in
+            guard !step.isSpare, let usage = usageByBuild[step.request.build] else { return nil }
+            let used = usage.used(at: now)
+            let isWide = usage.running + usage.waiting.count >= max(2, slots)
+            let isBig = isWide || now - step.since >= Self.longStep || used >= Self.bigUse
+            let size = max(used.inSeconds, step.request.estimate?.buildSeconds ?? 0)
+            return SlotHolder(
+                priority: step.request.priority, big: isBig ? (usage.running, used) : nil,
+                yieldsToSecondsMax: isCrowded
+                    ? max(DurationEstimate.smallSecondsMax, size / Double(Self.bigFactor)) : .infinity)
+        }
+    }
+}

@@ -1,0 +1,50 @@
+package import ClusterModel
+package import Solver
+
+/// A step's request for a slot, with everything that determines its rank.
+package struct SlotRequest: Hashable, Sendable {
+    package var build: BuildID
+    /// Whether a peer sent the step.
+    ///
+    /// It then goes first among equals, which favours finishing work over starting it.
+    package var isFromPeer: Bool
+    package var priority: BuildPriority
+    /// The step waits while this many steps of its build are running; nil for no limit.
+    package var stepsMax: Int?
+    /// The step's normalized name (`RunTimeEstimates.normalize`), which keys its memory estimate.
+    package var name: String
+    /// The step's own memory limit; nil for none.
+    package var memoryBytesMax: Int64?
+    /// Whether no other step may run beside it.
+    package var isExclusive: Bool
+    /// The coordinator's estimate; nil for operations other than exec.
+    package var estimate: DurationEstimate?
+
+    package init(
+        build: BuildID, isFromPeer: Bool = false, priority: BuildPriority = .normal, stepsMax: Int? = nil,
+        name: String = "", memoryBytesMax: Int64? = nil, isExclusive: Bool = false, estimate: DurationEstimate? = nil
+    ) {
+        self.build = build
+        self.isFromPeer = isFromPeer
+        self.priority = priority
+        self.stepsMax = stepsMax
+        self.name = name
+        self.memoryBytesMax = memoryBytesMax
+        self.isExclusive = isExclusive
+        self.estimate = estimate
+    }
+}
+
+/// The reason why a step is waiting for a slot.
+package enum SlotWait: Hashable, Sendable {
+    /// All slots are taken.
+    case slot
+    /// The build has reached its limit of parallel steps.
+    case limit(steps: Int)
+    /// The step's estimated memory does not fit beside the running steps.
+    case memory(bytes: Int64)
+    /// The step is exclusive, and other steps are still running.
+    case emptyNode
+    /// An exclusive step is running, or an earlier step is waiting for memory.
+    case otherStep
+}

@@ -1,0 +1,164 @@
+internal import CacheMap
+internal import ClusterModel
+internal import LLB
+internal import OCI
+
+/// Recovery from lost nodes and lost results.
+extension Solver {
+    mutating func lost(_ id: VertexID, on node: PeerID) {
+        // A report about an earlier attempt may arrive after the vertex was placed elsewhere.
+        guard live[id]?.state == .running(on: node) else { return }
+        exclude(node, from: id)
+        guard let vertex = live[id], vertex.excluded.count - vertex.refusals.count < Self.executorsLostMax else {
+            fail(
+                id,
+                VertexFailure("the step lost \(Self.executorsLostMax) executors in a row; check those nodes' logs"))
+            return
+        }
+        live[id]?.state = .awaitingInputs
+        queue.append(id)
+    }
+
+    mutating func exclude(_ node: PeerID, from id: VertexID) {
+        live[id]?.excluded.append(node)
+        if let segment = live[id]?.segment, segmentNodes[segment] == node { segmentNodes[segment] = nil }
+    }
+
+    mutating func nodeLost(_ node: PeerID) {
+        segmentNodes = segmentNodes.filter { $0.value != node }
+        // Fast path: in a large cluster most losses affect no vertex here.
+        let isTouched = live.values.indices.contains {
+            live.values[$0].state == .running(on: node)
+                || live.values[$0].inferredResult?.holders.contains(node) == true
+                || live.values[$0].result?.holders.contains(node) == true
+        }
+        for id in isTouched ? order : [] {
+            if live[id]?.state == .running(on: node) {
+                effects.append(.cancel(id))
+                lost(id, on: node)
+            }
+            live[id]?.inferredResult?.holders.removeAll { $0 == node }
+            guard live[id]?.result?.holders.contains(node) == true else { continue }
+            live[id]?.result?.holders.removeAll { $0 == node }
+            if live[id]?.result?.holders.isEmpty == true { forgetResult(of: id) }
+        }
+    }
+
+    mutating func inputLost(_ id: VertexID, _ input: Int) {
+        // The index comes from another node and may be invalid.
+        guard let vertex = live[id], vertex.inputs.indices.contains(input) else { return }
+        let edge = vertex.inputs[input]
+        switch vertex.state {
+        case .running: live[id]?.state = .awaitingInputs
+        case .digesting: live[id]?.state = .awaitingContent
+        default: return
+        }
+        if vertex.inputVersions.indices.contains(input), vertex.inputVersions[input] == live[edge.vertex]?.resultVersion
+        {
+            loseResult(of: edge.vertex)
+        }
+        queue.append(id)
+    }
+
+    mutating func resultLost(_ edge: Edge, of build: BuildID) {
+        for id in order where id.digest == edge.vertex && live[id]?.builds.contains(build) == true {
+            loseResult(of: id)
+        }
+    }
+
+    /// Discards a result that its live holders failed to deliver, and stops trusting those holders for it.
+    private mutating func loseResult(of id: VertexID) {
+        guard let vertex = live[id], vertex.state == .done else { return }
+        precondition(
+            vertex.resultsLost <= Self.resultsLostMax, "\(id.digest) is rebuilt after \(vertex.resultsLost) losses")
+        live[id]?.failedHolders += (vertex.result?.holders ?? []).filter { !vertex.failedHolders.contains($0) }
+        live[id]?.resultsLost += 1
+        guard vertex.resultsLost < Self.resultsLostMax else {
+            live[id]?.result = nil
+            live[id]?.state = .awaitingInputs
+            fail(id, VertexFailure("the nodes that built this result lost it repeatedly; check their logs"))
+            return
+        }
+        forgetResult(of: id)
+    }
+
+    /// Discards a result that no node holds.
+    ///
+    /// Consumers that still need it cause it to be rebuilt.
+    mutating func forgetResult(of id: VertexID) {
+        guard live[id]?.state == .done else { return }
+        restart(id)
+        queue += live[id]?.consumers ?? []
+    }
+
+    /// Resets all descendants, including their keys, because the vertex's result has changed.
+    mutating func forgetDescendants(of id: VertexID) {
+        var (stack, seen) = (live[id]?.consumers ?? [], Set<VertexID>())
+        while let next = stack.popLast() {
+            guard seen.insert(next).inserted, let vertex = live[next] else { continue }
+            stack += vertex.consumers
+            switch vertex.state {
+            case .failed: continue
+            case .running, .lookingUp, .digesting: effects.append(.cancel(next))
+            default: break
+            }
+            wakeDuplicates(of: next)
+            if let key = vertex.key, uncachedRuns[key] == next { uncachedRuns[key] = nil }
+            live[next] = vertex.reset
+            live[next]?.ignoresDefinitionKey = vertex.dependsOnContent
+            if targets.contains(where: { $0.edge.vertex == next }) { demandResult(next) }
+        }
+    }
+
+    /// Applies invalidations to the live graph.
+    ///
+    /// After a refresh, running builds keep their results, and later builds do not share their vertices. After a
+    /// revocation, running builds rebuild the results.
+    mutating func invalidated(_ invalidations: [Invalidation]) {
+        let byKey = Dictionary(invalidations.map { ($0.key, $0) }) { $1 }
+        guard live.values.contains(where: { $0.key.flatMap { byKey[$0] } != nil }) else { return }
+        var isStale = false
+        for id in order {
+            guard let vertex = live[id], let key = vertex.key, let invalidation = byKey[key] else { continue }
+            if let run = vertex.result?.lineage[key], run.generation >= invalidation.generation { continue }
+            guard invalidation.holder == nil else {
+                isStale = isStale || !vertex.ignoresCache || vertex.result != nil
+                continue
+            }
+            forgetResult(of: id)
+            live[id]?.inferredResult = nil
+            live[id]?.assumedRun = nil
+            // A step that ignores the cache must not find its old run under its per-build key.
+            live[id]?.resultsLost = max(1, vertex.resultsLost)
+            forgetDescendants(of: id)
+        }
+        if isStale { epoch += 1 }
+    }
+
+    mutating func restart(_ id: VertexID) {
+        guard let vertex = live[id] else { return }
+        let isOver = if case .failed = vertex.state { true } else { vertex.state == .done }
+        precondition(isOver, "\(id.digest) restarted while it is \(vertex.state)")
+        if let result = vertex.result, !vertex.isSource {
+            live[id]?.inferredResult = VertexResult(outputs: result.outputs, holders: [], lineage: result.lineage)
+        }
+        live[id]?.result = nil
+        live[id]?.isResultWanted = false
+        live[id]?.isReported = false
+        let fresh: LiveVertex.State = vertex.ignoresCache ? .awaitingInputs : .keyed
+        live[id]?.state = vertex.key == nil || vertex.isSource ? .idle : fresh
+        // Consumers demand a key only once, so the vertex has to be queued again here.
+        if vertex.key == nil { queue.append(id) }
+        if targets.contains(where: { $0.edge.vertex == id }) { demandResult(id) }
+    }
+}
+
+extension FoundRecord {
+    /// Returns the record without the given holders; nil if no holder is left.
+    func without(_ failedHolders: [PeerID]) -> FoundRecord? {
+        guard !failedHolders.isEmpty else { return self }
+        var rest = self
+        rest.result.holders.removeAll(where: failedHolders.contains)
+        return rest.result.holders.isEmpty ? nil : rest
+    }
+}

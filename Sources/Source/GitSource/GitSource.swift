@@ -1,0 +1,270 @@
+package import ClusterModel
+internal import Foundation
+package import Interfaces
+package import OCI
+package import Snapshots
+internal import Synchronization
+internal import Tasks
+
+/// The git source: resolves a ref, fetches its commit once, and checks it out into a layer.
+package final class GitSource: Sendable {
+    /// The raw objects of a revision.
+    package struct Objects: Sendable, Hashable {
+        package var commit: GitObject
+        /// The annotated tag; nil if the ref points directly to the commit.
+        package var tag: GitObject?
+    }
+
+    private struct RefQuery: Hashable {
+        var url: String
+        var ref: String
+        var bundle: GitBundle?
+    }
+
+    private let snapshots: SnapshotStore
+    /// The bare repositories that are cached between builds.
+    package let store: RepositoryStore
+    private let forwardAgent: SSHAgentForwarder
+    /// Returns the path of a bundle's blob.
+    private let blobPath: @Sendable (Digest) -> String
+    /// Resolved refs, which stay fixed for the rest of a session.
+    private let sessionCache = Mutex(SessionCache<RefQuery, GitRevision>())
+    /// Resolved revisions by source cache key.
+    private let revisionsByKey = Mutex<[String: GitRevision]>([:])
+    private static let revisionsByKeyMax = 10_000
+    private let submodules = SubmoduleCache()
+    /// The submodule scope of each commit that a session has read.
+    private let submoduleScope = Mutex(SessionCache<CommitLocation, String>())
+
+    /// Creates a source that caches repositories in `directory`, which is created if necessary.
+    package init(
+        snapshots: SnapshotStore, directory: String, blobPath: @escaping @Sendable (Digest) -> String,
+        forwardAgent: @escaping SSHAgentForwarder
+    ) throws {
+        self.snapshots = snapshots
+        self.blobPath = blobPath
+        self.forwardAgent = forwardAgent
+        store = try RepositoryStore(root: directory)
+    }
+
+    /// Caches the revision of a source's cache key for the fetch that follows.
+    package func cache(_ revision: GitRevision, as key: String) {
+        revisionsByKey.withLock { revisionsByKey in
+            if revisionsByKey.count >= Self.revisionsByKeyMax { revisionsByKey = [:] }
+            revisionsByKey[key] = revision
+        }
+    }
+
+    /// Returns the revision of a source's cache key; nil if it has been evicted.
+    package func cachedRevision(as key: String) -> GitRevision? { revisionsByKey.withLock { $0[key] } }
+
+    /// Resolves the ref, which also proves that the client may read the remote.
+    ///
+    /// An earlier result for one of `sessions` (default: the context's session) is reused for all of them, so a build
+    /// sees one commit.
+    ///
+    /// - Throws: `GitError`, also if the checksum differs or a required signature is missing.
+    package func resolve(
+        _ request: GitRequest, context: OperationContext, sessions: [any StepSession] = []
+    ) async throws -> GitRevision {
+        let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
+        let query = RefQuery(
+            url: request.remote.url, ref: request.pinned ?? request.ref, bundle: request.bundle)
+        let known = sessionCache.withLock { sessionCache in sessions.compactMap { sessionCache[$0, query] }.first }
+        var revision: GitRevision
+        if let known, (try? known.check(request.checksum)) != nil {
+            revision = known
+        } else {
+            revision = try await lookUp(request, context)
+            try revision.check(request.checksum)
+        }
+        sessionCache.withLock { [revision] sessionCache in
+            for session in sessions { sessionCache[session, query] = revision }
+        }
+        if request.fetchesByCommit, !GitRequest.isCommit(request.ref), !request.ref.isEmpty {
+            revision.ref = request.ref.hasPrefix("refs/") ? request.ref : "refs/heads/" + request.ref
+        }
+        if let signature = request.signature {
+            let objects = try await objects(of: revision, request, context: context)
+            try await signature.verify(commit: objects.commit, tag: objects.tag, remote: request.remote.shownURL)
+        }
+        return revision
+    }
+
+    private func lookUp(_ request: GitRequest, _ context: OperationContext) async throws -> GitRevision {
+        let ref = request.ref.isEmpty || request.pinned != nil ? "HEAD" : request.ref
+        let patterns = ref == "HEAD" ? [ref] : [ref, ref + "^{}"]
+        let listing = try await store.withScratch { scratch in
+            try await userInfo(request, context).use(in: scratch) { program in
+                var program = program
+                // Ignore the configuration of any repository that contains this directory.
+                program.environment.append("GIT_CEILING_DIRECTORIES=" + scratch)
+                return try await program.forRemote.run(
+                    ["ls-remote", "--symref", GitCLI.remoteName] + patterns, in: scratch,
+                    .query("fetch remote", request.remote))
+            }
+        }
+        if let pinned = request.pinned { return GitRevision(ref: pinned, object: pinned) }
+        return try GitRevision(listing: String(decoding: listing, as: UTF8.self), request: request)
+    }
+
+    /// Resolves the ref and determines which clients may share its checkout, by checking access to its submodules.
+    ///
+    /// - Throws: the same errors as `resolve`.
+    package func identify(
+        _ request: GitRequest, context: OperationContext, sessions: [any StepSession] = []
+    ) async throws -> GitRevision {
+        var revision = try await resolve(request, context: context, sessions: sessions)
+        guard !request.skipsSubmodules, !request.makesBundle else { return revision }
+        let place = CommitLocation(remote: request.remote, object: revision.object)
+        guard submodules[place]?.isEmpty != true else { return revision }
+        // An anonymous checkout contains only public files, so all clients can share it.
+        guard try await userInfo(request, context).credentialsHash() != GitAuthentication.anonymous else {
+            return revision
+        }
+        let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
+        if let known = submoduleScope.withLock({ submoduleScope in
+            sessions.compactMap { submoduleScope[$0, place] }.first
+        }) {
+            revision.submoduleScope = known
+            return revision
+        }
+        switch try await checkSubmodules(place, revision, request, context) {
+        case .none: return revision
+        case .readable: revision.submoduleScope = "all who may read them"
+        case .unknown: revision.submoduleScope = try await userInfo(request, context).credentialsHash()
+        }
+        submoduleScope.withLock { [revision] submoduleScope in
+            for session in sessions { submoduleScope[session, place] = revision.submoduleScope }
+        }
+        return revision
+    }
+
+    private func checkSubmodules(
+        _ place: CommitLocation, _ revision: GitRevision, _ request: GitRequest, _ context: OperationContext
+    ) async throws -> SubmoduleAccessCheck.Outcome {
+        let checkSubmodules = { @Sendable [store, submodules] in
+            try await WaitNotice.during("reading the submodules of \(request.remote.shownURL)", context.progress) { _ in
+                try await store.withScratch { scratch in
+                    try await self.userInfo(request, context).use(in: scratch) { program in
+                        try await SubmoduleAccessCheck(program: program, scratch: scratch, cache: submodules).run(
+                            on: place)
+                    }
+                }
+            }
+        }
+        let isBundle = request.bundle != nil
+        if !isBundle {
+            let outcome = try await checkSubmodules()
+            // Credentials often change with each CI job, so an unknown outcome would prevent all sharing.
+            guard outcome == .unknown, submodules[place] == nil else { return outcome }
+        }
+        // The commit must be fetched anyway, and it contains the submodule list.
+        let isListed = try await withObject(revision, request, context) { [submodules] program, repository, _ in
+            do {
+                _ = try await submodules.load(place) {
+                    try await SubmoduleAccessCheck.submodules(of: place, in: repository, program)
+                }
+                return true
+            } catch {
+                // Git may still be able to check the submodules out.
+                try Task.checkCancellation()
+                return false
+            }
+        }
+        guard isListed else { return .unknown }
+        return try await checkSubmodules()
+    }
+
+    /// Returns the raw commit, and the tag if there is one.
+    package func objects(
+        of revision: GitRevision, _ request: GitRequest, context: OperationContext
+    ) async throws -> Objects {
+        try await withObject(revision, request, context) { program, repository, _ in
+            let read = { @Sendable (kind: String, name: String) async throws -> GitObject in
+                GitObject(
+                    try await program.run(
+                        ["--git-dir=" + repository, "cat-file", kind, name], in: "/",
+                        .local("read the \(kind) of", request.remote)))
+            }
+            let kind = String(decoding: try await read("-t", revision.object).bytes, as: UTF8.self)
+            return Objects(
+                commit: try await read("commit", revision.object + "^{commit}"),
+                tag: kind.hasPrefix("tag") ? try await read("tag", revision.object) : nil)
+        }
+    }
+
+    /// Checks out a revision as a layer.
+    package func tree(
+        _ request: GitRequest, _ revision: GitRevision, context: OperationContext
+    ) async throws -> LayerChain {
+        try await withObject(revision, request, context) { [snapshots] program, repository, scratch in
+            let work = try await BlockingThread.run { try snapshots.prepare(over: .scratch) }
+            do {
+                try await GitCheckout(
+                    program: program, request: request, revision: revision, repository: repository, scratch: scratch,
+                    root: work.path
+                ).run()
+                return try await BlockingThread.run {
+                    LayerChain(try snapshots.commit(work).map { [$0] } ?? [])
+                }
+            } catch {
+                _ = try? await BlockingThread.run { snapshots.discard(work) }
+                throw error
+            }
+        }
+    }
+
+    /// Runs `body` with a repository that has the object, and with a scratch directory.
+    private func withObject<Value: Sendable>(
+        _ revision: GitRevision, _ request: GitRequest, _ context: OperationContext,
+        _ body: @escaping @Sendable (GitCLI, _ repository: String, _ scratch: String) async throws -> Value
+    ) async throws -> Value {
+        // A bundle gets its own repository: it proves no access to the remote's cached objects.
+        let kind = GitFetch.objectFormat(of: revision.object) + (request.bundle.map { " \($0.digest)" } ?? "")
+        return try await store.withScratch { scratch in
+            try await userInfo(request, context).use(in: scratch) { [store] program in
+                var program = program
+                let log = GitProgressLogger(context: context)
+                program.onOutput = { log.parse($0) }
+                let loggingProgram = program
+                var need = RepositoryStore.FetchRequest(
+                    remote: request.remote, kind: kind, isPresent: { GitFetch.has(revision.object, in: $0) },
+                    fetch: {
+                        try await GitFetch(
+                            program: loggingProgram, remote: request.remote, object: revision.object, repository: $0
+                        ).run()
+                    })
+                need.progress = context.progress
+                return try await store.withRepository(for: need, scratch: scratch) {
+                    try await body(loggingProgram, $0, scratch)
+                }
+            }
+        }
+    }
+
+    private func userInfo(_ request: GitRequest, _ context: OperationContext) -> GitAuthentication {
+        GitAuthentication(
+            request: request, session: context.session, forwardAgent: forwardAgent,
+            bundlePath: request.bundle.map { blobPath($0.digest) })
+    }
+}
+
+/// Forwards git's output to the build's log and progress.
+private final class GitProgressLogger: Sendable {
+    private let context: OperationContext
+    private let parser = Mutex(GitOutputParser())
+
+    init(context: OperationContext) { self.context = context }
+
+    func parse(_ piece: ArraySlice<UInt8>) {
+        for part in parser.withLock({ $0.parse(piece) }) {
+            switch part {
+            case .line(let line): context.log(2, Array((line + "\n").utf8))
+            case .progress(let name, let current, let total):
+                // Omit the counts: clients show them as bytes, but git counts objects.
+                context.progress(ProgressStatus(name, isDone: current == total))
+            }
+        }
+    }
+}

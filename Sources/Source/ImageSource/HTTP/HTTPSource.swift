@@ -1,0 +1,250 @@
+package import ClusterModel
+package import ContentStore
+internal import Foundation
+package import HTTP
+package import Interfaces
+package import OCI
+package import Snapshots
+internal import Synchronization
+internal import Tasks
+
+/// The HTTP source (`http://`, `https://`): downloads a file once, and revalidates it in later builds.
+package final class HTTPSource: Sendable {
+    /// Some servers allow or log builders by user agent, and BuildKit's clients look for its name.
+    private static let userAgent = "peerbuild (like buildkit/v0)"
+
+    private let client: HTTPClient
+    private let limits: HTTPLimits
+    private let content: ContentStore
+    private let snapshots: SnapshotStore
+    private let cache: HTTPSourceCache
+    /// Resolved URLs, which stay fixed for the rest of a session.
+    private let sessionCache = Mutex(SessionCache<Digest, HTTPSourceCache.Entry>())
+
+    /// Creates a source that stores the validators of past downloads in `cacheDirectory`, which is created if
+    /// necessary.
+    package init(
+        content: ContentStore, snapshots: SnapshotStore, cacheDirectory: String, limits: HTTPLimits = HTTPLimits()
+    ) throws {
+        self.content = content
+        self.snapshots = snapshots
+        cache = try HTTPSourceCache(directory: cacheDirectory)
+        self.limits = limits
+        client = HTTPClient(limits: limits)
+    }
+
+    package func shutdown() { client.shutdown() }
+
+    /// Returns a file's metadata for a frontend, before the source is built.
+    ///
+    /// If a checksum is given, it is trusted and no request is sent; the modification time is then unknown.
+    package func preview(
+        _ url: String, attributes: HTTPAttributes, context: OperationContext
+    ) async throws -> HTTPFile {
+        guard let checksum = attributes.checksum, attributes.signature == nil else {
+            return try await resolve(url, attributes: attributes, context: context)
+        }
+        return HTTPSourceCache.Entry(digest: checksum).file(url: url, attributes: attributes)
+    }
+
+    /// Resolves a URL to its current content, which is in the content store afterwards.
+    ///
+    /// An earlier result for one of `sessions` (default: the context's session) is reused for all of them, so a build
+    /// sees one content. No request is sent if a checksum matches a cached public download.
+    package func resolve(
+        _ url: String, attributes: HTTPAttributes, context: OperationContext, sessions: [any StepSession] = []
+    ) async throws -> HTTPFile {
+        let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
+        let requestKey = HTTPSourceCache.requestKey(url, attributes)
+        let known = sessionCache.withLock { sessionCache in sessions.compactMap { sessionCache[$0, requestKey] }.first }
+        let entry: HTTPSourceCache.Entry
+        if let known, try await content.hasIntact(known.digest) {
+            entry = known
+        } else {
+            entry = try await current(url, attributes, context)
+        }
+        // An authenticated download is only for its own client; other clients must query the server themselves.
+        if entry.isPublic == true || sessions.count == 1 {
+            sessionCache.withLock { sessionCache in
+                for session in sessions { sessionCache[session, requestKey] = entry }
+            }
+        }
+        if let checksum = attributes.checksum, checksum != entry.digest {
+            throw HTTPSourceError.checksum(url, wanted: checksum, actual: entry.digest)
+        }
+        if let signature = attributes.signature {
+            try await signature.verify(content.path(of: entry.digest), url: url)
+        }
+        return entry.file(url: url, attributes: attributes)
+    }
+
+    /// Hashes a downloaded file in the way that its signature requires.
+    package func hash(of file: HTTPFile, as request: SuffixedHash.Request) async throws -> SuffixedHash {
+        let reader = try content.reader(of: file.digest)
+        return try await BlockingThread.runPooled {
+            var hasher = SuffixedHasher(request)
+            try reader.scan { piece in
+                hasher.update(piece)
+                return true
+            }
+            return hasher.finish()
+        }
+    }
+
+    /// Creates a layer that contains only the downloaded file.
+    package func tree(of file: HTTPFile) async throws -> LayerChain {
+        try await SingleFileLayer(content: content, snapshots: snapshots).make(file)
+    }
+
+    private func current(
+        _ url: String, _ attributes: HTTPAttributes, _ context: OperationContext
+    ) async throws -> HTTPSourceCache.Entry {
+        let upload = Self.uploadPath(url)
+        let key = upload == nil ? HTTPSourceCache.key(url, attributes) : HTTPSourceCache.requestKey(url, attributes)
+        var known = cache.entry(for: key)
+        if let digest = known?.digest, try await !content.hasIntact(digest) { known = nil }
+        if let upload {
+            // The client can upload the content only once, but a build reads it several times.
+            if let known { return known }
+            let entry = HTTPSourceCache.Entry(digest: try await receive(upload, context: context))
+            try cache.store(entry, for: key)
+            return entry
+        }
+        // A public download that matches the checksum is reusable with any file name, mode or owner.
+        for entry in [known, cache.entry(for: HTTPSourceCache.requestKey(url, attributes))].compactMap(\.self)
+        where entry.isPublic == true && entry.digest == attributes.checksum {
+            if try await content.hasIntact(entry.digest) { return entry }
+        }
+        var request = HTTPRequest(url: url)
+        request.acceptsGzip = true
+        request.set("User-Agent", Self.userAgent)
+        for (name, value) in attributes.headers.sorted(by: { $0.key < $1.key }) { request.set(name, value) }
+        let authorization = try await authorization(url, attributes: attributes, context: context)
+        if let authorization { request.set("Authorization", authorization) }
+        request.waiting = { text, isOver in context.progress(ProgressStatus(text, action: "waiting", isDone: isOver)) }
+        do {
+            if let known, try await isUnchanged(known, request) { return known }
+            var entry = try await download(request, known: known, context: context)
+            entry.isPublic = authorization == nil
+            try cache.store(entry, for: key)
+            if entry.isPublic == true { try cache.store(entry, for: HTTPSourceCache.requestKey(url, attributes)) }
+            return entry
+        } catch let failure as HTTPError {
+            throw HTTPSourceError.unreachable(url, failure.description)
+        }
+    }
+
+    // MARK: Uploads
+
+    /// Returns the path of a client upload (`http://buildkit-session/ID`), such as a context from standard input.
+    private static func uploadPath(_ url: String) -> String? {
+        let prefix = "http://buildkit-session/"
+        return url.hasPrefix(prefix) ? "/" + url.dropFirst(prefix.count) : nil
+    }
+
+    private func receive(_ path: String, context: OperationContext) async throws -> Digest {
+        // Only the coordinator has the client's session, so uploads always run there.
+        guard let session = context.session as? any ClientSession else {
+            throw HTTPSourceError.clientMissing
+        }
+        let writer = try content.ingest()
+        defer { writer.abort() }
+        let progress = context.progress
+        try await session.openUpload(path: path) { bytes in
+            try writer.write(bytes)
+            progress(ProgressStatus("receiving the context", current: writer.written))
+        }
+        let digest = try writer.commit()
+        progress(ProgressStatus("receiving the context", current: writer.written, total: writer.written, isDone: true))
+        return digest
+    }
+
+    // MARK: Downloads
+
+    /// Builds the `Authorization` header from the source's secret, else the host's token secret, else its header
+    /// secret.
+    private func authorization(
+        _ url: String, attributes: HTTPAttributes, context: OperationContext
+    ) async throws -> String? {
+        if let id = attributes.authHeaderSecret {
+            guard let secret = try await context.session?.secret(id) else {
+                throw HTTPSourceError.secretMissing(url, id)
+            }
+            return String(decoding: secret, as: UTF8.self)
+        }
+        guard let session = context.session, let host = URL(string: url)?.host else { return nil }
+        if let token = try await session.secret("HTTP_AUTH_TOKEN_" + host) {
+            return "Bearer " + String(decoding: token, as: UTF8.self)
+        }
+        return try await session.secret("HTTP_AUTH_HEADER_" + host).map { String(decoding: $0, as: UTF8.self) }
+    }
+
+    /// Revalidates with a HEAD request, because some servers send the whole file despite a conditional GET.
+    ///
+    /// If a server drops or ignores the HEAD request, the result is false and the GET decides.
+    private func isUnchanged(_ known: HTTPSourceCache.Entry, _ request: HTTPRequest) async throws -> Bool {
+        guard let etag = known.etag else { return false }
+        var request = request
+        request.method = "HEAD"
+        request.set("If-None-Match", etag)
+        let response: HTTPResponse
+        do {
+            response = try await client.send(request)
+        } catch let failure as HTTPError where failure.retryReason != nil && failure.retryReason != .unknownHost {
+            return false
+        }
+        guard let current = response.header("ETag") else { return response.status == 304 }
+        return (response.status == 200 || response.status == 304) && Self.opaque(current) == Self.opaque(etag)
+    }
+
+    /// Strips the weak prefix from an ETag; a server may add it when it compresses the response.
+    private static func opaque(_ tag: String) -> Substring { tag.hasPrefix("W/") ? tag.dropFirst(2) : tag[...] }
+
+    private func download(
+        _ request: HTTPRequest, known: HTTPSourceCache.Entry?, context: OperationContext
+    ) async throws -> HTTPSourceCache.Entry {
+        var request = request
+        if let etag = known?.etag {
+            request.set("If-None-Match", etag)
+        } else if let time = known?.lastModified {
+            request.set("If-Modified-Since", time)
+        }
+        request.transfersBlob = true
+        var backoff = Backoff(limits)
+        let (text, notice) = ("retrying " + request.url, request.waiting)
+        while true {
+            do {
+                let response = try await client.send(request)
+                if try await backoff.wait(after: response.retryReason, text: text, notice: notice) { continue }
+                return try await store(response, to: request, known: known, context: context)
+            } catch let failure as HTTPError {
+                guard try await backoff.wait(after: failure.retryReason, text: text, notice: notice) else {
+                    throw failure
+                }
+            }
+        }
+    }
+
+    private func store(
+        _ response: HTTPResponse, to request: HTTPRequest, known: HTTPSourceCache.Entry?, context: OperationContext
+    ) async throws -> HTTPSourceCache.Entry {
+        if response.status == 304, let known { return known }
+        guard (200..<300).contains(response.status) else {
+            throw HTTPSourceError.status(request.url, response.status, response.reason)
+        }
+        let isCompressed = response.header("Content-Encoding") != nil
+        let total = isCompressed ? 0 : response.header("Content-Length").flatMap { Int64($0) } ?? 0
+        let id = "downloading " + request.url
+        let writer = try content.ingest()
+        defer { writer.abort() }
+        for try await piece in response.body {
+            try writer.write(piece)
+            context.progress(ProgressStatus(id, current: writer.written, total: total))
+        }
+        let digest = try writer.commit()
+        context.progress(ProgressStatus(id, current: writer.written, total: writer.written, isDone: true))
+        return HTTPSourceCache.Entry(
+            digest: digest, etag: response.header("ETag"), lastModified: response.header("Last-Modified"),
+            disposition: response.header("Content-Disposition"))
+    }
+}

@@ -1,0 +1,209 @@
+package import ClusterModel
+internal import ContentStore
+package import Interfaces
+package import OCI
+package import Registry
+internal import Telemetry
+
+/// The registry image source (`docker-image://`): resolves references and pulls images.
+package final class RegistryImageSource: Sendable {
+    private let registry: RegistryClient
+    let loader: ImageLoader
+    private let resolutions: ResolutionCache
+
+    private let sharing: (any ImageSharing)?
+
+    /// Creates the source; with `sharing`, blobs are fetched through the cluster.
+    package init(
+        registry: RegistryClient, loader: ImageLoader, resolutions: ResolutionCache = ResolutionCache(),
+        sharing: (any ImageSharing)? = nil
+    ) {
+        self.registry = registry
+        self.loader = loader
+        self.resolutions = resolutions
+        self.sharing = sharing
+    }
+
+    /// Resolves a reference to its digest and its config for `platform`.
+    ///
+    /// No layer is pulled. The registry is queried once per session, with that session's credentials.
+    ///
+    /// - Throws: `ImageError.unresolved` with the registry's reason.
+    package func resolve(
+        _ reference: Reference, platform: Platform, mode: ImageResolveMode = .standard,
+        credentials: any CredentialSource, progress: @escaping OperationContext.Progress = { _ in }
+    ) async throws -> ResolvedImage {
+        let span = Span.begin("resolving \(reference)")
+        defer { span?.end() }
+        return try await Self.wrappingErrors(reference) {
+            let access = access(reference, credentials, progress)
+            let (root, warning) = try await root(mode, access)
+            let loaded = try await loader.load(root, for: platform, from: access.provider)
+            return ResolvedImage(digest: root.digest, config: loaded.config, warning: warning)
+        }
+    }
+
+    /// Resolves a reference to its digest, which also proves that the session may pull the image.
+    package func digest(
+        of reference: Reference, mode: ImageResolveMode = .standard, credentials: any CredentialSource,
+        progress: @escaping OperationContext.Progress = { _ in }
+    ) async throws -> Digest {
+        try await Self.wrappingErrors(reference) {
+            try await root(mode, access(reference, credentials, progress)).0.digest
+        }
+    }
+
+    /// Whether there are credentials for the reference's registry or one of its mirrors.
+    ///
+    /// Also true if the reference has only ever resolved with credentials, because a client may have just a token.
+    package func hasCredentials(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
+        if await resolutions.isPrivate(reference) { return true }
+        return try await !access(reference, credentials) { _ in }.credentialHashes().isEmpty
+    }
+
+    /// Fetches one blob of a repository into the content store, with the session's credentials.
+    ///
+    /// If the registry has served the blob before, only access is checked.
+    package func receive(
+        _ blob: Digest, of reference: Reference, credentials: any CredentialSource,
+        progress: @escaping OperationContext.Progress
+    ) async throws {
+        try await Self.wrappingErrors(reference) {
+            let access = access(reference, credentials, progress)
+            let found = try await access.repository.blob(blob)
+            let host = reference.host
+            if try await loader.content.hasIntact(blob), await resolutions.hasServed(host, blob) { return }
+            try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
+            await resolutions.markServed(host, blob)
+        }
+    }
+
+    static func wrappingErrors<Value>(
+        _ reference: Reference, _ body: () async throws -> Value
+    ) async throws -> Value {
+        do {
+            return try await body()
+        } catch let error as RegistryError {
+            throw ImageError.unresolved(reference.description, error.reason)
+        } catch let error as ImageError {
+            throw ImageError.unresolved(reference.description, error.description)
+        }
+    }
+
+    /// Pulls and unpacks the missing layers of the image for `platform`, and returns its chain.
+    ///
+    /// `isAuthorized` means that the coordinator has already checked access, so a reference with a digest needs no
+    /// registry request. `blobFetcher` is tried for each blob before the registry.
+    package func fetch(
+        _ reference: Reference, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
+        credentials: any CredentialSource, isAuthorized: Bool = false, blobFetcher: BlobFetcher? = nil,
+        progress: @escaping OperationContext.Progress = { _ in }
+    ) async throws -> LayerChain {
+        let access = access(reference, credentials, progress)
+        let id = "resolve \(reference)"
+        progress(.started(id))
+        let root: Descriptor
+        var warning: String?
+        if isAuthorized, let digest = reference.digest {
+            root = ImageLoader.root(digest)
+        } else {
+            (root, warning) = try await self.root(.standard, access)
+        }
+        if let warning { progress(.done("warning: " + warning)) }
+        try attributes.check(root.digest, of: reference.description)
+        let loaded = try await loader.load(root, for: platform, from: access.provider)
+        progress(.done(id))
+        var fetcher = blobFetcher
+        if let sharing {
+            fetcher = {
+                try await sharing.fetchBlob($0, from: access.source)
+                return true
+            }
+        }
+        return try await loader.layers(
+            of: loaded, limit: attributes.layerLimit, from: access.provider, blobFetcher: fetcher, progress: progress)
+    }
+
+    /// A repository and its blobs, accessed with one client's credentials.
+    struct Access: Sendable {
+        var repository: Repository
+        var provider: any BlobProvider
+        var source: SharedSource
+        var credentials: RecordingCredentials
+
+        var reference: Reference { repository.reference }
+
+        /// Returns the hashes of the session's credentials for the registry and its mirrors.
+        func credentialHashes() async throws -> Set<CredentialsHash> {
+            let all = RecordingCredentials(credentials)
+            for host in repository.hosts { _ = try await all.credentials(forHost: host) }
+            return all.credentialHashes
+        }
+    }
+
+    func access(
+        _ reference: Reference, _ credentials: any CredentialSource, _ progress: @escaping OperationContext.Progress
+    ) -> Access {
+        let credentials = RecordingCredentials(credentials)
+        let repository = registry.repository(of: reference, credentials: credentials) { text, isOver in
+            progress(ProgressStatus(text, action: "waiting", isDone: isOver))
+        }
+        let blobs = RegistryBlobs(repository)
+        let source = SharedSource(
+            reference: reference, provider: blobs, credentials: credentials, progress: progress)
+        let shared = sharing.map { SharedBlobs(base: blobs, source: source, sharing: $0, loader: loader) }
+        return Access(repository: repository, provider: shared ?? blobs, source: source, credentials: credentials)
+    }
+
+    /// Resolves a reference to its root descriptor, with a warning if a stale resolution was used.
+    func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
+        let (reference, session) = (access.reference, access.credentials.session)
+        if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
+        if mode == .local, let known = await resolutions.known(reference, to: try await access.credentialHashes()),
+            loader.content.contains(known.digest)
+        {
+            return (known, nil)
+        }
+        do {
+            let root = try await access.repository.resolve()
+            try await receive(root.digest, access)
+            await resolutions.set(
+                reference, root, session: session, credentialHashes: access.credentials.credentialHashes)
+            return (root, nil)
+        } catch let error as RegistryError where error.isTransient && mode != .pull {
+            return try await recent(access, instead: error)
+        }
+    }
+
+    /// Docker Hub is trusted without a download: no client controls it, and its rate limit counts GET but not HEAD
+    /// requests.
+    private static let hub = "docker.io"
+
+    /// Downloads a manifest once per host.
+    ///
+    /// A registry that only claims a digest could otherwise gain access to the cached image.
+    private func receive(_ manifest: Digest, _ access: Access) async throws {
+        let host = access.reference.host
+        guard host != Self.hub, await !resolutions.hasServed(host, manifest) else { return }
+        let bytes = try await access.repository.manifest(manifest).bytes
+        try loader.content.put(bytes, expected: manifest)
+        await resolutions.markServed(host, manifest)
+    }
+
+    /// Falls back to a recent resolution for these credentials while the registry is unavailable; rethrows `error` if
+    /// there is none.
+    private func recent(_ access: Access, instead error: RegistryError) async throws -> (Descriptor, warning: String?) {
+        let reference = access.reference
+        let credentialHashes = try await access.credentialHashes()
+        var known = await resolutions.recent(reference, to: credentialHashes)
+        if known == nil { known = await sharing?.resolutionFromPeers(of: reference, to: credentialHashes) }
+        guard let known else { throw error }
+        // A reference with a digest cannot be stale.
+        guard reference.digest == nil else { return (known.descriptor, nil) }
+        let minutes = known.age.components.seconds / 60
+        let warning =
+            "\(reference.familiar): \(error.reason); using \(known.descriptor.digest), "
+            + "to which \(known.node) resolved it \(minutes) min ago"
+        return (known.descriptor, warning)
+    }
+}

@@ -1,0 +1,19 @@
+package import Interfaces
+internal import Registry
+
+/// The registry credentials of a build's client; anonymous if the build has no session.
+package struct SessionCredentials: CredentialSource {
+    private let services: (any StepSession)?
+
+    package init(_ session: (any StepSession)?) { services = session }
+
+    package var session: (any AnyObject & Sendable)? { services }
+
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        try await services?.credentials(forHost: host)
+    }
+
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        try await services?.registryToken(for: request)
+    }
+}

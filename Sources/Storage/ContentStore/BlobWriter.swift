@@ -1,0 +1,106 @@
+internal import Files
+internal import Glibc
+package import OCI
+internal import Synchronization
+
+/// Writes a blob to a temporary file and hashes it on the way.
+package final class BlobWriter: Sendable {
+    private struct State {
+        /// Nil after commit or abort.
+        var file: FileDescriptor?
+        var hasher = DigestHasher()
+        var checksum: UInt32 = 0
+        var written: Int64 = 0
+    }
+
+    private let store: ContentStore
+    private let path: String
+    private let state: Mutex<State>
+
+    init(store: ContentStore, path: String) throws(ContentStoreError) {
+        let file: FileDescriptor
+        do throws(SystemError) {
+            file = try FileDescriptor.open(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600)
+        } catch {
+            throw ContentStoreError(error)
+        }
+        self.store = store
+        self.path = path
+        state = Mutex(State(file: file))
+    }
+
+    deinit { abort() }
+
+    /// The number of bytes written.
+    package var written: Int64 { state.withLock { $0.written } }
+
+    /// Appends bytes.
+    ///
+    /// - Throws: `.diskFull`, after which the writer must be discarded.
+    package func write(_ bytes: UnsafeRawBufferPointer) throws(ContentStoreError) {
+        try state.withLock { state throws(ContentStoreError) in
+            guard let file = state.file else { preconditionFailure("a blob writer was used after commit or abort") }
+            do throws(SystemError) { try file.writeAll(bytes, name: path) } catch { throw ContentStoreError(error) }
+            state.hasher.update(bytes)
+            state.checksum = ChecksumCache.checksum(bytes, after: state.checksum)
+            state.written += Int64(bytes.count)
+        }
+    }
+
+    package func write(_ bytes: some Sequence<UInt8>) throws(ContentStoreError) {
+        let contiguous = [UInt8](bytes)
+        let result = contiguous.withUnsafeBytes { raw in
+            Result { () throws(ContentStoreError) in try write(raw) }
+        }
+        try result.get()
+    }
+
+    /// Reads up to `count` of the bytes written so far, from `offset`; returns nil after commit or abort.
+    package func bytes(at offset: Int64, count: Int) throws(ContentStoreError) -> [UInt8]? {
+        try state.withLock { state throws(ContentStoreError) in
+            guard let file = state.file else { return nil }
+            let wanted = Int(max(0, min(Int64(count), state.written - offset)))
+            var failure: SystemError?
+            let bytes = [UInt8](unsafeUninitializedCapacity: wanted) { buffer, filled in
+                do throws(SystemError) {
+                    filled = try file.read(into: UnsafeMutableRawBufferPointer(buffer), at: offset, name: path)
+                } catch { failure = error }
+            }
+            if let failure { throw ContentStoreError(failure) }
+            return bytes
+        }
+    }
+
+    /// Verifies, syncs and publishes the blob; an existing copy is kept unless it is damaged.
+    ///
+    /// - Throws: `.digestMismatch` if the digest differs from `expected`; the bytes are then discarded.
+    @discardableResult
+    package func commit(expected: Digest? = nil) throws(ContentStoreError) -> Digest {
+        let digest = state.withLock { $0.hasher.finish() }
+        if let expected, expected != digest {
+            abort()
+            throw .digestMismatch(expected: expected, actual: digest)
+        }
+        store.checksums.insert(state.withLock { $0.checksum }, for: digest)
+        if try store.verify(digest) {
+            abort()
+            return digest
+        }
+        try state.withLock { state throws(ContentStoreError) in
+            guard let file = state.file else { preconditionFailure("a blob writer was used after commit or abort") }
+            guard store.disk.sync(file.number) == 0 else { throw .last("fsync", path) }
+            try store.adopt(path, as: digest)
+            state.file = nil
+        }
+        return digest
+    }
+
+    /// Discards the bytes; it has no effect after `commit`.
+    package func abort() {
+        state.withLock { state in
+            guard state.file != nil else { return }
+            unlink(path)
+            state.file = nil
+        }
+    }
+}

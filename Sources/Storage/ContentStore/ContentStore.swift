@@ -1,0 +1,144 @@
+internal import Files
+internal import Glibc
+package import OCI
+internal import Synchronization
+
+/// A content-addressed store of blobs on disk.
+///
+/// A blob is either complete, verified and durable, or absent. Blobs are in `blobs/sha256/<hex>`, and unfinished writes
+/// in `ingest/<number>`. The store is thread-safe; only one process may write to a root.
+package final class ContentStore: Sendable {
+    package let root: String
+    let disk: DiskCalls
+    let checksums = ChecksumCache()
+    let damageObserver = Mutex<(@Sendable (String) -> Void)?>(nil)
+    private let ingests = Atomic<UInt64>(0)
+    private let leases = Mutex(BlobLeases())
+
+    /// Opens the store at `root`, creates its directories, and removes unfinished writes.
+    package init(root: String, disk: DiskCalls = .system) throws(ContentStoreError) {
+        self.root = root
+        self.disk = disk
+        for path in [root, root + "/blobs", root + "/blobs/sha256", root + "/ingest"] {
+            guard mkdir(path, 0o700) == 0 || errno == EEXIST else { throw .last("mkdir", path) }
+        }
+        for name in try Self.names(in: root + "/ingest") { unlink(root + "/ingest/" + name) }
+    }
+
+    /// Opens the store at `root` read-only, while another process may be using it.
+    package init(reading root: String) {
+        self.root = root
+        disk = .system
+    }
+
+    package func path(of digest: Digest) -> String { root + "/blobs/sha256/" + digest.hex }
+
+    package func contains(_ digest: Digest) -> Bool {
+        // Touch first, so that a blob found here is not evicted afterwards.
+        withLeases { $0.touch(digest) }
+        return access(path(of: digest), F_OK) == 0
+    }
+
+    func withLeases<Value, Failure: Error>(
+        _ body: (inout BlobLeases) throws(Failure) -> Value
+    ) throws(Failure) -> Value {
+        try leases.withLock { (leases) throws(Failure) in try body(&leases) }
+    }
+
+    /// Returns a blob's size in bytes.
+    ///
+    /// - Throws: `.notFound`.
+    package func size(of digest: Digest) throws(ContentStoreError) -> Int64 {
+        var status = stat()
+        guard stat(path(of: digest), &status) == 0 else {
+            throw errno == ENOENT ? .notFound(digest) : .last("stat", path(of: digest))
+        }
+        return Int64(status.st_size)
+    }
+
+    /// Starts writing a blob.
+    ///
+    /// The blob is invisible until `BlobWriter.commit`; releasing the writer discards it.
+    package func ingest() throws(ContentStoreError) -> BlobWriter {
+        let number = ingests.add(1, ordering: .relaxed).newValue
+        return try BlobWriter(store: self, path: root + "/ingest/\(number)")
+    }
+
+    /// Stores a blob from memory.
+    ///
+    /// - Throws: `.digestMismatch` if its digest differs from `expected`.
+    @discardableResult
+    package func put(_ bytes: [UInt8], expected: Digest? = nil) throws(ContentStoreError) -> Digest {
+        let writer = try ingest()
+        try writer.write(bytes)
+        return try writer.commit(expected: expected)
+    }
+
+    /// Opens a blob for reading; it can be read to its end even if it is deleted meanwhile.
+    package func reader(of digest: Digest) throws(ContentStoreError) -> BlobReader {
+        withLeases { $0.touch(digest) }
+        return try BlobReader(path: path(of: digest), digest: digest)
+    }
+
+    /// Reads and verifies a whole blob, such as a manifest or config.
+    ///
+    /// - Throws: `.tooLarge`, before any allocation, if it exceeds `maximum` bytes; `.notFound` also for a damaged
+    ///   blob, which is deleted.
+    package func read(_ digest: Digest, maximum: Int64 = 64 << 20) throws(ContentStoreError) -> [UInt8] {
+        let reader = try reader(of: digest)
+        guard reader.size <= maximum else { throw .tooLarge(digest, size: reader.size, maximum: maximum) }
+        let bytes = try reader.bytes(at: 0, count: Int(reader.size))
+        let actual = Digest.of(bytes)
+        guard actual == digest else {
+            try discard(reader, BlobDamage(digest: digest, path: reader.path, size: reader.size, actual: actual))
+            throw .notFound(digest)
+        }
+        return bytes
+    }
+
+    /// Deletes a blob if it exists.
+    package func delete(_ digest: Digest) throws(ContentStoreError) {
+        guard unlink(path(of: digest)) == 0 || errno == ENOENT else { throw .last("unlink", path(of: digest)) }
+    }
+
+    /// Returns a blob's disk usage and its last write and read times in Unix nanoseconds; nil if it does not exist.
+    ///
+    /// File systems update the read time once a day or never, so it is at least the write time.
+    package func facts(of digest: Digest) -> (bytes: Int64, written: Int64, read: Int64)? {
+        var status = stat()
+        guard stat(path(of: digest), &status) == 0 else { return nil }
+        func nanoseconds(_ time: timespec) -> Int64 { Int64(time.tv_sec) * 1_000_000_000 + Int64(time.tv_nsec) }
+        let written = nanoseconds(status.st_mtim)
+        // st_blocks counts 512-byte units (stat(3type)).
+        return (Int64(status.st_blocks) * 512, written, max(written, nanoseconds(status.st_atim)))
+    }
+
+    /// Lists all blobs in digest order.
+    package func list() throws(ContentStoreError) -> [Digest] {
+        try Self.names(in: root + "/blobs/sha256").compactMap { Digest(hex: $0) }.sorted()
+    }
+
+    /// Moves a verified, synced file into place and syncs the directory.
+    func adopt(_ file: String, as digest: Digest) throws(ContentStoreError) {
+        let target = path(of: digest)
+        withLeases { $0.touch(digest) }
+        // A second writer of the same blob replaces identical bytes; open readers keep their inode.
+        guard disk.rename(file, target) == 0 else { throw .last("rename", target) }
+        let directory: FileDescriptor
+        do throws(SystemError) {
+            directory = try FileDescriptor.open(root + "/blobs/sha256", O_RDONLY | O_DIRECTORY)
+        } catch {
+            throw ContentStoreError(error)
+        }
+        guard disk.sync(directory.number) == 0 else { throw .last("fsync", root + "/blobs/sha256") }
+    }
+
+    private static func names(in path: String) throws(ContentStoreError) -> [String] {
+        do throws(SystemError) {
+            let directory = try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY)
+            return try DirectoryListing.names(in: directory, shown: path).map { String(decoding: $0, as: UTF8.self) }
+        } catch {
+            throw ContentStoreError(error)
+        }
+    }
+}

@@ -1,0 +1,87 @@
+package import Interfaces
+package import OCI
+internal import Synchronization
+
+/// A source of registry credentials; it is queried only after a registry sends a challenge.
+package protocol CredentialSource: Sendable {
+    /// Returns the credentials for a host such as `registry-1.docker.io` or `localhost:5000`; nil for anonymous access.
+    func credentials(forHost host: String) async throws -> RegistryCredentials?
+    /// Returns a token that the client has configured or fetches itself, if any.
+    func token(for request: RegistryTokenRequest) async throws -> RegistryToken?
+    /// The client session that owns the credentials; registry responses are cached until it ends.
+    var session: (any AnyObject & Sendable)? { get }
+}
+
+extension CredentialSource {
+    package var session: (any AnyObject & Sendable)? { nil }
+
+    /// Provides no tokens.
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
+}
+
+/// A source without credentials, for anonymous access.
+package struct AnonymousCredentials: CredentialSource {
+    package init() {}
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
+}
+
+/// A credential source backed by closures.
+package struct ClosureCredentials: CredentialSource {
+    private let provider: @Sendable (_ host: String) async throws -> RegistryCredentials?
+    private let tokenProvider: @Sendable (RegistryTokenRequest) async throws -> RegistryToken?
+
+    package init(
+        _ provider: @escaping @Sendable (_ host: String) async throws -> RegistryCredentials?,
+        token: @escaping @Sendable (RegistryTokenRequest) async throws -> RegistryToken? = { _ in nil }
+    ) {
+        self.provider = provider
+        tokenProvider = token
+    }
+
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? { try await provider(host) }
+
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        try await tokenProvider(request)
+    }
+}
+
+/// A hash that compares credentials without retaining them.
+///
+/// It exists only in memory and on connections between nodes.
+package struct CredentialsHash: Hashable, Sendable {
+    package let digest: Digest
+
+    package init(digest: Digest) { self.digest = digest }
+
+    /// Hashes the credentials for a registry host.
+    package init(_ fixed: RegistryCredentials, host: String) {
+        digest = Digest.of([host, fixed.username, fixed.secret].joined(separator: "\0").utf8)
+    }
+}
+
+/// Wraps a credential source, and records which credentials were used.
+package final class RecordingCredentials: CredentialSource {
+    private let base: any CredentialSource
+    private let used = Mutex<Set<CredentialsHash>>([])
+
+    package init(_ base: any CredentialSource) { self.base = base }
+
+    package var session: (any AnyObject & Sendable)? { base.session }
+
+    /// The hashes of all credentials that were returned; empty after anonymous access.
+    package var credentialHashes: Set<CredentialsHash> { used.withLock(\.self) }
+
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        let fixed = try await base.credentials(forHost: host)
+        if let fixed, !fixed.secret.isEmpty { used.withLock { _ = $0.insert(CredentialsHash(fixed, host: host)) } }
+        return fixed
+    }
+
+    /// Records a token like other credentials, because content fetched with it is not public.
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        guard let token = try await base.token(for: request) else { return nil }
+        let hash = CredentialsHash(RegistryCredentials(username: "", secret: token.text), host: request.host)
+        used.withLock { _ = $0.insert(hash) }
+        return token
+    }
+}

@@ -1,0 +1,103 @@
+/// The base URL and settings of a registry or one of its mirrors.
+struct RegistryEndpoint: Sendable, Hashable {
+    enum Scheme {
+        case https
+        case http
+        /// TLS without verification, or plain HTTP if the host has no TLS (`http` together with `insecure`).
+        case httpsOrHTTP
+    }
+
+    /// The host and port to connect to.
+    var host: String
+    /// A mirror's path between `/v2/` and the repository; empty or `a/b`.
+    var pathPrefix: String
+    var scheme: Scheme
+    /// The registry host that this endpoint mirrors; nil for the registry itself.
+    var mirrors: String?
+    var settings: RegistryHostConfiguration
+
+    /// The host of Docker Hub's API, which differs from `docker.io` in references.
+    private static let hubHost = "registry-1.docker.io"
+
+    /// Scheme, host and port.
+    var origin: String { (scheme == .http ? "http://" : "https://") + host }
+
+    /// Whether credentials may be sent to `url`: over TLS, to loopback, or if this endpoint is insecure anyway.
+    func maySendCredentials(to url: String) -> Bool {
+        url.hasPrefix("https://") || scheme != .https || settings.insecure || RegistryClient.isLoopback(url)
+    }
+
+    /// Returns the endpoint for a redirect or upload location; a host without its own settings inherits these.
+    func redirected(to other: String, in configuration: RegistryConfiguration) -> RegistryEndpoint {
+        guard other != host.lowercased() else { return self }
+        guard configuration.hosts[other] == nil else { return .registry(other, in: configuration) }
+        return RegistryEndpoint(
+            host: other, pathPrefix: "", scheme: scheme == .https ? .https : .http, mirrors: nil, settings: settings)
+    }
+
+    /// Returns the URL of a repository's `path`, such as `manifests/latest`.
+    func url(repository: String, path: String) -> String {
+        let prefix = pathPrefix.isEmpty ? "" : pathPrefix + "/"
+        let query = mirrors.map { (path.contains("?") ? "&" : "?") + "ns=" + $0 } ?? ""
+        return origin + "/v2/" + prefix + repository + "/" + path + query
+    }
+
+    /// The repository name in token scopes.
+    func scopeName(repository: String) -> String {
+        pathPrefix.isEmpty ? repository : pathPrefix + "/" + repository
+    }
+
+    /// Returns the registry endpoint for the host of a reference.
+    static func registry(_ host: String, in configuration: RegistryConfiguration) -> RegistryEndpoint {
+        let settings = configuration.hosts[host] ?? RegistryHostConfiguration()
+        let allowsHTTP = settings.http ?? isLoopback(host)
+        return RegistryEndpoint(
+            host: host == "docker.io" ? hubHost : host, pathPrefix: "",
+            scheme: !allowsHTTP ? .https : settings.insecure ? .httpsOrHTTP : .http, mirrors: nil, settings: settings)
+    }
+
+    /// The endpoints to pull from, in order: mirrors, then the registry itself.
+    static func forPulling(from host: String, in configuration: RegistryConfiguration) -> [RegistryEndpoint] {
+        let registry = registry(host, in: configuration)
+        return registry.settings.mirrors.map { mirror($0, of: host, in: configuration) } + [registry]
+    }
+
+    private static func mirror(
+        _ text: String, of host: String, in configuration: RegistryConfiguration
+    ) -> RegistryEndpoint {
+        var rest = Substring(text)
+        var scheme: Scheme?
+        if rest.hasPrefix("http://") {
+            scheme = .http
+            rest = rest.dropFirst("http://".count)
+        } else if rest.hasPrefix("https://") {
+            scheme = .https
+            rest = rest.dropFirst("https://".count)
+        }
+        let slash = rest.firstIndex(of: "/") ?? rest.endIndex
+        let mirrorHost = String(rest[..<slash])
+        let path = rest[slash...].split(separator: "/").joined(separator: "/")
+        var endpoint = Self.registry(mirrorHost, in: configuration)
+        endpoint.pathPrefix = path
+        endpoint.scheme = scheme ?? endpoint.scheme
+        endpoint.mirrors = host
+        return endpoint
+    }
+
+    /// Whether `host[:port]` is this machine: `localhost`, 127.0.0.0/8 or ::1.
+    static func isLoopback(_ host: String) -> Bool {
+        if host == "[::1]" || host.hasPrefix("[::1]:") { return true }
+        let name = host.split(separator: ":", maxSplits: 1).first.map(String.init) ?? ""
+        if name == "localhost" { return true }
+        let parts = name.split(separator: ".", omittingEmptySubsequences: false)
+        return parts.count == 4 && parts[0] == "127" && parts.allSatisfy { UInt8($0) != nil }
+    }
+}
+
+extension RegistryClient {
+    /// Whether a URL, an image name or a host names this machine's loopback, which other machines do not reach.
+    package static func isLoopback(_ address: String) -> Bool {
+        let rest = address.firstRange(of: "://").map { address[$0.upperBound...] } ?? address[...]
+        return RegistryEndpoint.isLoopback(String(rest.prefix { $0 != "/" }))
+    }
+}

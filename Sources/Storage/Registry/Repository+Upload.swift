@@ -1,0 +1,150 @@
+internal import GoFormats
+internal import HTTP
+package import OCI
+
+extension Repository {
+    /// The result of an upload.
+    package enum UploadOutcome: Sendable, Hashable {
+        case alreadyExists
+        /// Mounted from another repository of the same registry, without a transfer.
+        case mounted
+        case uploaded
+    }
+
+    /// Uploads a blob unless it already exists or can be mounted from one of `mountSources`.
+    ///
+    /// `mountSources` are repositories of the same registry. `source` is called only if bytes must be sent. `progress`
+    /// receives the number of bytes sent so far.
+    @discardableResult
+    package func upload(
+        _ descriptor: Descriptor, mountSources: [String] = [],
+        progress: @escaping @Sendable (_ bytes: Int64) -> Void = { _ in },
+        from source: @escaping @Sendable () async throws -> BlobSource
+    ) async throws -> UploadOutcome {
+        let subject = reference.name + "@" + descriptor.digest.description
+        return try await retrying { [self] in
+            if try await unlessDenied({ try await has(descriptor.digest, subject: subject) }) == true {
+                return .alreadyExists
+            }
+            var started: HTTPResponse?
+            for other in mountSources where other != reference.repository && started == nil {
+                let query = "?mount=" + descriptor.digest.description + "&from=" + PercentEncoding.encode(other)
+                let response = try await unlessDenied {
+                    try await startUpload(query, scopes: pushScopes + ["repository:\(other):pull"], subject: subject)
+                }
+                if response?.status == 201 { return .mounted }
+                if response?.status == 202, response?.header("Location") != nil { started = response }
+            }
+            let response =
+                if let started { started } else { try await startUpload("", scopes: pushScopes, subject: subject) }
+            if response.status == 201 { return .alreadyExists }
+            guard (200..<300).contains(response.status), let location = response.header("Location") else {
+                throw await response.error(subject: subject, host: pushEndpoint.host)
+            }
+            await response.discard()
+            let url = RegistryURL.absolute(location, origin: HTTPAddress(response.url)?.origin ?? pushEndpoint.origin)
+            try await put(descriptor, source(), at: url, subject: subject, progress: progress)
+            return .uploaded
+        }
+    }
+
+    private func startUpload(_ query: String, scopes: [String], subject: String) async throws -> HTTPResponse {
+        try await send("POST", "blobs/uploads/" + query, endpoint: pushEndpoint, scopes: scopes, subject: subject)
+    }
+
+    /// Runs an optional request; returns nil if the account lacks permission, such as one that may push but not pull.
+    private func unlessDenied<Value>(_ body: () async throws -> Value) async throws -> Value? {
+        do {
+            return try await body()
+        } catch let error as RegistryError where error.kind == .unauthorized || error.kind == .denied {
+            return nil
+        }
+    }
+
+    /// Pushes a manifest or index under `name`, which is a tag or its digest.
+    ///
+    /// Nothing is written if the name already has this manifest, because a registry with immutable tags would reject
+    /// that.
+    package func putManifest(_ bytes: [UInt8], mediaType: String, as name: String) async throws {
+        let subject = name.hasPrefix("sha256:") ? reference.name + "@" + name : reference.name + ":" + name
+        let endpoint = pushEndpoint
+        try await retrying { [self] in
+            let existing = try await send(
+                "HEAD", "manifests/" + name, endpoint: endpoint, scopes: pushScopes, subject: subject,
+                headers: [("Accept", Self.manifestTypes)])
+            if existing.retryReason != nil { throw await existing.error(subject: subject, host: endpoint.host) }
+            if existing.isOK, existing.header("Docker-Content-Digest") == Digest.of(bytes).description { return }
+            let response = try await send(
+                "PUT", "manifests/" + name, endpoint: endpoint, scopes: pushScopes, subject: subject,
+                headers: [("Content-Type", mediaType)], body: HTTPBody(bytes), transfersBlob: true)
+            guard (200..<300).contains(response.status) else {
+                throw await response.error(subject: subject, host: endpoint.host)
+            }
+            let actual = response.header("Docker-Content-Digest").flatMap { Digest($0) }
+            await response.discard()
+            guard actual == nil || actual == Digest.of(bytes) else {
+                throw digestMismatch(
+                    actual ?? Digest.of([]), wanted: Digest.of(bytes), endpoint: endpoint, subject: subject)
+            }
+        }
+    }
+
+    /// Whether the registry itself has the blob; mirrors are not queried.
+    package func has(_ digest: Digest) async throws -> Bool {
+        try await retrying { [self] in try await has(digest, subject: reference.name + "@" + digest.description) }
+    }
+
+    private var pushScopes: [String] { ["repository:\(reference.repository):pull,push"] }
+
+    private func has(_ digest: Digest, subject: String) async throws -> Bool {
+        let response = try await send(
+            "HEAD", "blobs/" + digest.description, endpoint: pushEndpoint, scopes: pushScopes, subject: subject)
+        switch response.status {
+        case 200: return true
+        case 404: return false
+        default: throw await response.error(subject: subject, host: pushEndpoint.host)
+        }
+    }
+
+    /// Sends the blob in one request (distribution-spec, "Pushing a blob monolithically", POST then PUT).
+    private func put(
+        _ descriptor: Descriptor, _ source: BlobSource, at location: String, subject: String,
+        progress: @escaping @Sendable (Int64) -> Void
+    ) async throws {
+        let url = RegistryURL.adding(
+            query: "digest=" + PercentEncoding.encode(descriptor.digest.description), to: location)
+        let body = HTTPBody(size: descriptor.size) { offset, count in
+            let bytes = try source.read(offset, count)
+            progress(offset + Int64(bytes.count))
+            return bytes
+        }
+        var request = HTTPRequest("PUT", url: url, body: body)
+        request.set("Content-Type", "application/octet-stream")
+        request.transfersBlob = true
+        let response = try await send(request, endpoint: pushEndpoint, scopes: pushScopes, subject: subject)
+        guard (200..<300).contains(response.status) else {
+            throw await response.error(subject: subject, host: pushEndpoint.host)
+        }
+        await response.discard()
+    }
+}
+
+/// A blob with random access, so that an upload can be retried.
+package struct BlobSource: Sendable {
+    /// Length in bytes.
+    package var size: Int64
+    /// Reads up to `count` bytes at `offset`; the result is empty only at the end.
+    package var read: @Sendable (_ offset: Int64, _ count: Int) throws -> [UInt8]
+
+    package init(size: Int64, read: @escaping @Sendable (_ offset: Int64, _ count: Int) throws -> [UInt8]) {
+        self.size = size
+        self.read = read
+    }
+
+    /// A blob in memory.
+    package init(_ bytes: [UInt8]) {
+        self.init(size: Int64(bytes.count)) { offset, count in
+            Array(bytes[min(Int(offset), bytes.count)..<min(Int(offset) + count, bytes.count)])
+        }
+    }
+}

@@ -1,0 +1,275 @@
+internal import Foundation
+internal import HTTP
+internal import Logging
+package import OCI
+internal import Synchronization
+
+/// One repository of a registry, accessed with one user's credentials.
+package final class Repository: Sendable {
+    /// The maximum manifest size; registries must accept at least this much (distribution-spec, "Pushing Manifests").
+    package static let manifestBytesMax = 4 << 20
+    /// The maximum size of an image config.
+    package static let configBytesMax = 8 << 20
+
+    package let reference: Reference
+    let configuration: RegistryConfiguration
+    let transport: HTTPTransport
+    let authorizer: Authorizer
+    let pullEndpoints: [RegistryEndpoint]
+    let pushEndpoint: RegistryEndpoint
+    /// The errors of mirrors that sent a corrupt blob, by URL.
+    let corruptBlobs = Mutex<[String: RegistryError]>([:])
+    let logger: Logger
+
+    init(
+        reference: Reference, configuration: RegistryConfiguration, transport: HTTPTransport, authorizer: Authorizer,
+        logger: Logger
+    ) {
+        self.reference = reference
+        self.configuration = configuration
+        self.transport = transport
+        self.authorizer = authorizer
+        self.logger = logger
+        pullEndpoints = RegistryEndpoint.forPulling(from: reference.host, in: configuration)
+        pushEndpoint = RegistryEndpoint.registry(reference.host, in: configuration)
+    }
+
+    /// Resolves the reference's tag or digest, normally with a single HEAD request.
+    package func resolve() async throws -> Descriptor {
+        let subject = reference.description
+        return try await withPullEndpoints { [self] endpoint in
+            let response = try await send(
+                "HEAD", "manifests/" + manifestName, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject,
+                headers: [("Accept", Self.manifestTypes)])
+            if response.isOK, let digest = response.header("Docker-Content-Digest").flatMap({ Digest($0) }),
+                let size = response.contentLength, let type = response.header("Content-Type")
+            {
+                guard reference.digest == nil || reference.digest == digest else {
+                    throw digestMismatch(digest, wanted: reference.digest, endpoint: endpoint, subject: subject)
+                }
+                return Descriptor(mediaType: Self.withoutParameters(type), digest: digest, size: size)
+            }
+            // Only the response to a GET has a body that explains a 403.
+            if !response.isOK, response.status != 405, response.status != 403 {
+                throw await response.error(subject: subject, host: endpoint.host)
+            }
+            return try await manifest(manifestName, expecting: reference.digest, at: endpoint).descriptor
+        }
+    }
+
+    /// Fetches and verifies the manifest or index with this digest.
+    package func manifest(_ digest: Digest) async throws -> (descriptor: Descriptor, bytes: [UInt8]) {
+        try await withPullEndpoints { [self] endpoint in
+            try await manifest(digest.description, expecting: digest, at: endpoint)
+        }
+    }
+
+    private func manifest(
+        _ name: String, expecting digest: Digest?, at endpoint: RegistryEndpoint
+    ) async throws -> (descriptor: Descriptor, bytes: [UInt8]) {
+        let subject = digest.map { reference.name + "@" + $0.description } ?? reference.description
+        let response = try await send(
+            "GET", "manifests/" + name, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject,
+            headers: [("Accept", Self.manifestTypes)])
+        guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
+        let bytes = try await response.body(bytesMax: Self.manifestBytesMax, subject: subject, host: endpoint.host)
+        let actual = Digest.of(bytes)
+        guard digest == nil || digest == actual else {
+            throw digestMismatch(actual, wanted: digest, endpoint: endpoint, subject: subject)
+        }
+        let type = response.header("Content-Type").map(Self.withoutParameters) ?? MediaType.ociManifest
+        return (Descriptor(mediaType: type, digest: actual, size: Int64(bytes.count)), bytes)
+    }
+
+    /// Returns a blob's descriptor from a HEAD request.
+    package func blob(_ digest: Digest) async throws -> Descriptor {
+        let subject = reference.name + "@" + digest.description
+        return try await withPullEndpoints { [self] endpoint in
+            let response = try await send(
+                "HEAD", "blobs/" + digest.description, endpoint: endpoint, scopes: pullScopes(endpoint),
+                subject: subject)
+            guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
+            guard let size = response.contentLength else {
+                throw RegistryError(
+                    .invalid, subject: subject, host: endpoint.host, detail: "the blob has no Content-Length")
+            }
+            return Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
+        }
+    }
+
+    /// Fetches and verifies a small blob; throws if it exceeds `bytesMax`.
+    package func readBlob(_ descriptor: Descriptor, bytesMax: Int = configBytesMax) async throws -> [UInt8] {
+        let subject = reference.name + "@" + descriptor.digest.description
+        return try await withPullEndpoints { [self] endpoint in
+            let response = try await send(
+                "GET", "blobs/" + descriptor.digest.description, endpoint: endpoint, scopes: pullScopes(endpoint),
+                subject: subject)
+            guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
+            let bytes = try await response.body(bytesMax: bytesMax, subject: subject, host: endpoint.host)
+            let actual = Digest.of(bytes)
+            guard actual == descriptor.digest else {
+                throw digestMismatch(actual, wanted: descriptor.digest, endpoint: endpoint, subject: subject)
+            }
+            return bytes
+        }
+    }
+
+    /// The hosts to pull from: mirrors, then the registry itself.
+    package var hosts: [String] { pullEndpoints.map(\.host) }
+
+    // MARK: Requests
+
+    /// The accepted manifest media types, in order of preference.
+    static let manifestTypes = [
+        MediaType.ociIndex, MediaType.dockerIndex, MediaType.ociManifest, MediaType.dockerManifest, "*/*",
+    ].joined(separator: ", ")
+
+    private var manifestName: String { reference.digest?.description ?? reference.tag ?? "latest" }
+
+    func pullScopes(_ endpoint: RegistryEndpoint) -> [String] {
+        ["repository:" + endpoint.scopeName(repository: reference.repository) + ":pull"]
+    }
+
+    /// Runs `body` with each endpoint in turn until one succeeds.
+    ///
+    /// - Throws: the registry's error, with the mirrors' errors other than "not found".
+    func withPullEndpoints<Result: Sendable>(
+        progress: @Sendable () async -> Int64 = { 0 }, _ body: @Sendable (RegistryEndpoint) async throws -> Result
+    ) async throws -> Result {
+        var mirrorErrors: [RegistryError] = []
+        for endpoint in pullEndpoints.dropLast() {
+            do {
+                return try await body(endpoint)
+            } catch let error as RegistryError {
+                logger.debug("mirror skipped", metadata: ["mirror": "\(endpoint.host)", "error": "\(error)"])
+                if error.kind != .notFound { mirrorErrors.append(error) }
+            }
+        }
+        do {
+            return try await retrying(progress: progress) { [self] in try await body(pushEndpoint) }
+        } catch var error as RegistryError {
+            error.mirrorErrors = mirrorErrors.map(\.reason)
+            throw error
+        }
+    }
+
+    /// Retries `body` with backoff while it fails with a transient error.
+    ///
+    /// The backoff is reset whenever `progress`, a byte count, has grown.
+    func retrying<Result: Sendable>(
+        progress: @Sendable () async -> Int64 = { 0 }, _ body: @Sendable () async throws -> Result
+    ) async throws -> Result {
+        var backoff = Backoff(configuration.limits)
+        while true {
+            let before = await progress()
+            do {
+                return try await body()
+            } catch let error as RegistryError {
+                if await progress() > before { backoff = Backoff(configuration.limits) }
+                let text = "retrying \(error.host): \(error.status.map { "status \($0)" } ?? error.detail)"
+                guard try await backoff.wait(after: error.cause, text: text, notice: transport.waiting) else {
+                    throw error
+                }
+                logger.debug("retrying the registry", metadata: ["error": "\(error)"])
+            }
+        }
+    }
+
+    func send(
+        _ method: String, _ path: String, endpoint: RegistryEndpoint, scopes: [String], subject: String,
+        headers: [(String, String)] = [], body: HTTPBody? = nil, transfersBlob: Bool = false
+    ) async throws -> HTTPResponse {
+        var request = HTTPRequest(method, url: endpoint.url(repository: reference.repository, path: path), body: body)
+        request.headers = headers
+        request.transfersBlob = transfersBlob
+        return try await send(request, endpoint: endpoint, scopes: scopes, subject: subject)
+    }
+
+    /// Sends a request and follows redirects; each host on the way gets only the credentials for that host.
+    func send(
+        _ request: HTTPRequest, endpoint: RegistryEndpoint, scopes: [String], subject: String
+    ) async throws -> HTTPResponse {
+        var request = request
+        request.followsRedirects = false
+        for _ in 0...HTTPLimits.redirectsMax {
+            let host = HTTPAddress(request.url)?.authority ?? endpoint.host
+            let target = Authorizer.Target(
+                endpoint: endpoint.redirected(to: host, in: configuration), scopes: scopes, subject: subject)
+            let response = try await authenticating(request, for: target)
+            do {
+                guard let next = try request.redirected(by: response) else { return response }
+                request = next
+            } catch {
+                throw HTTPTransport.mapped(error, subject: subject, host: host)
+            }
+            await response.discard()
+        }
+        throw RegistryError(
+            .invalid, subject: subject, host: endpoint.host, detail: "more than \(HTTPLimits.redirectsMax) redirects")
+    }
+
+    /// The maximum number of challenges per request: the node's token and the client's, before and after new scopes.
+    private static let challengesMax = 5
+
+    /// Sends a request to one host, and retries with other credentials while it is rejected.
+    private func authenticating(_ request: HTTPRequest, for target: Authorizer.Target) async throws -> HTTPResponse {
+        let endpoint = target.endpoint
+        let mayAuthenticate = endpoint.maySendCredentials(to: request.url)
+        var grant = mayAuthenticate ? try await authorizer.grant(for: target) : nil
+        var tried: Set<Authorizer.Method> = []
+        var request = request
+        while true {
+            if let grant { request.set("Authorization", grant.header) }
+            let response = try await transport.exchange(
+                request, endpoint: endpoint, host: endpoint.host, subject: target.subject)
+            guard mayAuthenticate, [401, 403].contains(response.status), tried.count < Self.challengesMax,
+                let next = try await authorizer.grant(for: target, after: response, to: grant, tried: &tried)
+            else { return response }
+            grant = next
+            await response.discard()
+        }
+    }
+
+    func digestMismatch(
+        _ actual: Digest, wanted: Digest?, endpoint: RegistryEndpoint, subject: String
+    ) -> RegistryError {
+        RegistryError(
+            .invalid, subject: subject, host: endpoint.host,
+            detail: "content has digest \(actual), not \(wanted.map(\.description) ?? "the one asked for")")
+    }
+
+    private static func withoutParameters(_ type: String) -> String {
+        type.prefix { $0 != ";" }.trimmingCharacters(in: .whitespaces)
+    }
+}
+
+extension Repository {
+    /// Lists the manifests that refer to a digest, such as signatures (distribution-spec, "Listing Referrers").
+    ///
+    /// For registries without the referrers API, it reads the index under the fallback tag.
+    package func referrers(of digest: Digest) async throws -> [Descriptor] {
+        let subject = reference.name + "@" + digest.description
+        return try await withPullEndpoints { [self] endpoint in
+            for path in ["referrers/" + digest.description, "manifests/sha256-" + digest.hex] {
+                let response = try await send(
+                    "GET", path, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject,
+                    headers: [("Accept", MediaType.ociIndex)])
+                guard response.isOK else {
+                    guard [400, 404, 405].contains(response.status) else {
+                        throw await response.error(subject: subject, host: endpoint.host)
+                    }
+                    await response.discard()
+                    continue
+                }
+                let bytes = try await response.body(
+                    bytesMax: Self.manifestBytesMax, subject: subject, host: endpoint.host)
+                guard let index = try? JSONDecoder().decode(ImageIndex.self, from: Data(bytes)) else {
+                    throw RegistryError(
+                        .invalid, subject: subject, host: endpoint.host, detail: "the list of referrers is malformed")
+                }
+                return index.manifests
+            }
+            return []
+        }
+    }
+}

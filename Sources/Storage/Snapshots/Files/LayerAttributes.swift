@@ -1,0 +1,58 @@
+internal import Files
+internal import Glibc
+internal import Transfer
+
+/// Accesses the extended attributes of a path by their names in layers, without following symbolic links.
+enum LayerAttributes {
+    static let opaqueName = Array("trusted.overlay.opaque".utf8)
+
+    /// Reads all attributes, unsorted; empty if the file system does not support them.
+    static func read(_ path: [UInt8], _ shown: @autoclosure () -> String) throws(SnapshotError) -> [ExtendedAttribute] {
+        let text = path.cString
+        var attributes: [ExtendedAttribute] = []
+        do throws(SystemError) {
+            for name in try ExtendedAttributes.names(at: text, shown: shown()) {
+                // Skip an attribute that was removed meanwhile.
+                guard let value = try ExtendedAttributes.value(of: name, at: text, shown: shown()) else {
+                    continue
+                }
+                let stored = name.dropLast().map { UInt8(bitPattern: $0) }
+                attributes.append(ExtendedAttribute(name: AttributeNames.current.name(stored: stored), value: value))
+            }
+        } catch {
+            throw SnapshotError(error)
+        }
+        return attributes
+    }
+
+    static func set(
+        _ attribute: ExtendedAttribute, at path: [UInt8], _ shown: @autoclosure () -> String
+    ) throws(SnapshotError) {
+        let name = try stored(attribute.name, shown()).cString
+        try SnapshotError.converting(
+            ExtendedAttributes.set(name, to: attribute.value, at: path.cString, shown: shown()))
+    }
+
+    /// Sets an attribute of an open file.
+    static func set(
+        _ attribute: ExtendedAttribute, on file: FileDescriptor, _ shown: @autoclosure () -> String
+    ) throws(SnapshotError) {
+        let name = try stored(attribute.name, shown()).cString
+        try SnapshotError.converting(ExtendedAttributes.set(name, to: attribute.value, on: file, shown: shown()))
+    }
+
+    /// Returns the name on disk; throws if overlayfs would not show the attribute to steps.
+    private static func stored(_ name: [UInt8], _ shown: @autoclosure () -> String) throws(SnapshotError) -> [UInt8] {
+        guard !AttributeNames.current.isEscaped(name) || UserNamespace.hasKernel(6, 7) else {
+            throw .failed("setxattr", shown(), code: EPERM)
+        }
+        return AttributeNames.current.stored(name)
+    }
+
+    static func remove(
+        _ name: [UInt8], at path: [UInt8], _ shown: @autoclosure () -> String
+    ) throws(SnapshotError) {
+        let stored = AttributeNames.current.stored(name).cString
+        try SnapshotError.converting(ExtendedAttributes.remove(stored, at: path.cString, shown: shown()))
+    }
+}

@@ -1,0 +1,172 @@
+package import ClusterModel
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Transfer
+
+/// Derives snapshots from local layers without copying files: merges, diffs, and stacks that overlayfs accepts.
+package struct DerivedSnapshots: Sendable {
+    private let store: SnapshotStore
+
+    package init(in store: SnapshotStore) { self.store = store }
+
+    /// Applies each chain's changes on top of the chains before it (BuildKit's merge op).
+    ///
+    /// The result stacks the layers. Duplicates are kept, so that a later `diff` recognises the lower chains as
+    /// ancestors. If there are too many layers, only the uppermost of each duplicate is kept, which gives the same
+    /// tree. If there are still too many, adjacent layers are combined.
+    ///
+    /// - Throws: `SnapshotError.tooManyLayers` if too many layers delete files or belong to images.
+    package func merge(_ chains: [LayerChain]) throws -> LayerChain {
+        let layers = chains.flatMap(\.layers)
+        guard layers.count >= SnapshotStore.layersMax else { return LayerChain(layers) }
+        var seen: Set<Digest> = []
+        let upper = Array(layers.reversed().filter { seen.insert($0.id).inserted }.reversed())
+        guard upper.count >= SnapshotStore.layersMax else { return LayerChain(upper) }
+        let flat = try flattened(upper)
+        guard flat.count < SnapshotStore.layersMax else { throw SnapshotError.tooManyLayers(flat.count) }
+        return LayerChain(flat)
+    }
+
+    /// Combines adjacent layers that only add files, using hard links; the result has the same effect on any tree.
+    ///
+    /// Layers of pulled images are not combined, because they keep their original blobs.
+    private func flattened(_ layers: [LayerDescriptor]) throws -> [LayerDescriptor] {
+        try store.pin(layers.map(\.id))
+        defer { store.unpin(layers.map(\.id)) }
+        var flat: [LayerDescriptor] = []
+        var run: [LayerDescriptor] = []
+        var files: Set<[UInt8]> = []
+        func close() throws {
+            flat += run.count > 1 ? [try joined(run)] : run
+            (run, files) = ([], [])
+        }
+        for layer in layers {
+            let manifest = try store.manifest(of: layer.id)
+            let isJoinable = layer.blob == nil && manifest.deletions.isEmpty
+            // A directory over a file hides everything below both, which a single layer without whiteouts cannot
+            // express.
+            if !isJoinable || manifest.entries.contains(where: { $0.isDirectory && files.contains($0.path) }) {
+                try close()
+            }
+            run.append(layer)
+            if isJoinable {
+                files.formUnion(manifest.entries.filter { !$0.isDirectory }.map(\.path))
+            } else {
+                try close()
+            }
+        }
+        try close()
+        return flat
+    }
+
+    private func joined(_ layers: [LayerDescriptor]) throws -> LayerDescriptor {
+        let difference = TreeDiff(from: MergedTree(), to: try store.tree(of: LayerChain(layers)))
+        // Keep the root entry even if it equals that of an empty tree.
+        let root = try layers.compactMap { try store.manifest(of: $0.id).entries.first }.last { $0.path.isEmpty }
+        let manifest = try layerManifest((root.map { [$0] } ?? []) + difference.entries.filter { !$0.path.isEmpty })
+        try build(manifest) { difference.origins[$0.path] }
+        var layer = LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
+        layer.created = layers.last?.created
+        return layer
+    }
+
+    /// Returns the changes from `lower` to `upper`, with deletions as whiteouts (BuildKit's diff op).
+    ///
+    /// If `upper` is built on `lower`, the result is its additional layers; otherwise it is one new layer. Directories
+    /// whose time alone changed are omitted (client/mergediff_test.go in BuildKit v0.33, "shuffling files back and
+    /// forth"), although a build's own layers keep them for later steps.
+    package func diff(lower: LayerChain, upper: LayerChain) throws -> LayerChain {
+        let shared = lower.layers.map(\.id)
+        if upper.layers.count >= shared.count, upper.layers.prefix(shared.count).map(\.id) == shared {
+            return try withoutTouchedDirectories(upper, from: shared.count)
+        }
+        let pinned = upper.layers.map(\.id)
+        try store.pin(pinned)
+        defer { store.unpin(pinned) }
+        let difference = TreeDiff(from: try store.tree(of: lower), to: try store.tree(of: upper))
+        guard !difference.entries.isEmpty else { return .scratch }
+        let manifest = try layerManifest(difference.entries)
+        try build(manifest) { difference.origins[$0.path] }
+        return LayerChain([LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)])
+    }
+
+    private func withoutTouchedDirectories(_ chain: LayerChain, from start: Int) throws -> LayerChain {
+        guard start > 0 else { return chain }
+        let pinned = chain.layers.map(\.id)
+        try store.pin(pinned)
+        defer { store.unpin(pinned) }
+        let manifests = try pinned.map { try store.manifest(of: $0) }
+        var layers: [LayerDescriptor] = []
+        for position in start..<chain.layers.count {
+            let manifest = manifests[position]
+            let touched = LayerStack(manifests[..<position]).touchedDirectories(of: manifest)
+            // A layer of a pulled image keeps its original blob.
+            guard !touched.isEmpty, chain.layers[position].blob == nil else {
+                layers.append(chain.layers[position])
+                continue
+            }
+            let kept = manifest.entries.enumerated().filter { !touched.contains($0.offset) }.map(\.element)
+            guard !kept.isEmpty else { continue }
+            let fresh = try layerManifest(kept)
+            try build(fresh) { TreeDiff.Origin(layer: manifest.id, path: $0.path) }
+            var layer = LayerDescriptor(id: fresh.id, bytes: fresh.contentBytes)
+            layer.created = chain.layers[position].created
+            layers.append(layer)
+        }
+        return LayerChain(layers)
+    }
+
+    /// Creates a layer whose files all exist in other local layers.
+    private func build(_ manifest: LayerManifest, from origin: (LayerEntry) -> TreeDiff.Origin?) throws {
+        guard !store.contains(manifest.id) else { return }
+        let staging = try store.makeStaging()
+        defer { staging.remove() }
+        var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
+        try builder.makeDirectories()
+        var linked: Set<[UInt8]> = []
+        var origins: Set<Digest> = []
+        for entry in manifest.entries {
+            guard case .file(let size, _) = entry.kind, let origin = origin(entry) else { continue }
+            let source = try FileDescriptor.directory(store.contentPath(of: origin.layer))
+            let parent = try source.directory(beneath: split(origin.path).parent)
+            do throws(SnapshotError) {
+                // Sharing the inode is safe: committed files never change, and they have the entry's metadata.
+                try builder.link(parent, origin.path, as: entry)
+                linked.insert(entry.path)
+                origins.insert(origin.layer)
+            } catch {
+                guard error.forbidsLink else { throw error }
+                let from = try parent.file(beneath: split(origin.path).name, O_RDONLY)
+                try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
+            }
+        }
+        for origin in origins { TreeDiskUsage.invalidate(store.directory(of: origin).path) }
+        try builder.finish { linked.contains(manifest.entries[$0].path) }
+        try store.seal(staging.layer, as: manifest, staging.writes)
+    }
+
+    /// Returns the chain's layers in a form that overlayfs can mount, lowest first.
+    ///
+    /// overlayfs rejects duplicate layers, so the lower one is dropped; the upper one adds and hides the same paths.
+    /// overlayfs also lists a whiteout as an unusable name if no lower layer has its directory, so such a layer is
+    /// replaced by one without that whiteout.
+    func stackable(_ chain: LayerChain) throws -> [Digest] {
+        var seen: Set<Digest> = []
+        var layers: [Digest] = []
+        for layer in chain.layers.reversed() where seen.insert(layer.id).inserted { layers.append(layer.id) }
+        guard layers.count < SnapshotStore.layersMax else { throw SnapshotError.tooManyLayers(layers.count) }
+        layers.reverse()
+        let manifests = try layers.map { try store.manifest(of: $0) }
+        for (position, manifest) in manifests.enumerated() where !manifest.deletions.isEmpty {
+            let stray = LayerStack(manifests[..<position]).strayWhiteouts(of: manifest)
+            guard !stray.isEmpty else { continue }
+            let entries = manifest.entries.enumerated().filter { !stray.contains($0.offset) }.map(\.element)
+            let settled = try layerManifest(entries)
+            let id = manifest.id
+            try build(settled) { TreeDiff.Origin(layer: id, path: $0.path) }
+            layers[position] = settled.id
+        }
+        return layers
+    }
+}

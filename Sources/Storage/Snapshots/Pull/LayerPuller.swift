@@ -1,0 +1,294 @@
+internal import ClusterModel
+internal import Files
+internal import Glibc
+package import OCI
+internal import Synchronization
+internal import Tasks
+package import Transfer
+
+/// Pulls layers, partial layers and manifests from their holders into this node's store.
+package final class LayerPuller: Sendable {
+    /// The maximum number of holders per pull; three already saturate a link.
+    package static let holdersMax = 4
+    /// The size of the manifest cache in entries; it is small because only partial pulls use it.
+    private static let cachedEntriesMax = 100_000
+
+    private let store: SnapshotStore
+    /// The timeouts for holders.
+    private let limits: TransferLimits
+    /// Recently fetched manifests of layers that are not on this node.
+    private let manifestCache = Mutex(LayerManifestCache(entriesMax: cachedEntriesMax))
+
+    /// Creates a puller.
+    ///
+    /// Pullers of one store never pull the same layer at once; each has its own manifest cache.
+    package init(into store: SnapshotStore, limits: TransferLimits = TransferLimits()) {
+        self.store = store
+        self.limits = limits
+    }
+
+    // MARK: Layers and manifests
+
+    /// Pulls and verifies a layer atomically; a large layer becomes durable shortly afterwards.
+    ///
+    /// Chunks that exist in any local layer are not fetched, and an interrupted pull is resumed, even after a restart.
+    /// Concurrent pulls of one layer wait for the first.
+    ///
+    /// - Throws: `PullFailure` if the holders do not send all of it; `SnapshotError` for disk errors;
+    ///   `CancellationError`.
+    package func pull(
+        _ id: Digest, from holders: [LayerHolder], observer: PullObserver = PullObserver()
+    ) async throws {
+        try await pullOnce(id) { directory in try await pull(id, nil, from: holders, in: directory, observer) }
+        manifestCache.withLock { $0.remove(id) }
+    }
+
+    /// Pulls part of a layer from holders of the whole layer, and stores it as a separate layer.
+    ///
+    /// Otherwise it behaves like the pull of a whole layer.
+    package func pull(
+        _ part: PartialLayer, from holders: [LayerHolder], observer: PullObserver = PullObserver()
+    ) async throws {
+        try await pullOnce(part.manifest.id) { directory in
+            try await pull(part.whole, part, from: holders, in: directory, observer)
+        }
+    }
+
+    /// Returns a layer's manifest from the cache or from its holders, without storing the layer.
+    ///
+    /// - Throws: `PullFailure` if no holder sends it; `CancellationError`.
+    package func manifest(
+        of id: Digest, from holders: [LayerHolder], observer: PullObserver = PullObserver()
+    ) async throws -> LayerManifest {
+        if let known = manifestCache.withLock({ $0[id] }) { return known }
+        var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
+        let answer = try await getManifest(of: id, from: &candidates, holdersTried: holders.count, observer)
+        answer.stream.reset()
+        manifestCache.withLock { $0.insert(answer.manifest) }
+        return answer.manifest
+    }
+
+    /// Calls `pull` with the staging directory of layer `id`, unless the layer exists or another pull delivers it.
+    private func pullOnce(_ id: Digest, _ pull: (_ directory: String) async throws -> Void) async throws {
+        while true {
+            if store.contains(id) { return }
+            guard await store.partialPulls.waitForRunningPull(id) else { break }
+            try Task.checkCancellation()
+        }
+        defer { store.partialPulls.end(id) }
+        guard !store.contains(id) else { return }
+        let directory = store.partialPulls.path(of: id)
+        do {
+            try await pull(directory)
+        } catch let error as SnapshotError {
+            // Remove the partial layer, since the disk may be full.
+            FileTree.remove(directory)
+            throw error
+        }
+    }
+
+    // MARK: One pull
+
+    /// Pulls layer `id`, or part of it, into `directory`, and moves it into the store.
+    private func pull(
+        _ id: Digest, _ part: PartialLayer?, from holders: [LayerHolder], in directory: String,
+        _ observer: PullObserver
+    ) async throws {
+        var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
+        var first: (holder: LayerHolder, stream: any PeerStream)?
+        let manifest: LayerManifest
+        if let part {
+            manifest = part.manifest
+        } else if let known = stagedManifest(id, in: directory) ?? manifestCache.withLock({ $0[id] }) {
+            manifest = known
+        } else {
+            let answer = try await getManifest(
+                of: id, from: &candidates, holdersTried: holders.count, observer)
+            manifest = answer.manifest
+            first = (answer.holder, answer.stream)
+        }
+        do {
+            let answered = ContinuousClock.now
+            let target = try await BlockingThread.runPooled { [self] in try stage(manifest, in: directory) }
+            async let marked: Void = BlockingThread.runPooled { [store] in try target.mark(store.disk) }
+            var (missing, old) = try await BlockingThread.runPooled { [self] in try reuseLocalChunks(target, observer) }
+            if let idle = first, ContinuousClock.now - answered > limits.servingIdleTimeout / 2 {
+                // The holder's idle timeout for this stream may be about to expire.
+                idle.stream.reset()
+                candidates.insert(idle.holder, at: 0)
+                first = nil
+            }
+            if let patches = PatchPull(missing, of: target, old, part: part) {
+                let stored = try await fetchChanges(patches, old, &first, &candidates, observer)
+                missing.removeAll { stored.contains($0) }
+            }
+            if let delta = DeltaPull(missing, of: target, old, part: part) {
+                let stored = try await fetchChanges(delta, old, &first, &candidates, observer)
+                missing.removeAll { stored.contains($0) }
+            }
+            if !missing.isEmpty {
+                let table = part?.wholeTable ?? target.table
+                let wanted = part?.ordinalsOfWhole(missing) ?? missing
+                let plan = PullPlan(
+                    missing: wanted, holders: min(candidates.count + 1, Self.holdersMax), limits: limits
+                ) { table.chunks[$0].length }
+                let run = PullRun(plan, target, observer, part: part)
+                try await run.run(first: first, others: candidates)
+            }
+            first?.stream.reset()
+            try await marked
+            try await BlockingThread.runPooled { [store] in
+                try target.finish()
+                try store.seal(target)
+                FileTree.remove(directory)
+            }
+        } catch {
+            first?.stream.reset()
+            throw error
+        }
+    }
+
+    /// Fetches deltas of changed chunks from the first holder; returns the ordinals that were stored.
+    ///
+    /// If the holder fails, the pull continues with whole chunks.
+    private func fetchChanges(
+        _ delta: any ChangePull, _ old: DeltaBases, _ first: inout (holder: LayerHolder, stream: any PeerStream)?,
+        _ candidates: inout [LayerHolder], _ observer: PullObserver
+    ) async throws -> Set<Int> {
+        // If a base layer was removed meanwhile, its chunks are transferred in full.
+        let layers = old.layers.filter { (try? store.pin([$0])) != nil }
+        defer { store.unpin(layers) }
+        if first == nil, let holder = candidates.first, let stream = try? await holder.open() {
+            first = (candidates.removeFirst(), stream)
+        }
+        guard let current = first else { return [] }
+        let stored = Mutex<Set<Int>>([])
+        // Whole chunks from an available holder are faster than waiting for a busy one.
+        let waitsIfBusy = !candidates.contains(where: \.isKnown)
+        do {
+            try await delta.run(
+                on: current.stream, of: current.holder.id, waitsIfBusy: waitsIfBusy, in: store, limits, observer
+            ) { ordinals in
+                stored.withLock { $0.formUnion(ordinals) }
+            }
+        } catch let error as SnapshotError {
+            throw error
+        } catch {
+            try Task.checkCancellation()
+            current.stream.reset()
+            first = nil
+            if let error = error as? TransferError, error.isProtocolViolation {
+                observer.sentCorruptData(current.holder.id)
+                candidates.append(current.holder)
+            } else {
+                candidates.insert(current.holder, at: 0)
+            }
+        }
+        return stored.withLock { $0 }
+    }
+
+    /// Reads the manifest that an interrupted pull left, if any.
+    private func stagedManifest(_ id: Digest, in directory: String) -> LayerManifest? {
+        guard let bytes = try? LayerDirectory(path: directory + "/layer").encodedManifest(of: id) else { return nil }
+        return try? LayerManifest(decoding: bytes)
+    }
+
+    private func stage(_ manifest: LayerManifest, in directory: String) throws -> PulledLayer {
+        let target = try PulledLayer(manifest, in: directory, checksums: store.checksums)
+        try target.layer.write(manifest)
+        return target
+    }
+
+    /// Reuses local chunks; returns the ordinals that are still missing, and their delta bases.
+    private func reuseLocalChunks(
+        _ target: PulledLayer, _ observer: PullObserver
+    ) throws -> (missing: [Int], old: DeltaBases) {
+        var isPresent = try target.present()
+        let resumed = isPresent.indices.reduce(0) { $0 + (isPresent[$1] ? Int64(target.table.chunks[$1].length) : 0) }
+        if resumed > 0 { observer.resumed(resumed) }
+        let local = try LocalChunks(target.table, isMissing: isPresent.map { !$0 }, in: store)
+        let layers = Array(Set(local.sources.map(\.layer))).filter { (try? store.pin([$0])) != nil }
+        defer { store.unpin(layers) }
+        let copied = try local.copy(to: target, in: store)
+        for ordinal in copied.ordinals { isPresent[ordinal] = true }
+        if copied.bytes > 0 { observer.deduplicated(copied.bytes) }
+        return (isPresent.indices.filter { !isPresent[$0] }, DeltaBases(local, of: target, in: store))
+    }
+
+    /// Requests the manifest from each holder in turn, removing those tried from `candidates`.
+    ///
+    /// It waits for a busy holder only if no other known holder is left.
+    private func getManifest(
+        of id: Digest, from candidates: inout [LayerHolder], holdersTried: Int, _ observer: PullObserver
+    ) async throws -> (manifest: LayerManifest, holder: LayerHolder, stream: any PeerStream) {
+        var reason = "no known holder"
+        var busy: Set<UInt64> = []
+        while !candidates.isEmpty {
+            try Task.checkCancellation()
+            let holder = candidates.removeFirst()
+            let waitsIfBusy = busy.contains(holder.id) || !candidates.contains(where: \.isKnown)
+            do {
+                let stream = try await holder.open()
+                do {
+                    let manifest = try await getManifest(of: id, on: stream, waitsIfBusy: waitsIfBusy)
+                    return (manifest, holder, stream)
+                } catch {
+                    stream.reset()
+                    throw error
+                }
+            } catch TransferError.busy {
+                busy.insert(holder.id)
+                let place = candidates.firstIndex { !$0.isKnown } ?? candidates.endIndex
+                candidates.insert(holder, at: place)
+            } catch {
+                try Task.checkCancellation()
+                if let error = error as? TransferError, error.isProtocolViolation {
+                    observer.sentCorruptData(holder.id)
+                }
+                reason = "\(error)"
+                observer.failed(holder.id, reason)
+            }
+        }
+        throw PullFailure(holdersTried: holdersTried, reason: reason)
+    }
+
+    private func getManifest(
+        of id: Digest, on stream: any PeerStream, waitsIfBusy: Bool
+    ) async throws -> LayerManifest {
+        let limits = limits
+        return try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress in
+            try await stream.send(TransferMessage.getManifest.encoded())
+            var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy)
+            var pull = ManifestPull(id)
+            var assembler = PackAssembler()
+            while let (message, bytes) = try await messages.next({ reportProgress(.waiting) }) {
+                if case .manifest(let total) = message {
+                    try pull.begin(total: total)
+                    reportProgress(.answer)
+                    continue
+                }
+                guard let pack = try assembler.receive(message, expected: { pull.expected($0) }) else {
+                    reportProgress(.part(bytes: bytes))
+                    continue
+                }
+                reportProgress(.answer)
+                if let manifest = try pull.receive(ReceivedPack.concatenated(pack.plainParts())) { return manifest }
+            }
+            throw TransferError.endedEarly
+        }
+    }
+}
+
+extension ReceivedPack {
+    /// Returns the pack's decompressed bytes, and verifies their length.
+    package func plainParts() throws(TransferError) -> [ArraySlice<UInt8>] {
+        switch coding {
+        case .plain: return parts
+        case .zstd:
+            guard let plain = ZstdCoder.decompress(bytes, count: plainBytes) else {
+                throw .malformedMessage("a pack that does not decompress to \(plainBytes) bytes")
+            }
+            return [plain[...]]
+        }
+    }
+}

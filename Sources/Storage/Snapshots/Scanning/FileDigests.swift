@@ -1,0 +1,45 @@
+internal import Glibc
+internal import Transfer
+
+/// A cache of file digests, keyed by inode, size, mtime and ctime.
+package struct FileDigests: Sendable {
+    struct Stamp: Hashable, Sendable {
+        var device: UInt64
+        var inode: UInt64
+        var size: Int64
+        var modified: SIMD2<Int>
+        var changed: SIMD2<Int>
+
+        init(_ status: stat) {
+            device = UInt64(status.st_dev)
+            inode = UInt64(status.st_ino)
+            size = Int64(status.st_size)
+            modified = [status.st_mtim.tv_sec, status.st_mtim.tv_nsec]
+            changed = [status.st_ctim.tv_sec, status.st_ctim.tv_nsec]
+        }
+    }
+
+    private var digests: [Stamp: ChunkedContent] = [:]
+
+    package init() {}
+
+    package var count: Int { digests.count }
+
+    /// Adds the digests of other files.
+    package mutating func add(_ others: FileDigests) { digests.merge(others.digests) { own, _ in own } }
+
+    /// The device and inode numbers of the files.
+    var inodes: Set<SIMD2<UInt64>> { Set(digests.keys.map { [$0.device, $0.inode] }) }
+
+    /// Returns the digests of the files whose ctime is before `seconds`, in Unix time.
+    func unchanged(since seconds: Int) -> FileDigests {
+        var older = self
+        older.digests = digests.filter { $0.key.changed[0] < seconds }
+        return older
+    }
+
+    subscript(stamp: Stamp) -> ChunkedContent? {
+        get { digests[stamp] }
+        set { digests[stamp] = newValue }
+    }
+}

@@ -1,0 +1,130 @@
+internal import ContentStore
+internal import Files
+internal import Glibc
+internal import Transfer
+
+/// Converts the upper directory of an overlay into a layer.
+///
+/// Each operation updates the entries and the files together, so that they stay consistent.
+struct UpperDirectoryDiff: ~Copyable {
+    /// The entries, without the root directory.
+    private(set) var entries: [LayerEntry]
+    /// The upper directory itself.
+    let root: LayerEntry
+    private let sockets: [[UInt8]]
+    private let upper: FileDescriptor
+    private let lowers: LayerStack
+
+    /// Scans the upper directory at `path`, which must be unmounted.
+    init(at path: String, over lowers: LayerStack, knowing copied: CopiedContents, checksums: ChecksumCache) throws {
+        let upper = try FileDescriptor.directory(path)
+        var scanner = TreeScanner(form: .overlayUpper)
+        scanner.copied = copied
+        scanner.checksums = checksums
+        try scanner.scan(upper)
+        entries = scanner.entries
+        root = entries.removeLast()
+        sockets = scanner.sockets
+        self.upper = upper
+        self.lowers = lowers
+    }
+
+    /// Removes sockets from the disk; a socket that hides a lower entry becomes a whiteout.
+    mutating func removeSockets() throws(SnapshotError) {
+        for path in sockets {
+            let (parent, name) = split(path)
+            let directory = try upper.directory(beneath: parent)
+            guard withCPath(name, { unlinkat(directory.number, $0, 0) }) == 0 else {
+                throw .last("unlinkat", display(path))
+            }
+            guard lowers.entry(at: path) != nil else { continue }
+            guard withCPath(name, { mknodat(directory.number, $0, S_IFCHR, 0) }) == 0 else {
+                throw .last("mknodat", display(path))
+            }
+            entries.append(.whiteout(path))
+        }
+    }
+
+    /// Replaces overlayfs' opaque markers with a whiteout for each name that they hid.
+    ///
+    /// `tree` returns the lower chain's tree, and is called only if there are such markers.
+    mutating func expandOpaqueDirectories(over tree: () throws -> MergedTree) throws {
+        let marked = entries.filter { $0.kind == .directory(isOpaque: true) }
+        guard !marked.isEmpty else { return }
+        let count = entries.count
+        entries = ExplicitWhiteouts.of(entries, over: try tree())
+        for entry in marked {
+            let (parent, name) = split(entry.path)
+            let directory = try upper.directory(beneath: parent)
+            try LayerAttributes.remove(
+                LayerAttributes.opaqueName, at: directory.procPath(name), entry.displayPath)
+        }
+        var touched: Set<[UInt8]> = []
+        for entry in entries[count...] {
+            let (parent, name) = split(entry.path)
+            let directory = try upper.directory(beneath: parent)
+            guard withCPath(name, { mknodat(directory.number, $0, S_IFCHR, 0) }) == 0 else {
+                throw SnapshotError.last("mknodat", entry.displayPath)
+            }
+            touched.insert([UInt8](parent))
+        }
+        try restoreTimes(of: touched)
+    }
+
+    /// Restores the times of directories in which entries were created or removed.
+    private func restoreTimes(of touched: Set<[UInt8]>) throws(SnapshotError) {
+        guard !touched.isEmpty else { return }
+        for entry in entries where entry.isDirectory && touched.contains(entry.path) {
+            try LayerMaterializer.setTimes(of: entry, beneath: upper)
+        }
+    }
+
+    /// Removes entries that overlayfs copied up but that are identical to the lower layers.
+    ///
+    /// Examples are files that were only opened for writing or moved away and back, and directories without changes.
+    /// Files with hard links in this layer are kept, because the link itself is a change.
+    mutating func dropUnchanged() throws(SnapshotError) {
+        guard !lowers.isEmpty else { return }
+        // In path order, children follow their parents.
+        entries.sort { $0.path.lexicographicallyPrecedes($1.path) }
+        let linked = Set(entries.compactMap(\.linkTarget))
+        var children: [ArraySlice<UInt8>: Int] = [:]
+        // Entries in a new directory cannot be unchanged.
+        var merged: Set<ArraySlice<UInt8>> = [[]]
+        var dropped: Set<[UInt8]> = []
+        for entry in entries {
+            let parent = split(entry.path).parent
+            children[parent, default: 0] += 1
+            guard merged.contains(parent), let below = lowers.entry(at: entry.path) else { continue }
+            if entry.isDirectory, below.isDirectory { merged.insert(entry.path[...]) }
+            if entry.isUnchanged(from: below), !linked.contains(entry.path) { dropped.insert(entry.path) }
+        }
+        var touched: Set<[UInt8]> = []
+        for entry in entries.reversed() where dropped.contains(entry.path) {
+            guard children[entry.path[...], default: 0] == 0 else {
+                dropped.remove(entry.path)
+                continue
+            }
+            let (parent, name) = split(entry.path)
+            let directory = try upper.directory(beneath: parent)
+            guard withCPath(name, { unlinkat(directory.number, $0, entry.isDirectory ? AT_REMOVEDIR : 0) }) == 0 else {
+                throw .last("unlinkat", entry.displayPath)
+            }
+            children[parent, default: 1] -= 1
+            touched.insert([UInt8](parent))
+        }
+        guard !dropped.isEmpty else { return }
+        entries.removeAll { dropped.contains($0.path) }
+        try restoreTimes(of: touched)
+    }
+}
+
+extension LayerEntry {
+    /// Whether the entry equals `other` at the same path, ignoring a directory's opaque flag.
+    fileprivate func isUnchanged(from other: LayerEntry) -> Bool {
+        guard isDirectory, other.isDirectory else { return self == other }
+        var same = other
+        same.kind = kind
+        return self == same
+    }
+}

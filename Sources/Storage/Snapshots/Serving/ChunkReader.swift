@@ -1,0 +1,123 @@
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Transfer
+
+/// Reads chunks of a committed layer.
+///
+/// Layer order is fastest, because adjacent chunks share open files and reads.
+struct ChunkReader: ~Copyable {
+    private let manifest: LayerManifest
+    private let root: FileDescriptor
+    private var file: (entry: Int, descriptor: FileDescriptor)?
+    private var parent: (path: ArraySlice<UInt8>, directory: FileDescriptor)?
+
+    init(_ manifest: LayerManifest, at path: String) throws(SnapshotError) {
+        self.manifest = manifest
+        root = try FileDescriptor.directory(path)
+    }
+
+    /// Fills `buffer` with unverified bytes from a file of the layer.
+    ///
+    /// - Throws: `SnapshotError` if the file is missing or too short.
+    mutating func read(
+        into buffer: UnsafeMutableRawBufferPointer, from location: ChunkTable.Location
+    ) throws(SnapshotError) {
+        let file = try open(location.entry)
+        guard try file.fill(buffer, at: location.offset, manifest.entries[location.entry].displayPath) else {
+            throw .corruptLayer(manifest.id, "\(manifest.entries[location.entry].displayPath) is too short")
+        }
+    }
+
+    /// Fills `buffer` with the concatenated `chunks`, whose total size it must have.
+    mutating func read(
+        _ chunks: [ChunkTable.Chunk], into buffer: UnsafeMutableRawBufferPointer
+    ) throws(SnapshotError) {
+        var runs = Runs(chunks)
+        try read(&runs, into: buffer)
+    }
+
+    private mutating func read(
+        _ runs: inout Runs, into buffer: UnsafeMutableRawBufferPointer
+    ) throws(SnapshotError) {
+        var filled = 0
+        while filled < buffer.count {
+            let (location, length) = runs.next(atMost: buffer.count - filled)
+            try read(into: UnsafeMutableRawBufferPointer(rebasing: buffer[filled..<filled + length]), from: location)
+            filled += length
+        }
+    }
+
+    /// Reads the concatenated `chunks` into messages with up to `bytesMax` payload bytes, each prefixed with its
+    /// `head`.
+    mutating func messages(
+        of chunks: [ChunkTable.Chunk], bytesMax: Int, head: (_ number: Int) -> [UInt8]
+    ) throws(SnapshotError) -> [[UInt8]] {
+        var runs = Runs(chunks)
+        var messages: [[UInt8]] = []
+        while runs.rest > 0 {
+            let head = head(messages.count)
+            let size = head.count + min(bytesMax, runs.rest)
+            var failure: SnapshotError?
+            let message = [UInt8](unsafeUninitializedCapacity: size) { buffer, filled in
+                let raw = UnsafeMutableRawBufferPointer(buffer)
+                raw.copyBytes(from: head)
+                filled = size
+                do throws(SnapshotError) {
+                    try read(&runs, into: UnsafeMutableRawBufferPointer(rebasing: raw[head.count..<size]))
+                } catch { failure = error }
+            }
+            if let failure { throw failure }
+            messages.append(message)
+        }
+        return messages
+    }
+
+    /// The file ranges of a list of chunks, with adjacent ranges merged.
+    private struct Runs {
+        private var runs: [(location: ChunkTable.Location, length: Int)] = []
+        private var index = 0
+        private var done = 0
+        /// The number of remaining bytes.
+        private(set) var rest = 0
+
+        init(_ chunks: [ChunkTable.Chunk]) {
+            for chunk in chunks {
+                rest += chunk.length
+                if let last = runs.last, last.location.entry == chunk.location.entry,
+                    last.location.offset + Int64(last.length) == chunk.location.offset
+                {
+                    runs[runs.count - 1].length += chunk.length
+                } else {
+                    runs.append((chunk.location, chunk.length))
+                }
+            }
+        }
+
+        /// Returns the next range; `rest` must be positive.
+        mutating func next(atMost maximum: Int) -> (location: ChunkTable.Location, length: Int) {
+            let (location, whole) = runs[index]
+            let length = min(maximum, whole - done)
+            let start = ChunkTable.Location(entry: location.entry, offset: location.offset + Int64(done))
+            done += length
+            rest -= length
+            if done == whole { (index, done) = (index + 1, 0) }
+            return (start, length)
+        }
+    }
+
+    private mutating func open(_ entry: Int) throws(SnapshotError) -> FileDescriptor {
+        if let file, file.entry == entry { return file.descriptor }
+        let (parentPath, name) = split(manifest.entries[entry].path)
+        let directory: FileDescriptor
+        if let parent, parent.path == parentPath {
+            directory = parent.directory
+        } else {
+            directory = try root.directory(beneath: parentPath)
+            parent = (parentPath, directory)
+        }
+        let descriptor = try directory.file(beneath: name, O_RDONLY | O_NONBLOCK)
+        file = (entry, descriptor)
+        return descriptor
+    }
+}

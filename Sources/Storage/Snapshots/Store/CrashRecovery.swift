@@ -1,0 +1,63 @@
+internal import ContentStore
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Transfer
+
+/// Cleans up a store's root at startup: a killed process may have left mounts and unfinished layers.
+struct CrashRecovery {
+    /// The maximum age of an interrupted pull; a build that needs the layer is retried soon or never.
+    private static let partialPullMaxAgeSeconds = 3 * 24 * 3_600
+
+    let root: String
+    let disk: DiskCalls
+
+    /// Creates the store's directories and removes stale content; returns the number of layers dropped for their
+    /// format.
+    func run() throws(SnapshotError) -> Int {
+        for mount in try OverlayMount.mounts(below: root) { try OverlayMount.unmount(mount) }
+        for name in ["layers", "work", "staging", "trash", "pulls"] { try makeDirectory(root + "/" + name) }
+        let dropped = try dropOtherFormats()
+        for name in ["work", "staging", "trash"] { try empty(name) }
+        // Remove entries that are not named by a digest. A partly deleted layer is replaced when it is rebuilt.
+        let layers = root + "/layers"
+        for child in try FileDescriptor.directory(layers).names(layers) {
+            let name = String(decoding: child, as: UTF8.self)
+            if Digest(hex: name) == nil { FileTree.remove(layers + "/" + name) }
+        }
+        // A resumed pull verifies its data again, so only the age matters here.
+        let pulls = root + "/pulls"
+        for child in try FileDescriptor.directory(pulls).names(pulls) {
+            let path = pulls + "/" + String(decoding: child, as: UTF8.self)
+            var status = stat()
+            let isFresh = stat(path, &status) == 0 && status.st_mtim.tv_sec > time(nil) - Self.partialPullMaxAgeSeconds
+            if !isFresh || access(path + "/layer/manifest", F_OK) != 0 { FileTree.remove(path) }
+        }
+        return dropped
+    }
+
+    /// Drops all layers if the format has changed.
+    ///
+    /// Layer ids are digests of manifests, so the old ids are never requested again.
+    private func dropOtherFormats() throws(SnapshotError) -> Int {
+        let path = root + "/format"
+        let format = Array("\(LayerManifest.formatVersion)\n".utf8)
+        if try readFile(path) == format { return 0 }
+        let dropped = try empty("layers")
+        try empty("pulls")
+        try FileDescriptor.create(path, content: format).sync(path, disk)
+        return dropped
+    }
+
+    /// Removes everything in a directory of the store; returns the number of entries.
+    @discardableResult
+    private func empty(_ name: String) throws(SnapshotError) -> Int {
+        let path = root + "/" + name
+        let children = try FileDescriptor.directory(path).names(path)
+        for child in children {
+            let failure = FileTree.remove(path + "/" + String(decoding: child, as: UTF8.self))
+            if let failure { throw SnapshotError(failure) }
+        }
+        return children.count
+    }
+}

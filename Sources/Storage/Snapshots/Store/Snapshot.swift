@@ -1,0 +1,74 @@
+package import ClusterModel
+internal import OCI
+internal import Synchronization
+internal import Transfer
+
+/// A writable overlay mount on top of a chain, which `SnapshotStore.commit` turns into a layer.
+package final class ActiveSnapshot: Sendable {
+    /// The mounted root directory.
+    package let path: String
+    package let chain: LayerChain
+    /// The directory `work/<n>`, with `layer/fs` (upper), `work` and `merged`; before Linux 6.5 also `links`.
+    let directory: String
+    /// The root directory's metadata when the snapshot was prepared.
+    let rootEntry: LayerEntry
+    let pinned: [Digest]
+    /// Writers may report their byte counts here, which starts write-back early and shortens the commit.
+    package let writes: PendingWrites
+    private let isOpen = Mutex(true)
+
+    /// The upper directory, in overlayfs format.
+    ///
+    /// It may only be read, and only while no process uses the snapshot.
+    package var upperPath: String { layer.contentPath }
+    var layer: LayerDirectory { LayerDirectory(path: directory + "/layer") }
+
+    init(
+        path: String, chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest],
+        writes: PendingWrites
+    ) {
+        self.writes = writes
+        self.path = path
+        self.chain = chain
+        self.directory = directory
+        self.rootEntry = rootEntry
+        self.pinned = pinned
+    }
+
+    /// Marks the snapshot as ended; returns false if it already was.
+    func close() -> Bool {
+        isOpen.withLock { isOpen in
+            defer { isOpen = false }
+            return isOpen
+        }
+    }
+}
+
+/// A read-only snapshot.
+///
+/// It is released by `release` or when it is deallocated.
+package final class ViewSnapshot: Sendable {
+    /// The root directory.
+    ///
+    /// It must not be written to, because it may be the layer's own directory.
+    package let path: String
+    package let chain: LayerChain
+    private let end: Mutex<(@Sendable () -> Void)?>
+
+    init(path: String, chain: LayerChain, end: @escaping @Sendable () -> Void) {
+        self.path = path
+        self.chain = chain
+        self.end = Mutex(end)
+    }
+
+    deinit { release() }
+
+    /// Unmounts the snapshot and unpins its layers; further calls have no effect.
+    package func release() {
+        let end = end.withLock { end in
+            defer { end = nil }
+            return end
+        }
+        end?()
+    }
+}

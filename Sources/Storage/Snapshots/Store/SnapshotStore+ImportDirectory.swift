@@ -1,0 +1,103 @@
+package import ClusterModel
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Synchronization
+internal import Transfer
+
+extension SnapshotStore {
+    /// Creates a layer from a directory whose files are only ever replaced, never modified in place.
+    ///
+    /// Files on the same file system are hard-linked instead of copied. Sockets and the root's own metadata are
+    /// omitted. The layer has an explicit default root, so its id differs from that of a layer that copies its files:
+    /// steps would otherwise see files with two links, which programs such as gzip reject.
+    ///
+    /// With the `digests` of an earlier import as `previous`, unchanged files are not read. `filter` selects the paths;
+    /// excluded directories are not entered. A caller that has just written the files passes the `writes` that it began
+    /// beforehand.
+    package func importDirectory(
+        _ path: String, previous: FileDigests? = nil, writes: PendingWrites? = nil,
+        including filter: ((_ path: [UInt8], _ isDirectory: Bool) -> Bool)? = nil
+    ) throws -> DirectoryImport {
+        let source = try FileDescriptor.file(path, O_RDONLY | O_DIRECTORY)
+        var scanner = TreeScanner(form: .plain)
+        scanner.filter = filter
+        scanner.checksums = checksums
+        scanner.known = previous ?? FileDigests()
+        try scanner.scan(source)
+        let entries = scanner.entries.filter { !$0.path.isEmpty }
+        let manifest = try layerManifest(entries.isEmpty ? [] : entries + [Self.defaultRoot])
+        let descriptor = LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
+        guard !contains(manifest.id) else {
+            cache(manifest)
+            return DirectoryImport(layer: descriptor, digests: scanner.digests, filesRead: scanner.filesRead)
+        }
+        let staging = try makeStaging()
+        defer { staging.remove() }
+        let target = staging.layer.contentPath
+        var builder = try LayerMaterializer(manifest, at: target)
+        try builder.makeDirectories()
+        let stamps = Mutex([FileDigests.Stamp?](repeating: nil, count: manifest.entries.count))
+        let (count, run) = (manifest.entries.count, Self.linkedRunEntries)
+        try ParallelWork.forEach((count + run - 1) / run) { turn throws(SnapshotError) in
+            let indices = (turn * run)..<min(count, (turn + 1) * run)
+            let linked = try link(indices, of: manifest, from: source, to: target)
+            stamps.withLock { $0.replaceSubrange(indices, with: linked) }
+        }
+        let linked = stamps.withLock { $0 }
+        try builder.finish { linked[$0] != nil }
+        try seal(staging.layer, as: manifest, writes ?? staging.writes)
+        var digests = FileDigests()
+        var isCopied = false
+        for (entry, stamp) in zip(manifest.entries, linked) {
+            guard case .file(_, let content) = entry.kind else { continue }
+            if let stamp { digests[stamp] = content } else { isCopied = true }
+        }
+        if isCopied { digests.add(scanner.digests) }
+        return DirectoryImport(layer: descriptor, digests: digests, filesRead: scanner.filesRead)
+    }
+
+    /// The number of adjacent entries that one thread links; threads contend only within a directory.
+    private static let linkedRunEntries = 256
+
+    /// Hard-links the files among some entries into a layer whose directories exist, and copies those that cannot be
+    /// linked.
+    ///
+    /// Returns a new stamp for each linked entry, because linking changes the inode's ctime.
+    private func link(
+        _ indices: Range<Int>, of manifest: LayerManifest, from source: FileDescriptor, to target: String
+    ) throws(SnapshotError) -> [FileDigests.Stamp?] {
+        var builder = try LayerMaterializer(manifest, at: target)
+        var last: (path: ArraySlice<UInt8>, directory: FileDescriptor) = ([], source)
+        var stamps = [FileDigests.Stamp?](repeating: nil, count: indices.count)
+        for (position, entry) in manifest.entries[indices].enumerated() {
+            guard case .file(let size, _) = entry.kind else { continue }
+            let (parentPath, name) = split(entry.path)
+            if parentPath != last.path { last = (parentPath, try source.directory(beneath: parentPath)) }
+            let parent = last.directory
+            do throws(SnapshotError) {
+                try builder.link(parent, entry.path, as: entry)
+            } catch {
+                guard error.forbidsLink else { throw error }
+                let from = try parent.file(beneath: name, O_RDONLY | O_NONBLOCK)
+                try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
+                continue
+            }
+            var status = stat()
+            guard withCPath(name, { fstatat(parent.number, $0, &status, AT_SYMLINK_NOFOLLOW) }) == 0 else {
+                throw .last("fstatat", entry.displayPath)
+            }
+            stamps[position] = FileDigests.Stamp(status)
+        }
+        return stamps
+    }
+}
+
+/// The result of `SnapshotStore.importDirectory`.
+package struct DirectoryImport: Sendable {
+    package let layer: LayerDescriptor
+    /// The digests for the next import of the same directory, which then skips unchanged files.
+    package let digests: FileDigests
+    /// The number of files whose content was read.
+    package let filesRead: Int
+}

@@ -1,0 +1,234 @@
+package import ClusterModel
+package import ContentStore
+internal import Files
+internal import Glibc
+package import OCI
+internal import Synchronization
+package import Transfer
+
+/// The snapshotter: stores layers on disk, and mounts chains of them with overlayfs.
+///
+/// Below `root`, `layers/<hex>` has the layers (`LayerDirectory`), `work/<n>` the mounts and their upper directories,
+/// `staging/<n>` layers under construction, `pulls/<hex>` unfinished pulls, and `trash/<n>` data being deleted. Entries
+/// in `layers` appear atomically, even across a power failure. All methods are thread-safe; only one process may write
+/// to a root. The store needs CAP_SYS_ADMIN.
+package final class SnapshotStore: Sendable {
+    /// overlayfs' OVL_MAX_STACK.
+    package static let layersMax = 500
+    /// The size of the manifest cache, in manifest entries.
+    private static let cachedEntriesMax = 300_000
+
+    private struct State {
+        var pins = LayerPinCounts()
+        var manifests = LayerManifestCache(entriesMax: cachedEntriesMax)
+        var trees = TreeCache()
+        var inventory = LayerInventory()
+        var quarantineCount = 0
+        /// The value of `quarantineCount` after each layer's last quarantine.
+        var quarantined: [Digest: Int] = [:]
+    }
+
+    package let root: String
+    /// The number of layers that were dropped at startup because they had another format.
+    package let droppedLayers: Int
+    /// The unfinished pulls.
+    package let partialPulls: PartialPulls
+    /// Removes directories synchronously until its `begin` is called.
+    package let backgroundRemover = BackgroundRemover()
+    let disk: DiskCalls
+    let writeBack: WriteBack
+    let checksums = ChecksumCache()
+    private let state = Mutex(State())
+    private let numbers = Atomic<UInt64>(0)
+
+    /// Opens the store at `root`, and removes the mounts, work directories and unfinished layers of an earlier process.
+    ///
+    /// - Throws: `SnapshotError` if the directories cannot be created or cleaned.
+    package init(root: String, disk: DiskCalls = .system) throws {
+        guard let resolved = realpath(root, nil) ?? { mkdir(root, 0o700) == 0 ? realpath(root, nil) : nil }() else {
+            throw SnapshotError.last("realpath", root)
+        }
+        defer { free(resolved) }
+        self.root = String(cString: resolved)
+        self.disk = disk
+        partialPulls = PartialPulls(root: self.root)
+        writeBack = WriteBack(root: self.root, disk: disk)
+        droppedLayers = try CrashRecovery(root: self.root, disk: disk).run()
+        let layers = try list()
+        state.withLock { $0.inventory.found(layers) }
+        try recoverUnsynced(layers)
+    }
+
+    /// Opens the store at `root` read-only, while another process may be using it.
+    ///
+    /// - Throws: `SnapshotError` if it does not exist.
+    package init(reading root: String) throws {
+        guard let resolved = realpath(root, nil) else { throw SnapshotError.last("realpath", root) }
+        defer { free(resolved) }
+        self.root = String(cString: resolved)
+        disk = .system
+        partialPulls = PartialPulls(root: self.root)
+        writeBack = WriteBack(root: self.root, disk: disk)
+        droppedLayers = 0
+    }
+
+    // MARK: Layers
+
+    /// Whether the layer is on this node.
+    package func contains(_ layer: Digest) -> Bool {
+        access(directory(of: layer).manifestPath, F_OK) == 0
+    }
+
+    func directory(of layer: Digest) -> LayerDirectory { LayerDirectory(path: root + "/layers/" + layer.hex) }
+
+    /// Returns the layer's content directory, in overlayfs format.
+    ///
+    /// It must not be written to.
+    package func contentPath(of layer: Digest) -> String { directory(of: layer).contentPath }
+
+    /// Returns a layer's manifest.
+    ///
+    /// - Throws: `SnapshotError.unknownLayer`, `.corruptLayer`.
+    package func manifest(of layer: Digest) throws -> LayerManifest {
+        if let known = state.withLock({ $0.manifests[layer] }) { return known }
+        guard let bytes = try readFile(directory(of: layer).manifestPath) else {
+            throw SnapshotError.unknownLayer(layer)
+        }
+        let manifest: LayerManifest
+        do { manifest = try LayerManifest(decoding: bytes) } catch {
+            throw SnapshotError.corruptLayer(layer, "\(error)")
+        }
+        guard manifest.id == layer else {
+            throw SnapshotError.corruptLayer(layer, "its manifest has digest \(manifest.id)")
+        }
+        cache(manifest)
+        return manifest
+    }
+
+    /// Caches the manifest of a stored layer.
+    func cache(_ manifest: LayerManifest) { state.withLock { $0.manifests.insert(manifest) } }
+
+    /// Returns the merged tree of a chain, sharing structure with the trees of its prefixes.
+    package func tree(of chain: LayerChain) throws -> MergedTree {
+        guard !chain.layers.isEmpty else { return MergedTree() }
+        let key = chain.id
+        if let known = state.withLock({ $0.trees[key] }) { return known }
+        // Start from the longest cached prefix; recursion would be as deep as the chain is long.
+        var start = chain.layers.count - 1
+        var tree = MergedTree()
+        while start > 0 {
+            let part = LayerChain(Array(chain.layers[..<start])).id
+            if let known = state.withLock({ $0.trees[part] }) {
+                tree = known
+                break
+            }
+            start -= 1
+        }
+        for layer in chain.layers[start...] { tree = tree.applying(try manifest(of: layer.id)) }
+        let result = tree
+        state.withLock { $0.trees.insert(result, as: key) }
+        return result
+    }
+
+    /// Returns the descriptor of a stored layer.
+    package func descriptor(of layer: Digest) throws -> LayerDescriptor {
+        LayerDescriptor(id: layer, bytes: try manifest(of: layer).contentBytes)
+    }
+
+    /// Lists all layers in digest order.
+    package func list() throws -> [Digest] {
+        let path = root + "/layers"
+        return try FileDescriptor.directory(path).names(path)
+            .compactMap { Digest(hex: String(decoding: $0, as: UTF8.self)) }.sorted()
+    }
+
+    /// Deletes a layer if it exists.
+    ///
+    /// - Throws: `.layerInUse` if the layer is pinned.
+    package func remove(_ layer: Digest) throws {
+        let trash = root + "/trash/\(nextNumber())"
+        try state.withLock { state in
+            guard !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
+            // Rename under the lock, so that no snapshot can start using the layer.
+            let path = directory(of: layer).path
+            guard rename(path, trash) == 0 || errno == ENOENT else { throw SnapshotError.last("rename", path) }
+            state.inventory.remove(layer)
+            state.manifests.remove(layer)
+        }
+        if let failure = FileTree.remove(trash) { throw SnapshotError(failure) }
+    }
+
+    // MARK: Pins, quarantine and publication
+
+    func nextNumber() -> UInt64 { numbers.add(1, ordering: .relaxed).newValue }
+
+    /// Returns a new temporary path; anything that a crash leaves there is removed at the next start.
+    func stagingPath() -> String { root + "/staging/\(nextNumber())" }
+
+    /// Protects layers from removal until `unpin`.
+    ///
+    /// - Throws: `.unknownLayer` if one is missing.
+    package func pin(_ layers: [Digest]) throws {
+        try state.withLock { state in
+            for layer in layers where !contains(layer) { throw SnapshotError.unknownLayer(layer) }
+            state.pins.pin(layers)
+        }
+    }
+
+    /// Reverses a `pin`.
+    package func unpin(_ layers: [Digest]) { state.withLock { $0.pins.unpin(layers) } }
+
+    /// Whether a snapshot or transfer has pinned the layer.
+    package func isPinned(_ layer: Digest) -> Bool { state.withLock { $0.pins.isPinned(layer) } }
+
+    /// Moves a damaged layer out of the store to `target`, which must not exist.
+    func moveOut(_ layer: Digest, to target: String, evenIfInUse: Bool) throws {
+        try state.withLock { state in
+            guard evenIfInUse || !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
+            let path = directory(of: layer).path
+            guard rename(path, target) == 0 else { throw SnapshotError.last("rename", path) }
+            state.inventory.remove(layer)
+            state.manifests.remove(layer)
+            state.quarantineCount += 1
+            state.quarantined[layer] = state.quarantineCount
+        }
+    }
+
+    /// The number of times that a layer was quarantined since the store was opened.
+    package var quarantineCount: Int { state.withLock { $0.quarantineCount } }
+
+    /// Whether one of `layers` was quarantined after `quarantineCount` had the value `count`.
+    package func hasQuarantined(anyOf layers: [Digest], since count: Int) -> Bool {
+        state.withLock { state in
+            state.quarantineCount > count && layers.contains { state.quarantined[$0, default: 0] > count }
+        }
+    }
+
+    func withInventory<Result>(_ body: (inout LayerInventory) -> Result) -> Result {
+        state.withLock { body(&$0.inventory) }
+    }
+
+    func withRemovalsBlocked(_ body: () -> Void) { state.withLock { _ in body() } }
+
+    /// Moves a layer's directory into the store and, if `isDurable`, syncs the parent directory.
+    ///
+    /// An existing copy of the layer is kept.
+    func publish(
+        _ made: LayerDirectory, as manifest: LayerManifest, isDurable: Bool = true
+    ) throws(SnapshotError) {
+        let (layer, target) = (manifest.id, directory(of: manifest.id).path)
+        var code = disk.rename(made.path, target)
+        if code != 0, errno == ENOTEMPTY || errno == EEXIST {
+            if contains(layer) {
+                FileTree.remove(made.path)
+                return
+            }
+            // The target was partly deleted by hand, since layers only ever appear complete.
+            FileTree.remove(target)
+            code = disk.rename(made.path, target)
+        }
+        guard code == 0 else { throw .last("rename", target) }
+        state.withLock { if contains(layer) { $0.inventory.add(layer, bytes: manifest.contentBytes) } }
+        if isDurable { try syncDirectory(root + "/layers", disk) }
+    }
+}

@@ -1,0 +1,117 @@
+internal import ContentStore
+internal import Dispatch
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Synchronization
+internal import Tasks
+
+/// Syncs large pulled layers in the background while they are in use: they can be pulled again, and the disk is slower
+/// than the network.
+///
+/// Until it is synced, a layer has a marker (`LayerDirectory`). A killed process loses nothing. After a power failure,
+/// each marked layer is verified at startup, and a damaged one moves to `pulls`, where a pull can resume it.
+final class WriteBack: Sendable {
+    /// An unsynced layer, and the inode of its marker.
+    struct Item: Sendable {
+        let layer: Digest
+        let mark: UInt64
+    }
+
+    private struct State {
+        var due: [Item] = []
+        var isRunning = false
+        var isRunningEarly = false
+    }
+
+    /// A directory on the file system to sync.
+    private let root: String
+    private let disk: DiskCalls
+    private let state = Mutex(State())
+
+    init(root: String, disk: DiskCalls) {
+        self.root = root
+        self.disk = disk
+    }
+
+    /// Syncs the file system on another thread, and then calls `written` for each item.
+    ///
+    /// One job runs at a time, and covers all items queued meanwhile. If it fails, `written` is not called: the markers
+    /// stay, and the layers are checked at the next start.
+    func start(_ items: [Item], written: @escaping @Sendable (Item) -> Void) {
+        let isFirst = state.withLock { state in
+            state.due += items
+            defer { state.isRunning = true }
+            return !state.isRunning
+        }
+        guard isFirst else { return }
+        DispatchQueue.global(qos: .utility).async { [self] in
+            while let items = next() {
+                guard let directory = try? FileDescriptor.directory(root), disk.syncFileSystem(directory.number) == 0
+                else { continue }
+                for item in items { written(item) }
+            }
+        }
+    }
+
+    /// Starts syncing the file system ahead of a commit, unless such a job is running.
+    ///
+    /// The result is ignored, because the descriptor of `PendingWrites` reports the same failures.
+    func startEarly() {
+        guard !state.withLock({ exchange(&$0.isRunningEarly, with: true) }) else { return }
+        BlockingThread.detach { [self] in
+            if let directory = try? FileDescriptor.directory(root) { _ = disk.syncFileSystem(directory.number) }
+            state.withLock { $0.isRunningEarly = false }
+        }
+    }
+
+    private func next() -> [Item]? {
+        state.withLock { state in
+            defer { state.due = [] }
+            guard state.due.isEmpty else { return state.due }
+            state.isRunning = false
+            return nil
+        }
+    }
+}
+
+/// Tracks the writes of one layer until it is durable.
+///
+/// syncfs(2) reports a failed write-back to the descriptors that were open at the time, and otherwise only to the first
+/// caller. Layers are written concurrently, so each opens its descriptor before its first write.
+package final class PendingWrites: Sendable {
+    /// Write-back starts after this many bytes, so that the commit has little left to wait for.
+    private static let earlyBytes: Int64 = 64 << 20
+
+    private let descriptor: FileDescriptor
+    private let writeBack: WriteBack
+    private let bytes = Atomic<Int64>(0)
+
+    /// Opens a descriptor on `directory`, which must be in the store.
+    init(in directory: String, _ writeBack: WriteBack) throws(SnapshotError) {
+        descriptor = try FileDescriptor.directory(directory)
+        self.writeBack = writeBack
+    }
+
+    /// Reports that `count` more bytes were written.
+    package func add(_ count: Int64) { startWriteBackIfDue(bytes.add(count, ordering: .relaxed)) }
+
+    /// Reports that `total` bytes were written so far.
+    package func reach(_ total: Int64) { startWriteBackIfDue(bytes.max(total, ordering: .relaxed)) }
+
+    private func startWriteBackIfDue(_ total: (oldValue: Int64, newValue: Int64)) {
+        if total.oldValue / Self.earlyBytes != total.newValue / Self.earlyBytes { writeBack.startEarly() }
+    }
+
+    /// Syncs the file system; throws if any write to it has failed since this object was created.
+    func sync(_ shown: String, _ disk: DiskCalls) throws(SnapshotError) {
+        guard disk.syncFileSystem(descriptor.number) == 0 else { throw .last("syncfs", shown) }
+    }
+}
+
+extension SnapshotStore {
+    /// Starts tracking writes; call it before writing files for `importDirectory`.
+    ///
+    /// - Throws: `SnapshotError` if no file descriptor is available.
+    package func beginWrites() throws -> PendingWrites { try PendingWrites(in: root, writeBack) }
+}

@@ -1,0 +1,57 @@
+internal import Glibc
+
+/// The disk space that a directory tree uses.
+///
+/// A file with hard links in other trees counts in proportion to its links in this tree, so the usage of all trees adds
+/// up to the space used. Extents shared by reflinks count for every file.
+package struct TreeDiskUsage: Sendable, Hashable {
+    private static let attribute = UserNamespace.attributePrefix + "bytes"
+    /// The unit of `st_blocks` (stat(3type)).
+    private static let blockBytes: Int64 = 512
+
+    package private(set) var bytes: Int64 = 0
+    /// Whether some files have hard links outside the tree, so that the usage depends on other trees.
+    package private(set) var isShared = false
+
+    /// Measures the tree or file at `path`, skipping entries that disappear during the scan.
+    package init(of path: String) {
+        // For each inode with several links: its links in this tree, its link count and its size.
+        var links: [UInt64: (names: Int64, count: Int64, bytes: Int64)] = [:]
+        var pending = [path]
+        while let next = pending.popLast() {
+            guard let status = stat.of(next) else { continue }
+            let size = Int64(status.st_blocks) * Self.blockBytes
+            if status.st_mode & S_IFMT == S_IFDIR {
+                bytes += size
+                pending += (DirectoryListing.names(next) ?? []).map { "\(next)/\($0)" }
+            } else if status.st_nlink > 1 {
+                links[UInt64(status.st_ino), default: (0, Int64(status.st_nlink), size)].names += 1
+            } else {
+                bytes += size
+            }
+        }
+        for link in links.values {
+            // Links may be created during the scan; a file never counts more than its size.
+            bytes += link.names >= link.count ? link.bytes : link.bytes / link.count * link.names
+            if link.names < link.count { isShared = true }
+        }
+    }
+
+    // MARK: Cached usage
+
+    /// Returns the usage of a tree that does not change until `invalidate` is called.
+    ///
+    /// The result is cached in an extended attribute, unless the tree shares files with others.
+    package static func cachedBytes(_ path: String) -> Int64 {
+        let stored = try? ExtendedAttributes.value(of: attribute, at: path, shown: path)
+        if let bytes = Int64(String(decoding: stored ?? [], as: UTF8.self)) { return bytes }
+        let share = TreeDiskUsage(of: path)
+        if !share.isShared {
+            try? ExtendedAttributes.set(attribute, to: Array("\(share.bytes)".utf8), at: path, shown: path)
+        }
+        return share.bytes
+    }
+
+    /// Drops the cached usage, after the tree has changed or its files have been linked into another tree.
+    package static func invalidate(_ path: String) { try? ExtendedAttributes.remove(attribute, at: path, shown: path) }
+}

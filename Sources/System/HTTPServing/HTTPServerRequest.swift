@@ -1,0 +1,29 @@
+/// A request to an `HTTPServer`; it has no body, because only `GET` and `HEAD` are served.
+package struct HTTPServerRequest: Sendable {
+    package var method: String
+    /// The percent-decoded path, starting with a slash.
+    package var path: String
+    /// The decoded query parameters; the last of several values wins.
+    package var query: [String: String]
+    /// The headers, by lower-case name.
+    package var headers: [String: String]
+
+    package init(method: String = "GET", path: String, query: [String: String] = [:], headers: [String: String] = [:]) {
+        self.method = method
+        self.path = path
+        self.query = query
+        self.headers = headers
+    }
+
+    /// Whether the `Host` header is `localhost` or a loopback address.
+    ///
+    /// This check prevents DNS rebinding: a web site can point its own name at 127.0.0.1, but the browser then sends
+    /// that name. The port is ignored, because tunnels change it.
+    package var hasLoopbackHost: Bool {
+        guard let host = headers["host"]?.lowercased() else { return true }  // Browsers always send one.
+        if host == "[::1]" || host.hasPrefix("[::1]:") { return true }
+        let name = host.prefix { $0 != ":" }
+        let parts = name.split(separator: ".", omittingEmptySubsequences: false)
+        return name == "localhost" || (parts.count == 4 && parts[0] == "127" && parts.allSatisfy { UInt8($0) != nil })
+    }
+}

@@ -1,0 +1,24 @@
+/// Runs `operation`; cancels it and returns nil if `limit` expires first.
+package func withTimeout<Value: Sendable>(
+    _ limit: Duration, clock: any NodeClock = SystemClock(),
+    _ operation: @escaping @Sendable () async throws -> Value
+) async throws -> Value? {
+    try await withThrowingTaskGroup(of: Value?.self) { group in
+        group.addTask { try await operation() }
+        group.addTask {
+            try await clock.sleep(for: limit)
+            return nil
+        }
+        defer { group.cancelAll() }
+        return try await group.next() ?? nil
+    }
+}
+
+/// Runs `operation`; cancels it and throws `timeout` if `limit` expires first.
+package func withTimeout<Value: Sendable>(
+    _ limit: Duration, orThrow timeout: any Error, clock: any NodeClock = SystemClock(),
+    _ operation: @escaping @Sendable () async throws -> Value
+) async throws -> Value {
+    guard let value = try await withTimeout(limit, clock: clock, operation) else { throw timeout }
+    return value
+}

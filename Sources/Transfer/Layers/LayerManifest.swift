@@ -1,0 +1,84 @@
+package import OCI
+
+/// The canonical description of a layer.
+///
+/// Equal content has the same manifest and ID on every node.
+///
+/// Entries are sorted bytewise by path, so parents precede their children. Every entry's parent is a directory of the
+/// same layer or the implicit root.
+package struct LayerManifest: Sendable {
+    package static let formatVersion: UInt8 = 2
+    /// Bounds the memory of a manifest from a peer.
+    ///
+    /// A full Linux distribution has about 200,000 entries.
+    package static let entriesMax = 4_000_000
+    /// Linux's PATH_MAX.
+    package static let pathBytesMax = 4_095
+    /// Linux's NAME_MAX.
+    package static let nameBytesMax = 255
+    /// Larger manifests are rejected before allocation.
+    ///
+    /// That of a full Linux distribution has about 25 MB.
+    package static let encodedBytesMax = 256 << 20
+    /// Linux's XATTR_SIZE_MAX and XATTR_LIST_MAX.
+    package static let attributeBytesMax = 65_536
+    package static let attributesMax = 1_024
+    /// The maximum total file size, 1 PiB, which keeps sums from overflowing.
+    package static let contentBytesMax: Int64 = 1 << 50
+    /// Attributes with this prefix control overlayfs, so an untrusted layer must not contain them.
+    package static let overlayAttributePrefix = Array("trusted.overlay.".utf8)
+
+    package let entries: [LayerEntry]
+    /// The layer's ID in the cluster: the digest of `encoded()`.
+    package let id: Digest
+    /// The total size of all files, not counting hard links.
+    package let contentBytes: Int64
+    /// The indices of whiteouts and opaque directories, which matter only on top of other layers.
+    package let deletions: [Int]
+
+    /// Creates a manifest from entries in any order.
+    ///
+    /// - Throws: `ManifestError` if an entry is invalid.
+    package init(entries: [LayerEntry]) throws(ManifestError) {
+        let sorted = entries.sorted { $0.path.lexicographicallyPrecedes($1.path) }
+        let checked = try Self.check(sorted)
+        self.entries = sorted
+        contentBytes = checked.contentBytes
+        deletions = checked.deletions
+        id = Digest.of(Self.encode(sorted))
+    }
+
+    /// Wraps validated entries and the digest of their encoding.
+    init(checked entries: [LayerEntry], id: Digest, contentBytes: Int64, deletions: [Int]) {
+        self.entries = entries
+        self.id = id
+        self.contentBytes = contentBytes
+        self.deletions = deletions
+    }
+
+    /// Finds the entry at `path` by binary search.
+    package func entry(at path: some RandomAccessCollection<UInt8>) -> LayerEntry? {
+        // Calls from other targets are not specialized, and a copy is cheaper than generic comparisons.
+        let path = Array(path)
+        let index = lowerBound(of: path)
+        return index < entries.count && entries[index].path == path ? entries[index] : nil
+    }
+
+    /// Returns the index of the first entry whose path is not before `path`.
+    package func lowerBound(of path: [UInt8]) -> Int { Self.lowerBound(of: path, in: entries[...]) }
+
+    static func lowerBound(of path: [UInt8], in entries: ArraySlice<LayerEntry>) -> Int {
+        var low = entries.startIndex
+        var high = entries.endIndex
+        while low < high {
+            let middle = (low + high) / 2
+            if entries[middle].path.lexicographicallyPrecedes(path) { low = middle + 1 } else { high = middle }
+        }
+        return low
+    }
+}
+
+extension LayerManifest: Hashable {
+    package static func == (left: LayerManifest, right: LayerManifest) -> Bool { left.id == right.id }
+    package func hash(into hasher: inout Hasher) { hasher.combine(id) }
+}

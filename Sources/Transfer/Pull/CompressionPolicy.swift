@@ -1,0 +1,98 @@
+/// Decides for each pack whether a holder compresses it, and at which level.
+///
+/// Compression pays off while the link is the bottleneck. The levels are chosen so that zstd keeps up with the link on
+/// part of one core, because the node also reads, encrypts and runs builds. The table shows the ratio for a compiler's
+/// files and the single-core speeds in MB/s (zstd 1.5.4, two idle cores).
+///
+/// | level | ratio | compression | decompression |
+/// | --- | --- | --- | --- |
+/// | 3 (another machine) | 0.34 | 220 | |
+/// | 1 | 0.37 | 300 | 870 |
+/// | -3 | 0.45 | 470 | 1,100 |
+/// | -5 | 0.49 | 550 | 1,530 |
+///
+/// Incompressible data is sent as is.
+package struct CompressionPolicy: Sendable {
+    /// The link rate in bytes per second above which compressing takes longer than sending.
+    package static let linkRateMax = 250_000_000.0
+    /// The link rates in bytes per second up to which levels 3, 1 and -3 pay off.
+    ///
+    /// At 125 MB/s, level 1 took 1.1 times as long as level -3 and slightly more CPU time, with both ends on two cores.
+    private static let thoroughRateMax = 20_000_000.0
+    private static let fastRateMax = 60_000_000.0
+    private static let fasterRateMax = 150_000_000.0
+    /// A pack with a higher compression ratio counts as incompressible.
+    private static let ratioMax = 0.9
+    /// The number of packs sent uncompressed after an incompressible one.
+    ///
+    /// Later packs contain other files.
+    private static let skippedPacks = 8
+    /// Socket buffers absorb the first bytes at once, so a rate sample needs at least this much data.
+    private static let measuredBytesMin = 4 << 20
+
+    /// The rate is the median of this many samples, which ignores a traffic shaper's burst or a scheduling delay.
+    private static let samplesMax = 5
+    /// The samples are discarded after this many packs without a new one.
+    private static let packsWithoutSampleMax = 16
+
+    private var skipped = 0
+    private var samples: [Double] = []
+    private var packsWithoutSample = 0
+    private var bytes = 0
+    private var seconds = 0.0
+
+    package init() {}
+
+    /// The link rate in bytes per second; nil while unknown.
+    private var rate: Double? { samples.isEmpty ? nil : samples.sorted()[samples.count / 2] }
+
+    /// Returns the zstd level for the next pack, or nil to send it uncompressed.
+    package mutating func nextLevel() -> Int32? {
+        if let rate, rate > Self.linkRateMax { return nil }
+        guard skipped == 0 else {
+            skipped -= 1
+            return nil
+        }
+        switch rate {
+        case .some(...Self.thoroughRateMax): return 3
+        case nil, .some(...Self.fastRateMax): return 1
+        case .some(...Self.fasterRateMax): return -3
+        default: return -5
+        }
+    }
+
+    /// Records the result of compressing a pack, and returns whether to send the compressed form.
+    package mutating func compressed(from plain: Int, to encoded: Int) -> Bool {
+        guard Double(encoded) > Double(plain) * Self.ratioMax else { return true }
+        skipped = Self.skippedPacks
+        return false
+    }
+
+    /// Records the link's capacity in bytes per second, as measured by the transport.
+    ///
+    /// This distinguishes a slow link from a slow reader, which is no reason to compress.
+    package mutating func measured(linkRate latest: Double, isLowerBound: Bool = false) {
+        precondition(latest >= 0, "a link carries \(latest) bytes a second")
+        let isKnownAsSlow = (rate ?? .infinity) <= Self.linkRateMax
+        if isLowerBound, isKnownAsSlow || latest <= Self.linkRateMax {
+            // A low lower bound says nothing about the link. A high one is unreliable while packs are compressed,
+            // because a traffic shaper allows a burst after each pause.
+            packsWithoutSample += 1
+            if packsWithoutSample > Self.packsWithoutSampleMax { samples = [] }
+            return
+        }
+        packsWithoutSample = 0
+        samples = samples.suffix(Self.samplesMax - 1) + [latest]
+    }
+
+    /// Records how long a send took, including waiting.
+    ///
+    /// For streams whose transport does not measure its rate.
+    package mutating func sent(_ count: Int, seconds duration: Double) {
+        bytes += count
+        seconds += duration
+        guard bytes >= Self.measuredBytesMin else { return }
+        measured(linkRate: Double(bytes) / max(1e-6, seconds))
+        (bytes, seconds) = (0, 0)
+    }
+}

@@ -1,0 +1,140 @@
+package import OCI
+internal import Synchronization
+
+/// The file tree that a sequence of layers forms, as overlayfs presents it.
+///
+/// The tree is persistent: `applying` shares all unchanged nodes with the original.
+package struct MergedTree: Sendable {
+    /// One entry of the tree.
+    package final class Node: Sendable {
+        /// The layer entry, which may be a hard link.
+        package let entry: LayerEntry
+        /// The kind of the content; for a hard link, that of its target.
+        package let kind: LayerEntry.Kind
+        /// The layer that contains `entry`; nil for a root that no layer lists.
+        package let layer: Digest?
+        /// The children, sorted bytewise by name; empty unless this is a directory.
+        package let children: [Child]
+        /// The cached content digest of the subtree.
+        let contentDigest = Mutex<Digest?>(nil)
+
+        init(entry: LayerEntry, kind: LayerEntry.Kind, layer: Digest?, children: [Child] = []) {
+            self.entry = entry
+            self.kind = kind
+            self.layer = layer
+            self.children = children
+        }
+
+        /// Finds a child by binary search.
+        package func child(_ name: some RandomAccessCollection<UInt8>) -> Node? {
+            var low = 0
+            var high = children.count
+            while low < high {
+                let middle = (low + high) / 2
+                if children[middle].name.lexicographicallyPrecedes(name) { low = middle + 1 } else { high = middle }
+            }
+            return low < children.count && children[low].name.elementsEqual(name) ? children[low].node : nil
+        }
+
+        package var isDirectory: Bool {
+            if case .directory = kind { true } else { false }
+        }
+    }
+
+    package struct Child: Sendable {
+        package let name: [UInt8]
+        package let node: Node
+    }
+
+    package let root: Node
+
+    /// Creates a tree with an empty root directory, mode 0755 and owned by root.
+    package init() {
+        let entry = LayerEntry(path: [], mode: 0o755, kind: .directory(isOpaque: false))
+        root = Node(entry: entry, kind: entry.kind, layer: nil)
+    }
+
+    private init(root: Node) { self.root = root }
+
+    /// Creates the tree of `layers`, lowest first.
+    package init(layers: [LayerManifest]) {
+        self = layers.reduce(MergedTree()) { $0.applying($1) }
+    }
+
+    /// Returns the tree with one more layer on top.
+    package func applying(_ layer: LayerManifest) -> MergedTree {
+        let index = LayerIndex(layer)
+        return MergedTree(
+            root: Self.merge(
+                index.rootEntry ?? root.entry, isFromLayer: index.rootEntry != nil,
+                children: index.rootChildren, over: root, index))
+    }
+
+    /// Merges a layer's directory over the lower node, which may be absent or not a directory.
+    private static func merge(
+        _ entry: LayerEntry, isFromLayer: Bool, children: [Int], over below: Node?, _ index: LayerIndex
+    ) -> Node {
+        let isOpaque = entry.kind == .directory(isOpaque: true)
+        let kept = isFromLayer && isOpaque ? [] : (below?.isDirectory == true ? below?.children ?? [] : [])
+        var plain = entry
+        plain.kind = .directory(isOpaque: false)
+        var merged: [Child] = []
+        merged.reserveCapacity(kept.count + children.count)
+        var old = 0
+        for child in children {
+            let upper = index.layer.entries[child]
+            let name = [UInt8](upper.path[index.nameStart(of: upper.path)...])
+            while old < kept.count, kept[old].name.lexicographicallyPrecedes(name) {
+                merged.append(kept[old])
+                old += 1
+            }
+            var lower: Node?
+            if old < kept.count, kept[old].name == name {
+                lower = kept[old].node
+                old += 1
+            }
+            if upper.isWhiteout { continue }
+            let node =
+                upper.isDirectory
+                ? merge(upper, isFromLayer: true, children: index.children[child] ?? [], over: lower, index)
+                : Node(entry: upper, kind: index.kind(of: upper), layer: index.layer.id)
+            merged.append(Child(name: name, node: node))
+        }
+        merged += kept[old...]
+        return Node(
+            entry: plain, kind: plain.kind, layer: isFromLayer ? index.layer.id : below?.layer, children: merged)
+    }
+}
+
+/// An index of a layer's entries by parent directory.
+private struct LayerIndex {
+    let layer: LayerManifest
+    let rootEntry: LayerEntry?
+    private(set) var rootChildren: [Int] = []
+    /// Children by the index of their directory's entry, in name order.
+    private(set) var children: [Int: [Int]] = [:]
+
+    init(_ layer: LayerManifest) {
+        self.layer = layer
+        rootEntry = layer.entries.first.flatMap { $0.path.isEmpty ? $0 : nil }
+        var directories: [ArraySlice<UInt8>: Int] = [:]
+        for (position, entry) in layer.entries.enumerated() where !entry.path.isEmpty {
+            if entry.isDirectory { directories[entry.path[...]] = position }
+            let slash = entry.path.lastIndex(of: UInt8(ascii: "/"))
+            guard let slash else {
+                rootChildren.append(position)
+                continue
+            }
+            // A validated manifest contains every parent.
+            guard let parent = directories[entry.path[..<slash]] else { continue }
+            children[parent, default: []].append(position)
+        }
+    }
+
+    func nameStart(of path: [UInt8]) -> Int { path.lastIndex(of: UInt8(ascii: "/")).map { $0 + 1 } ?? 0 }
+
+    func kind(of entry: LayerEntry) -> LayerEntry.Kind {
+        guard case .hardlink(let target) = entry.kind else { return entry.kind }
+        return layer.entry(at: target)?.kind ?? entry.kind
+    }
+}

@@ -1,0 +1,216 @@
+internal import ClusterKeys
+package import ClusterModel
+package import Logging
+package import Sodium
+package import UVLoop
+
+/// A node's peer transport: one UDP socket and one TCP listener on one address, encrypted with the cluster key.
+///
+/// The actor and all its parts run on a dedicated libuv thread. `DatagramPort` owns the UDP socket, `LinkTable` maps
+/// peers to links, each `Link` moves its own bytes, and `StreamServer` serves the streams that peers open.
+package actor PeerLinks {
+    /// Serves one stream that a peer opened.
+    ///
+    /// The stream ends when the handler releases it.
+    package typealias Handler =
+        @Sendable (_ service: String, _ peer: PeerID, _ stream: any PeerStream) async -> Void
+
+    let loop: LoopThread
+    /// Whether this actor created the loop; a shared loop is not shut down.
+    private let ownsLoop: Bool
+    var configuration: PeerLinkConfiguration
+    let logger: Logger
+    let own: PeerID
+    /// Received datagrams, oldest first.
+    ///
+    /// When the buffer is full, the oldest are dropped.
+    package nonisolated let datagrams: AsyncStream<ReceivedDatagram>
+    private let inbox: AsyncStream<ReceivedDatagram>.Continuation
+    /// Peers that encrypt with another key than this node, rate-limited per peer.
+    package nonisolated let keyMismatches: AsyncStream<KeyMismatch>
+    private let keyMismatchFeed: AsyncStream<KeyMismatch>.Continuation
+    let datagramPort: DatagramPort
+    let peerKeys: PeerKeyTracker
+    let telemetry: LinkTelemetry
+    let server: StreamServer
+    let watch = LinkKeepalive()
+
+    var listener: TCPListener?
+    /// The timer of the membership protocol.
+    var wakeTimer: LoopTimer?
+    /// The buffers for the bytes of links.
+    let pool = BlockPool()
+    /// The rate limit for the bulk data of all links; nil is no limit.
+    var limiter: TokenBucket?
+    var limitTimer: LoopTimer?
+    var isWaitingForAllowance = false
+    /// The last link that sent before the rate limit was reached.
+    var lastLimited: UInt64 = 0
+    var table = LinkTable()
+    var streams: [UInt64: StreamEntry] = [:]
+    var probes: [UInt64: TCPProbe] = [:]
+    private var lastNumber: UInt64 = 0
+    private var isStopped = false
+
+    package nonisolated var unownedExecutor: UnownedSerialExecutor { loop.asUnownedSerialExecutor() }
+
+    /// Derives the keys and starts the event loop, without binding a socket.
+    ///
+    /// The caller must call `stop()`. With `loop`, several nodes in one process share a thread.
+    package init(configuration: PeerLinkConfiguration, logger: Logger, loop sharedLoop: LoopThread? = nil) throws {
+        self.configuration = configuration
+        self.logger = logger
+        own = PeerID(rawValue: configuration.identity.id)
+        limiter = configuration.bulkRateMax.map { TokenBucket(rate: $0, now: .now) }
+        server = StreamServer(bulkMax: configuration.servedBulkMax)
+        telemetry = LinkTelemetry(clusterName: configuration.clusterName, logger: logger)
+        (datagrams, inbox) = AsyncStream.makeStream(
+            of: ReceivedDatagram.self, bufferingPolicy: .bufferingNewest(WireLimits.inboxDatagramsMax))
+        (keyMismatches, keyMismatchFeed) = AsyncStream.makeStream(
+            of: KeyMismatch.self, bufferingPolicy: .bufferingNewest(WireLimits.loggedSourcesMax))
+        peerKeys = PeerKeyTracker(notices: keyMismatchFeed)
+        datagramPort = try DatagramPort(
+            configuration: configuration, inbox: inbox, keys: peerKeys, telemetry: telemetry)
+        ownsLoop = sharedLoop == nil
+        loop = try sharedLoop ?? LoopThread()
+    }
+
+    /// This node's ID.
+    package nonisolated var peerID: PeerID { own }
+
+    /// Binds both sockets.
+    ///
+    /// - Returns: the bound address with the actual port.
+    /// - Throws: `WireError.bind`.
+    package func start() async throws -> PeerAddress {
+        guard !isStopped else { throw WireError.stopped }
+        do {
+            let bound = try bindBoth()
+            watch.timer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.watch.tick(in: $0) } }
+            limitTimer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.resumeAfterRateLimit() } }
+            server.keepaliveTimer = try LoopTimer(loop: loop) { [weak self] in
+                self?.assumeIsolated { $0.server.sendKeepalives(in: $0) }
+            }
+            return bound
+        } catch {
+            throw WireError.bind(address: configuration.bind, reason: error.reason)
+        }
+    }
+
+    /// With port 0, UDP takes the port that TCP got; if that is in use, both are bound again.
+    private func bindBoth() throws(UVError) -> PeerAddress {
+        let attempts = configuration.bind.port == 0 ? 16 : 1
+        var remaining = attempts
+        while true {
+            remaining -= 1
+            do {
+                return try bindOnce()
+            } catch {
+                listener = nil
+                datagramPort.socket = nil
+                guard error.isAddressInUse, remaining > 0 else { throw error }
+            }
+        }
+    }
+
+    private func bindOnce() throws(UVError) -> PeerAddress {
+        let wanted = SocketAddress(configuration.bind)
+        let freshListener = try TCPListener(loop: loop, address: wanted) { [weak self] connection in
+            // A closure cannot pass on a noncopyable value, so the connection is boxed.
+            let box = AcceptedConnection(connection)
+            self?.assumeIsolated { $0.accepted(box) }
+        }
+        let bound = try freshListener.localAddress()
+        let freshSocket = try UDPSocket(loop: loop, address: bound) { [weak self] datagram in
+            self?.assumeIsolated { $0.datagramPort.receive(datagram) }
+        }
+        listener = consume freshListener
+        datagramPort.socket = consume freshSocket
+        return PeerAddress(bound)
+    }
+
+    /// Closes all links and sockets, cancels the handlers, stops the thread, and waits for all of that.
+    package func stop() async {
+        guard !isStopped else { return }
+        isStopped = true
+        for link in table.all { fail(link, .stopped) }
+        for number in Array(probes.keys) { finishProbe(number, nil) }
+        listener = nil
+        datagramPort.socket = nil
+        watch.timer = nil
+        wakeTimer = nil
+        datagramPort.handler = nil
+        limitTimer = nil
+        inbox.finish()
+        keyMismatchFeed.finish()
+        for task in server.stop() { await task.value }
+        server.handler = nil
+        if ownsLoop { await loop.shutDown() }
+    }
+
+    /// Returns the counters since the start.
+    package func counters() -> LinkCounters {
+        var counters = telemetry.counted
+        for link in table.all { counters.add(link) }
+        counters.links = table.peersCount
+        counters.openStreams = streams.count
+        return counters
+    }
+
+    /// The number of open libuv handles, for leak tests.
+    package nonisolated var handleCount: Int { loop.handleCount }
+
+    // MARK: Internal helpers
+
+    /// Runs `body` on the actor, in order with the loop's other work.
+    ///
+    /// It may be called from any thread.
+    nonisolated func onLoop(_ body: @escaping @Sendable (isolated PeerLinks) -> Void) {
+        if loop.isCurrent {
+            assumeIsolated { body($0) }
+        } else {
+            loop.perform { self.assumeIsolated { body($0) } }
+        }
+    }
+
+    var stopped: Bool { isStopped }
+    var now: ContinuousClock.Instant { ContinuousClock.now }
+
+    func nextNumber() -> UInt64 {
+        lastNumber += 1
+        return lastNumber
+    }
+}
+
+extension SocketAddress {
+    init(_ address: PeerAddress) { self.init(host: address.host, port: address.port) }
+}
+
+extension PeerAddress {
+    init(_ address: SocketAddress) { self.init(host: address.host, port: address.port) }
+}
+
+extension PeerLinks {
+    /// The keys that links and datagrams use now.
+    package var keys: ClusterKeyRing { configuration.keys }
+
+    /// Replaces the key ring.
+    ///
+    /// Established links stay open, because they have their own session keys.
+    package func replaceKeys(_ ring: ClusterKeyRing) throws {
+        try datagramPort.replaceKeys(ring)
+        configuration.keys = ring
+    }
+
+    /// Forgets the key recorded for `address`, because that peer now has this node's ring.
+    package func keyRingMatched(at address: PeerAddress) { peerKeys.dialKeys.agreed(at: address) }
+
+    /// Returns the configuration for a handshake with `address`, with the peer's known key or the next one to try.
+    func handshakeConfiguration(for address: PeerAddress) -> PeerLinkConfiguration {
+        var own = configuration
+        own.keys.expire(at: Self.unixSeconds)
+        let name = peerKeys.dialKeys.key(for: address, of: own.keys.entries.map(\.fingerprint))
+        own.dialKey = own.keys.entries.first { $0.fingerprint == name }?.key
+        return own
+    }
+}

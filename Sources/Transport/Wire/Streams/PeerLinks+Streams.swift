@@ -1,0 +1,94 @@
+package import ClusterModel
+internal import UVLoop
+
+/// Opens and accepts streams, and handles their events.
+extension PeerLinks {
+    /// Returns the keepalive message for a queued stream of a service; nil sends none.
+    package typealias QueuedMessage = @Sendable (_ service: String) -> [UInt8]?
+
+    /// Sets the handler for the streams that peers open; without one they are reset.
+    package func setHandler(_ handler: @escaping Handler) { server.handler = handler }
+
+    /// Sets the keepalive for queued streams, which is sent at once and then every
+    /// `LinkTimeouts.queuedKeepaliveInterval`.
+    ///
+    /// All keepalives precede the handler's messages. By default none is sent.
+    package func setQueuedMessage(_ message: @escaping QueuedMessage) { server.queuedMessage = message }
+
+    /// Opens a stream for `service` on the link to a node, and dials if there is no link.
+    ///
+    /// `priority` applies to both directions. `expecting` is the node that must answer; nil accepts any node with the
+    /// cluster key.
+    ///
+    /// - Throws: `WireError` or `CancellationError`.
+    package func open(
+        _ service: String, to address: PeerAddress, expecting: PeerID?, priority: StreamPriority = .control,
+        traceparent: String = ""
+    ) async throws -> any PeerStream {
+        guard (1...WireLimits.serviceNameBytesMax).contains(service.utf8.count) else {
+            throw WireError.serviceNameTooLong(service)
+        }
+        guard !stopped, listener != nil else { throw WireError.stopped }
+        let link = try await establishedLink(to: address, expecting: expecting)
+        try Task.checkCancellation()
+        guard let peer = link.peer else { throw link.failure ?? .stopped }
+        if let expecting, peer != expecting {
+            throw WireError.unexpectedPeer(address: address, expected: expecting, found: peer)
+        }
+        guard link.failure == nil else { throw link.failure ?? .stopped }
+        guard let id = try? link.machine.streams.open(service: service, priority: priority, traceparent: traceparent)
+        else {
+            throw WireError.tooManyStreams(peer: peer, streamsMax: WireLimits.streamsMax)
+        }
+        telemetry.counted.count(service: service) { $0.streamsOpened += 1 }
+        let stream = register(id, on: link, service: service, priority).stream
+        link.pump(in: self)
+        return stream
+    }
+
+    /// Makes the next `open` that expects no particular node dial `address` again; existing links stay open.
+    package func redialNext(_ address: PeerAddress) { table.forget(address) }
+
+    private func establishedLink(to address: PeerAddress, expecting: PeerID?) async throws -> Link {
+        let link = try table.link(to: address, expecting: expecting) ?? dial(address)
+        guard link.peer == nil else { return link }
+        await withCheckedContinuation { link.dialWaiters.append($0) }
+        if let failure = link.failure { throw failure }
+        // If both nodes dialed at once, the other link may be the one to keep.
+        return link.peer.flatMap { table.link(to: $0) } ?? link
+    }
+
+    private func register(
+        _ id: UInt32, on link: Link, service: String, _ priority: StreamPriority
+    ) -> (stream: LinkStream, handle: UInt64) {
+        let handle = nextNumber()
+        streams[handle] = StreamEntry(link: link, id: id, service: service, priority: priority)
+        link.handles[id] = handle
+        link.idleSince = nil
+        let stream = LinkStream(
+            links: self, handle: handle, protocolVersion: link.protocolVersion,
+            traceparent: link.machine.streams.streams[id]?.traceparent ?? "")
+        return (stream, handle)
+    }
+
+    func handle(_ event: StreamMultiplexer.Event, on link: Link) {
+        switch event {
+        case .opened(let id, let service, let priority): accept(id, service, priority, on: link)
+        case .readable(let id): link.handles[id].map { streams[$0]?.wakeReader() }
+        case .writable(let id): link.handles[id].map { streams[$0]?.wakeWriters() }
+        case .pinged, .ponged: break  // `pump` sends the pong; any input counts as a sign of life.
+        case .goAway: handleGoAway(link)
+        }
+    }
+
+    private func accept(_ id: UInt32, _ service: String, _ priority: StreamPriority, on link: Link) {
+        guard server.handler != nil, let peer = link.peer, !stopped else {
+            link.machine.streams.reset(id)
+            return
+        }
+        telemetry.counted.count(service: service) { $0.streamsAccepted += 1 }
+        let (stream, handle) = register(id, on: link, service: service, priority)
+        let accepted = PendingStream(service: service, priority: priority, peer: peer, stream: stream)
+        server.accept(accepted, as: handle, in: self)
+    }
+}

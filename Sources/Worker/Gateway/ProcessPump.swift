@@ -1,0 +1,190 @@
+internal import Files
+internal import Glibc
+internal import Interfaces
+internal import Processes
+internal import Sockets
+
+/// Relays I/O, signals and terminal sizes between a gateway process and its client until the runtime exits.
+///
+/// Blocks its thread.
+struct ProcessPump {
+    /// The node's ends of the process's standard streams.
+    struct Streams {
+        var input: InputEnd?
+        var outputs: [(stream: Int, source: FileDescriptor)] = []
+        /// The socket on which the runtime sends the terminal, which then replaces the other streams.
+        var console: UnixListener?
+    }
+
+    /// A descriptor that is polled.
+    private enum Source {
+        case runtime
+        case wakeup
+        case cancellation
+        case output(Int)
+        case input
+        case console
+        case agent(SSHSocket)
+    }
+
+    let runtime: ChildProcess
+    /// The file to which the runtime writes the process's PID.
+    let pidPath: String
+    let channel: ProcessChannel
+    let cancellation: CancellationSignal
+    let cgroup: Cgroup
+    let sockets: [SSHSocket]
+    let accepted: @Sendable (String, FileDescriptor) -> Void
+    let started: @Sendable () -> Void
+    /// Set for a container's first process, whose pump enforces the limits of the whole container.
+    var monitor: ResourceMonitor?
+    /// Set for a container without a PID namespace of its own.
+    var background: BackgroundProcesses?
+
+    var streams: Streams
+    var hasStarted = false
+    /// The process in the container; nil before it starts, or if it exited before it could be opened.
+    var target: ChildProcess.Grandchild?
+    var size: ProcessChannel.TerminalSize?
+    var hasTerminal = false
+    var isCancelled = false
+    var killAttempts = 0
+
+    private static let pieceBytes = 32 << 10
+    /// The maximum number of bytes drained from each stream after the exit, in case a background process keeps writing.
+    private static let restBytesMax = 1 << 20
+    /// The intervals between checks for the PID file and between kill attempts.
+    private static let startIntervalMilliseconds: Int32 = 2
+    private static let killIntervalMilliseconds: Int32 = 10
+    /// The number of attempts after which the runtime itself is killed.
+    private static let killAttemptsMax = 300
+
+    /// Returns the runtime's exit code, which is that of the process if it started.
+    mutating func run() -> Int32 {
+        // Writing to a closed input must fail with EPIPE, however this program handles signals.
+        var signals = sigset_t()
+        sigemptyset(&signals)
+        sigaddset(&signals, SIGPIPE)
+        pthread_sigmask(SIG_BLOCK, &signals, nil)
+        while !step() {}
+        detectStart()
+        for index in streams.outputs.indices { drain(index) }
+        return runtime.wait()
+    }
+
+    /// Waits for events and handles them; returns true once the runtime has exited.
+    private mutating func step() -> Bool {
+        detectStart()
+        let commands = channel.commands(takesSignals: hasStarted)
+        apply(commands)
+        let sources = sources(commands)
+        var requests = sources.map { pollfd(fd: $0.1, events: $0.2, revents: 0) }
+        let interval = background == nil ? monitor?.waitMilliseconds ?? -1 : BackgroundProcesses.intervalMilliseconds
+        let timeout =
+            isCancelled ? Self.killIntervalMilliseconds : hasStarted ? interval : Self.startIntervalMilliseconds
+        guard poll(&requests, nfds_t(requests.count), timeout) >= 0 else { return false }
+        background?.killIfOrphaned(under: runtime)
+        var hasEnded = false
+        var finished: [Int] = []
+        for (request, source) in zip(requests, sources) where request.revents != 0 {
+            switch source.0 {
+            case .runtime: hasEnded = true
+            case .wakeup: break
+            case .cancellation: isCancelled = true
+            case .output(let index): if forward(index) == nil { finished.append(index) }
+            case .input: passInput()
+            case .console: takeTerminal()
+            case .agent(let socket):
+                if let connection = socket.acceptConnection() { accepted(socket.agentID, connection) }
+            }
+        }
+        for index in finished.reversed() { streams.outputs.remove(at: index) }
+        if !isCancelled, !hasEnded, monitor?.check() == true { isCancelled = true }
+        if isCancelled, !hasEnded { kill() }
+        return hasEnded
+    }
+
+    private func sources(_ commands: ProcessChannel.Commands) -> [(Source, Int32, Int16)] {
+        let readable = Int16(POLLIN)
+        var sources: [(Source, Int32, Int16)] = [
+            (.runtime, runtime.pidfd.number, readable), (.wakeup, channel.descriptor, readable),
+        ]
+        if !isCancelled { sources.append((.cancellation, cancellation.descriptor, readable)) }
+        if commands.takesOutput {
+            sources += streams.outputs.enumerated().map { (.output($0.offset), $0.element.source.number, readable) }
+        }
+        if commands.hasInput, let input = streams.input { sources.append((.input, input.number, Int16(POLLOUT))) }
+        if let console = streams.console { sources.append((.console, console.listener.number, readable)) }
+        return sources + sockets.map { (.agent($0), $0.listener.number, readable) }
+    }
+
+    private mutating func apply(_ commands: ProcessChannel.Commands) {
+        if let target { for signal in commands.signals { target.send(signal: signal) } }
+        guard streams.console == nil else { return }
+        // A terminal has no end of input; it closes when the process exits.
+        if commands.isInputOver, !hasTerminal { closeInput() }
+        if let wanted = commands.size, wanted != size, let terminal = streams.input?.descriptor {
+            try? terminal.resizeTerminal(rows: wanted.rows, columns: wanted.columns)
+            size = wanted
+        }
+    }
+
+    private mutating func takeTerminal() {
+        guard let terminal = streams.console?.receiveDescriptor() else { return }
+        _ = fcntl(terminal.number, F_SETFL, fcntl(terminal.number, F_GETFL) | O_NONBLOCK)
+        streams = Streams(input: InputEnd(terminal), outputs: [(1, terminal)])
+        hasTerminal = true
+    }
+
+    /// Opens a pidfd as soon as the runtime has written the PID, which could be reused later.
+    private mutating func detectStart() {
+        guard !hasStarted, let text = FileDescriptor.text(at: pidPath),
+            let pid = Int32(text.filter { !$0.isWhitespace })
+        else { return }
+        hasStarted = true
+        target = runtime.child(pid)
+        started()
+    }
+
+    private mutating func kill() {
+        cgroup.killAll(startedBy: runtime)
+        killAttempts += 1
+        if killAttempts == Self.killAttemptsMax { runtime.kill() }
+    }
+
+    private mutating func passInput() {
+        guard let input = streams.input else { return }
+        var isClosed = false
+        channel.passInput { bytes in
+            let count = write(input.number, bytes, bytes.count)
+            if count >= 0 { return count }
+            if errno == EAGAIN || errno == EINTR { return 0 }
+            isClosed = true
+            return nil
+        }
+        if isClosed { closeInput() }
+    }
+
+    private mutating func closeInput() {
+        streams.input?.close()
+        streams.input = nil
+    }
+
+    /// Forwards one chunk and returns its size, or nil at end of file.
+    private func forward(_ index: Int) -> Int? {
+        let output = streams.outputs[index]
+        var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
+        let count = read(output.source.number, &piece, piece.count)
+        // A terminal fails with EIO once its other side is closed.
+        if count < 0 { return errno == EINTR || errno == EAGAIN ? 0 : nil }
+        guard count > 0 else { return nil }
+        channel.add(ProcessOutput(stream: output.stream, bytes: Array(piece[..<count])))
+        return count
+    }
+
+    /// Forwards the output that is still buffered after the exit.
+    private func drain(_ index: Int) {
+        var rest = Self.restBytesMax
+        while rest > 0, streams.outputs[index].source.isReadable(), let count = forward(index) { rest -= max(1, count) }
+    }
+}

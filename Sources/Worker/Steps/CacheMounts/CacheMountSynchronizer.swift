@@ -1,0 +1,63 @@
+package import Interfaces
+package import Transfer
+
+/// One step's use of one cache mount.
+package struct CacheMountUse: Sendable {
+    /// The mount's `id`, for messages and settings.
+    package let id: String
+    /// Derived from the ID and the initial content; equal on all nodes.
+    package let key: String
+    /// False if the step mounts it read-only.
+    package let writes: Bool
+    /// Whether a new directory is seeded from a snapshot of the build, as with `from=`.
+    package let hasInitialContent: Bool
+    /// The ID of the `--no-cache` build for which the mount starts empty.
+    package let resetBy: String?
+    /// The step's command and source files.
+    package let sources: StepSources
+}
+
+/// A `CacheMountSynchronizer`'s plan for a step, made before the step leases a directory.
+package struct CacheMountPlan: Sendable {
+    /// Creates the leased directory with the mount's initial content.
+    package typealias Create = @Sendable () async throws -> Void
+    /// Updates the leased directory and, unless it throws, registers the step as its user.
+    package typealias Enter = @Sendable (CacheMountDirectory, _ create: @escaping Create) async throws -> Void
+
+    /// Identifies a pending reset on this node; the mount's directories are discarded once for each value.
+    let reset: String?
+    let enter: Enter
+
+    /// Creates a plan; `reset` is nil if the node's directories are kept.
+    package init(reset: String?, enter: @escaping Enter) {
+        self.reset = reset
+        self.enter = enter
+    }
+}
+
+/// Gives a `CacheMountSynchronizer` access to the directories of cache mounts.
+package struct CacheMountStore: Sendable {
+    /// A leased directory, which need not exist, and the function that releases it.
+    package typealias Lease = (directory: CacheMountDirectory, release: @Sendable () -> Void)
+
+    /// The directories that existed when the node started.
+    package let directories: [CacheMountDirectory]
+    /// Leases the directory that a `shared` step with a key would get; `reset` is as in `CacheMountPlan`.
+    package let lease: @Sendable (_ key: String, _ reset: String?) async throws -> Lease
+}
+
+/// Synchronizes the directories of cache mounts with other nodes.
+package protocol CacheMountSynchronizer: Sendable {
+    /// Acquires the cluster-wide lock of a `locked` mount; the returned function releases it, once, after `leave`.
+    func lock(_ use: CacheMountUse) async throws -> @Sendable () -> Void
+    /// Finds the writes of finished steps that a step has to see.
+    ///
+    /// - Throws: `CancellationError` only.
+    func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan
+    /// Records that a step which entered the directory has ended, with any outcome; called before its lease ends.
+    func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse)
+    /// Forgets a directory before its removal begins; must not block.
+    func forget(_ directory: CacheMountDirectory)
+    /// Removes the snapshots that no longer belong to a directory; blocks its thread.
+    func removeOrphanedSnapshots()
+}

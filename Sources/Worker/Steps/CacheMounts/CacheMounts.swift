@@ -1,0 +1,310 @@
+internal import Files
+internal import Glibc
+internal import LLB
+internal import OCI
+internal import Synchronization
+
+/// Manages the persistent directories that steps share by ID (`RUN --mount=type=cache`).
+///
+/// An ID has one directory, plus further ones for concurrent `private` users. The initial content is part of the key,
+/// so steps with different initial content never share a directory.
+final class CacheMounts: Sendable {
+    /// A step's request for one cache mount.
+    struct Request: Sendable {
+        /// The ID, for messages.
+        var id: String
+        var sharing: Pb_CacheSharingOpt
+        /// Derived from the ID and the initial content; steps acquire several mounts in key order, which prevents
+        /// deadlocks.
+        let key: String
+
+        /// `initial` identifies the snapshot with the initial content.
+        init(_ option: Pb_CacheOpt, initial: String?, selector: String) {
+            id = option.id
+            sharing = option.sharing
+            let origin = initial.map { "\($0) \(selector)" } ?? ""
+            key = Digest.of(Array("\(id)\0\(origin)".utf8)).hex
+        }
+
+        /// Merges two requests of one step for the same mount, keeping the stricter sharing mode.
+        mutating func merge(_ other: Request) {
+            for sharing in [Pb_CacheSharingOpt.private, .locked] where other.sharing == sharing {
+                if self.sharing != .locked { self.sharing = sharing }
+            }
+        }
+    }
+
+    /// A directory that a step may use until it releases it.
+    struct Lease: Sendable {
+        let path: String
+        fileprivate let key: String
+        fileprivate let index: Int
+    }
+
+    private enum Use {
+        case shared(Int)
+        case exclusive
+    }
+
+    /// The directories of one key.
+    private struct Volume {
+        /// Directories in use, by number.
+        var uses: [Int: Use] = [:]
+        /// The lowest current directory number; lower numbers were discarded and are never reused.
+        var first = 0
+        var last = -1
+        /// The most recent builds that reset the mount.
+        var resets: [String] = []
+    }
+
+    private struct State {
+        var volumes: [String: Volume] = [:]
+        /// The user counts of directories that were discarded while in use, by path; the last user removes the
+        /// directory.
+        var retired: [String: Int] = [:]
+        /// The directories that are being populated, by path.
+        var fillings: [String: Filling] = [:]
+        var waiters: [Int: (key: String, resume: CheckedContinuation<Void, any Error>)] = [:]
+        /// Waiters that were cancelled before they began to wait.
+        var cancelled: Set<Int> = []
+        var nextWaiter = 0
+    }
+
+    /// A lock that lets one step populate a new directory while the others wait.
+    private final class Filling: Sendable { let lock = Mutex(()) }
+
+    private let root: String
+    private let state: Mutex<State>
+    private let storedSynchronizer = Mutex<(any CacheMountSynchronizer)?>(nil)
+
+    /// Notified of all uses and removals; nil if mounts are not synchronized with other nodes.
+    var synchronizer: (any CacheMountSynchronizer)? { storedSynchronizer.withLock { $0 } }
+
+    /// The prefix of temporary directories, which are removed at the next start.
+    static let unfinishedPrefix = "new-"
+    /// The prefix of an empty marker file for a directory that was discarded while in use.
+    private static let retiredPrefix = "retired-"
+    /// The number of resets remembered; with more concurrent `--no-cache` builds, one of them may reset a mount twice.
+    private static let resetsMax = 64
+
+    init(root: String) throws(SystemError) {
+        self.root = root
+        guard mkdir(root, 0o700) == 0 || errno == EEXIST else { throw SystemError("mkdir", root, code: errno) }
+        var names = Set(DirectoryListing.names(root) ?? [])
+        for name in names where name.hasPrefix(Self.unfinishedPrefix) || name.hasPrefix(Self.retiredPrefix) {
+            let retired = String(name.dropFirst(Self.retiredPrefix.count))
+            if name.hasPrefix(Self.retiredPrefix), names.remove(retired) != nil {
+                FileTree.remove("\(root)/\(retired)")
+            }
+            names.remove(name)
+            FileTree.remove("\(root)/\(name)")
+        }
+        var state = State()
+        for name in names {
+            let parts = name.split(separator: "-")
+            guard parts.count == 2, let number = Int(parts[1]) else { continue }
+            let key = String(parts[0])
+            var volume = state.volumes[key] ?? Volume(first: number)
+            volume.first = min(volume.first, number)
+            volume.last = max(volume.last, number)
+            state.volumes[key] = volume
+        }
+        self.state = Mutex(state)
+    }
+
+    func setSynchronizer(_ synchronizer: any CacheMountSynchronizer) {
+        storedSynchronizer.withLock { $0 = synchronizer }
+    }
+
+    func directory(at path: String) -> CacheMountDirectory {
+        CacheMountDirectory(root: root, name: String(path.dropFirst(root.count + 1)))
+    }
+
+    /// Leases a directory, waiting while a `locked` one is in use.
+    ///
+    /// `build` identifies a `--no-cache` build. Its first request gets a new directory, which later builds keep using.
+    func acquire(_ key: String, _ sharing: Pb_CacheSharingOpt, resetFor build: String?) async throws -> Lease {
+        while true {
+            try Task.checkCancellation()
+            if let build { reset(key, for: build) }
+            if let lease = take(key, sharing) { return lease }
+            try await waitForRelease(of: key)
+        }
+    }
+
+    func release(_ lease: Lease) {
+        let (resumed, isOver) = state.withLock { state in
+            if let users = state.retired[lease.path] {
+                state.retired[lease.path] = users > 1 ? users - 1 : nil
+                return ([CheckedContinuation<Void, any Error>](), users == 1)
+            }
+            switch state.volumes[lease.key]?.uses[lease.index] {
+            case .shared(let count) where count > 1: state.volumes[lease.key]?.uses[lease.index] = .shared(count - 1)
+            default: state.volumes[lease.key]?.uses[lease.index] = nil
+            }
+            return (Self.takeWaiters(of: lease.key, &state), false)
+        }
+        for continuation in resumed { continuation.resume() }
+        if isOver { discard(lease.path) }
+    }
+
+    /// Atomically creates the leased directory if it is missing; `fill` provides its initial content and owner.
+    ///
+    /// Blocks while another step is doing so.
+    func populate(_ lease: Lease, fill: (_ path: String) throws -> Void) throws {
+        let filling = state.withLock { state in
+            let filling = state.fillings[lease.path] ?? Filling()
+            state.fillings[lease.path] = filling
+            return filling
+        }
+        try filling.lock.withLock { _ in
+            if stat.of(lease.path) != nil { return }
+            let unfinished = "\(root)/\(Self.unfinishedPrefix)\(lease.key)-\(lease.index)"
+            FileTree.remove(unfinished)
+            guard mkdir(unfinished, 0o755) == 0 else {
+                throw SystemError("mkdir", unfinished, code: errno)
+            }
+            chmod(unfinished, 0o755)
+            try fill(unfinished)
+            guard rename(unfinished, lease.path) == 0 else {
+                throw SystemError("rename", unfinished, code: errno)
+            }
+        }
+        // Later callers find the directory and need no lock.
+        state.withLock { $0.fillings[lease.path] = nil }
+    }
+
+    // MARK: Resets
+
+    private func reset(_ key: String, for build: String) {
+        let (free, resumed) = state.withLock { state in
+            var volume = state.volumes[key] ?? Volume()
+            guard !volume.resets.contains(build) else {
+                return ([String](), [CheckedContinuation<Void, any Error>]())
+            }
+            volume.resets = volume.resets.suffix(Self.resetsMax - 1) + [build]
+            var free: [String] = []
+            for number in volume.first..<max(volume.first, volume.last + 1) {
+                let path = path(key, number)
+                switch volume.uses[number] {
+                case nil: free.append(path)
+                case .shared(let users): state.retired[path] = users
+                case .exclusive: state.retired[path] = 1
+                }
+                if volume.uses[number] != nil { mark(path) }
+            }
+            volume.uses = [:]
+            volume.first = volume.last + 1
+            state.volumes[key] = volume
+            return (free, Self.takeWaiters(of: key, &state))
+        }
+        for path in free { discard(path) }
+        for continuation in resumed { continuation.resume() }
+    }
+
+    /// Marks a directory as discarded, so that it is not reused after a crash.
+    private func mark(_ path: String) { try? RunDirectory.write([], to: marker(of: path)) }
+
+    private func marker(of path: String) -> String { "\(root)/\(Self.retiredPrefix)\(path.dropFirst(root.count + 1))" }
+
+    private func discard(_ path: String) {
+        synchronizer?.forget(directory(at: path))
+        // Remove it atomically: a crash must not leave a partial directory under its name.
+        if (try? directory(at: path).remove()) == nil { FileTree.remove(path) }
+        unlink(marker(of: path))
+    }
+
+    // MARK: Leases
+
+    private func take(_ key: String, _ sharing: Pb_CacheSharingOpt) -> Lease? {
+        state.withLock { state in
+            var volume = state.volumes[key] ?? Volume()
+            guard let (number, use) = Self.choose(volume, sharing) else { return nil }
+            volume.uses[number] = use
+            volume.last = max(volume.last, number)
+            state.volumes[key] = volume
+            return Lease(path: path(key, number), key: key, index: number)
+        }
+    }
+
+    /// Returns the directory number to use and its new state, or nil if the step must wait.
+    private static func choose(_ volume: Volume, _ sharing: Pb_CacheSharingOpt) -> (Int, Use)? {
+        if sharing == .locked { return volume.uses.isEmpty ? (volume.first, .exclusive) : nil }
+        // Concurrent `shared` users get the same directory, even if a lower number has become free.
+        for case (let number, .shared(let count)) in volume.uses where sharing == .shared {
+            return (number, .shared(count + 1))
+        }
+        let free = (volume.first...(volume.first + volume.uses.count)).first { volume.uses[$0] == nil }
+        return free.map { ($0, sharing == .shared ? .shared(1) : .exclusive) }
+    }
+
+    private func path(_ key: String, _ number: Int) -> String { "\(root)/\(key)-\(number)" }
+
+    private static func takeWaiters(of key: String, _ state: inout State) -> [CheckedContinuation<Void, any Error>] {
+        let waiting = state.waiters.filter { $0.value.key == key }.keys.sorted()
+        return waiting.compactMap { state.waiters.removeValue(forKey: $0)?.resume }
+    }
+
+    private func waitForRelease(of key: String) async throws {
+        let number = state.withLock { state in
+            state.nextWaiter += 1
+            return state.nextWaiter
+        }
+        try await withTaskCancellationHandler {
+            try await withCheckedThrowingContinuation { continuation in
+                let isOver = state.withLock { state in
+                    // Released in the meantime, or cancelled: there is nothing to wait for.
+                    if state.cancelled.remove(number) != nil || state.volumes[key]?.uses.isEmpty != false {
+                        return true
+                    }
+                    state.waiters[number] = (key, continuation)
+                    return false
+                }
+                if isOver { continuation.resume() }
+            }
+        } onCancel: {
+            let continuation = state.withLock { state in
+                let waiter = state.waiters.removeValue(forKey: number)
+                if waiter == nil { state.cancelled.insert(number) }
+                return waiter?.resume
+            }
+            continuation?.resume(throwing: CancellationError())
+        }
+        state.withLock { _ = $0.cancelled.remove(number) }
+    }
+}
+
+/// Support for `du` and `prune`.
+extension CacheMounts {
+    func path(of name: String) -> String { "\(root)/\(name)" }
+
+    /// Returns the names of the existing directories, and whether each is in use.
+    func existingDirectories() -> [(name: String, isInUse: Bool)] {
+        let names = (DirectoryListing.names(root) ?? []).filter {
+            !$0.hasPrefix(Self.unfinishedPrefix) && !$0.hasPrefix(Self.retiredPrefix)
+        }
+        let inUse = state.withLock { Self.pathsInUse($0, path) }
+        return names.sorted().map { ($0, inUse.contains(path(of: $0))) }
+    }
+
+    /// Removes a directory unless it is in use; returns whether it is gone.
+    func remove(_ name: String) -> Bool {
+        let aside = "\(root)/\(Self.unfinishedPrefix)removed-\(name)"
+        let isFree = state.withLock { state in
+            // Rename under the lock, so that no step can lease the directory meanwhile.
+            guard !Self.pathsInUse(state, path).contains(path(of: name)),
+                rename(path(of: name), aside) == 0 || errno == ENOENT
+            else { return false }
+            synchronizer?.forget(directory(at: path(of: name)))
+            return true
+        }
+        guard isFree else { return false }
+        FileTree.remove(aside)
+        synchronizer?.removeOrphanedSnapshots()
+        return true
+    }
+
+    private static func pathsInUse(_ state: State, _ path: (String, Int) -> String) -> Set<String> {
+        Set(state.volumes.flatMap { key, volume in volume.uses.keys.map { path(key, $0) } }).union(state.retired.keys)
+    }
+}

@@ -1,0 +1,194 @@
+internal import ClusterModel
+package import Files
+internal import Glibc
+internal import Interfaces
+internal import LLB
+internal import OCI
+internal import Snapshots
+internal import Tasks
+internal import Transfer
+
+/// Cache mounts (`RUN --mount=type=cache`) for steps, `du` and `prune`.
+extension ContainerExecutor {
+    /// One directory of a cache mount, for `du` and `prune`.
+    package struct CacheMount: Sendable {
+        package let name: String
+        package let directory: PersistentDirectory
+        package let isInUse: Bool
+    }
+
+    /// A cache mount that a step holds.
+    struct HeldCache: Sendable {
+        let lease: CacheMounts.Lease
+        let use: CacheMountUse
+        /// Releases the cluster-wide lock.
+        let unlock: (@Sendable () -> Void)?
+        /// The position of the step's first mount that uses it.
+        let position: Int
+        /// Nil without a synchronizer.
+        let plan: CacheMountPlan?
+        /// Whether the step is registered with the synchronizer.
+        var hasEntered = false
+    }
+
+    package func cacheMounts() -> [CacheMount] {
+        caches.existingDirectories().map {
+            CacheMount(
+                name: $0.name, directory: PersistentDirectory(path: caches.path(of: $0.name)), isInUse: $0.isInUse)
+        }
+    }
+
+    /// Removes a directory unless it is in use; returns whether it is gone.
+    package func removeCacheMount(_ name: String) -> Bool { caches.remove(name) }
+
+    /// Installs a synchronizer that sees every use of a cache mount; must be called before the first step.
+    package func synchronizeCacheMounts<Synchronizer: CacheMountSynchronizer>(
+        by make: (CacheMountStore) -> Synchronizer
+    ) -> Synchronizer {
+        let directories = caches.existingDirectories().map { caches.directory(at: caches.path(of: $0.name)) }
+        let store = CacheMountStore(directories: directories) { [weak caches] key, reset in
+            guard let caches else { throw CancellationError() }
+            let lease = try await caches.acquire(key, .shared, resetFor: reset)
+            return (caches.directory(at: lease.path), { caches.release(lease) })
+        }
+        let synchronizer = make(store)
+        caches.setSynchronizer(synchronizer)
+        return synchronizer
+    }
+
+    /// Acquires each of a step's cache mounts once, in key order, which prevents deadlocks.
+    func acquireCaches(_ request: inout Request) async throws {
+        var wanted: [String: (request: CacheMounts.Request, positions: [Int])] = [:]
+        for (position, mount) in request.mounts.enumerated() where mount.mountType == .cache {
+            guard mount.input < request.inputs.count else {
+                throw OperationError.invalid("mount \(mount.dest): input \(mount.input) is out of range")
+            }
+            let mountRequest = CacheMounts.Request(
+                mount.cacheOpt, initial: mount.input >= 0 ? name(of: request.inputs[Int(mount.input)]) : nil,
+                selector: mount.selector)
+            wanted[mountRequest.key, default: (mountRequest, [])].request.merge(mountRequest)
+            wanted[mountRequest.key]?.positions.append(position)
+        }
+        guard !wanted.isEmpty else { return }
+        let (context, sources) = (request.context, sources(of: request))
+        do {
+            for (_, (mountRequest, positions)) in wanted.sorted(by: { $0.key < $1.key }) {
+                let isReset = context.ignoresCache || context.resetMounts.contains(mountRequest.id)
+                let use = CacheMountUse(
+                    id: mountRequest.id, key: mountRequest.key,
+                    writes: positions.contains { !request.mounts[$0].readonly },
+                    hasInitialContent: request.mounts[positions[0]].input >= 0,
+                    resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources)
+                let held = try await acquire(mountRequest, use, at: positions[0], context)
+                request.heldCaches.append(held)
+                for position in positions { request.caches[position] = held.lease }
+            }
+            try await enter(&request)
+            try Task.checkCancellation()
+        } catch {
+            for held in request.heldCaches { release(held) }
+            throw error
+        }
+    }
+
+    /// Returns the identifier of a mount's initial snapshot for its key.
+    ///
+    /// `uid`, `gid` and `mode` arrive as a snapshot with one empty directory. Its time changes whenever a node rebuilds
+    /// it, so only its path, owner and mode count.
+    private func name(of initial: LayerChain) -> String {
+        guard initial.layers.count == 1, initial.layers[0].bytes == 0,
+            let entries = try? snapshots.manifest(of: initial.layers[0].id).entries, entries.count == 1,
+            let only = entries.first, only.isDirectory, only.attributes.isEmpty
+        else { return "\(initial.id)" }
+        return "\(only.path) \(only.uid) \(only.gid) \(only.mode)"
+    }
+
+    /// Returns the files that the build added to a step's inputs; layers with a blob belong to base images.
+    private func sources(of request: Request) -> StepSources {
+        var sources = StepSources(command: request.op.meta.args)
+        for mount in request.mounts.reversed() + [request.root]
+        where mount.mountType == .bind && request.inputs.indices.contains(Int(mount.input)) {
+            for layer in request.inputs[Int(mount.input)].layers.reversed() where layer.blob == nil {
+                guard let manifest = try? snapshots.manifest(of: layer.id) else { continue }
+                sources.add(
+                    manifest, selector: StepMounts.components(mount.selector), at: StepMounts.components(mount.dest))
+            }
+        }
+        return sources
+    }
+
+    private func acquire(
+        _ mountRequest: CacheMounts.Request, _ use: CacheMountUse, at position: Int, _ context: OperationContext
+    ) async throws -> HeldCache {
+        let (synchronizer, notice) = (
+            caches.synchronizer, "waiting for the cache mount \(mountRequest.id), which another step has locked"
+        )
+        let unlock = try await WaitNotice.during(notice, context.progress) { _ in
+            mountRequest.sharing == .locked ? try await synchronizer?.lock(use) : nil
+        }
+        do {
+            // Prepare after locking, when the previous holder has finished writing.
+            let plan = try await synchronizer?.prepare(use, context)
+            let lease = try await WaitNotice.during(notice, context.progress) { _ in
+                try await caches.acquire(
+                    mountRequest.key, mountRequest.sharing, resetFor: plan == nil ? use.resetBy : plan?.reset)
+            }
+            return HeldCache(lease: lease, use: use, unlock: unlock, position: position, plan: plan)
+        } catch {
+            unlock?()
+            throw error
+        }
+    }
+
+    /// Prepares all cache mount directories of a step in parallel.
+    private func enter(_ request: inout Request) async throws {
+        let results = await withTaskGroup(of: Result<Int, any Error>.self) { [request] group in
+            for (index, held) in request.heldCaches.enumerated() {
+                group.addTask { [self] in
+                    let create: CacheMountPlan.Create = { [self] in
+                        try await BlockingThread.run { [self] in
+                            try OperationError.ofOperation { try populate(held, of: request) }
+                        }
+                    }
+                    do {
+                        let directory = caches.directory(at: held.lease.path)
+                        if let plan = held.plan { try await plan.enter(directory, create) } else { try await create() }
+                        return .success(index)
+                    } catch { return .failure(error) }
+                }
+            }
+            return await group.reduce(into: [Result<Int, any Error>]()) { $0.append($1) }
+        }
+        for case .success(let index) in results { request.heldCaches[index].hasEntered = true }
+        for case .failure(let error) in results { throw error }
+    }
+
+    /// Creates a directory with its initial content, unless it exists; blocks its thread.
+    private func populate(_ held: HeldCache, of request: Request) throws {
+        let mount = request.mounts[held.position]
+        try caches.populate(held.lease) { path in
+            guard mount.input >= 0 else { return }
+            let view = try snapshots.view(of: request.inputs[Int(mount.input)])
+            defer { view.release() }
+            let source = try StepMounts.locate(mount.selector, in: view.path, wantsDirectory: true)
+            try TreeCopier(.init()).copyContents(of: source, into: path)
+        }
+    }
+
+    /// Releases a step's cache mounts and records each use for `du`.
+    func releaseCaches(of request: Request) {
+        let now = Int64(time(nil))
+        for held in request.heldCaches {
+            let command = request.op.meta.args.joined(separator: " ")
+            PersistentDirectory(path: held.lease.path).recordUse(
+                "cached mount \(request.mounts[held.position].dest) from exec \(command)", at: now)
+            release(held)
+        }
+    }
+
+    private func release(_ held: HeldCache) {
+        if held.hasEntered { caches.synchronizer?.leave(caches.directory(at: held.lease.path), held.use) }
+        caches.release(held.lease)
+        held.unlock?()
+    }
+}

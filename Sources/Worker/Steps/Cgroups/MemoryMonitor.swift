@@ -1,0 +1,92 @@
+/// Measures the memory usage of a step from its v1 or v2 cgroup.
+///
+/// The kernel's peak includes the page cache, so a step that only writes a lot would appear to need much memory. The
+/// monitor therefore samples the running step and reports the larger of two values: the highest unreclaimable memory it
+/// saw, and the kernel's peak minus the largest page cache it saw.
+final class MemoryMonitor {
+    /// The sampling interval.
+    static let intervalMilliseconds: Int32 = 250
+    /// A cgroup's peak stays below its limit by the size of the refused charge, at most a huge page or two.
+    private static let limitSlackBytes: Int64 = 4 << 20
+
+    private let directory: String
+    private let isUnified: Bool
+    private let isNested: Bool
+    private let limitBytes: Int64?
+    private let content: (String) -> String?
+    /// The memory at the last sample that the kernel cannot reclaim.
+    private(set) var unreclaimableBytes: Int64 = 0
+    private var unreclaimableBytesMax: Int64 = 0
+    private var filesMax: Int64 = 0
+    /// The number of OOM kills in the step's cgroup; nil if unknown.
+    private var kills: Int64?
+    /// The host's OOM kill count before the step; set if the step's own count may be unavailable at its end.
+    private var initialHostKills: Int64?
+
+    /// Creates a monitor before the step starts.
+    ///
+    /// If `isNested`, the step runs in `cgroup.inner`, which the runtime removes. `content` returns the text of a file.
+    init(
+        _ cgroup: Cgroup, isUnified: Bool, isNested: Bool, limitBytes: Int64?,
+        content: @escaping (String) -> String?
+    ) {
+        directory = Cgroup.root + (isUnified ? "" : "/memory") + cgroup.path
+        self.isUnified = isUnified
+        self.isNested = isNested
+        self.limitBytes = limitBytes
+        self.content = content
+        // cgroup v1 counts an OOM kill only in the process's own cgroup; v2 also counts it in the ancestors.
+        if (isNested && !isUnified) || countedKills == nil { initialHostKills = hostKills }
+    }
+
+    /// Records the step's current usage.
+    func sample() {
+        let counts = numbers("\(directory)/memory.stat")
+        let (own, files, shared) = isUnified ? ("anon", "file", "shmem") : ("total_rss", "total_cache", "total_shmem")
+        // tmpfs files, as in /dev/shm, count as page cache but cannot be reclaimed.
+        let inMemory = counts[shared] ?? 0
+        unreclaimableBytes = (counts[own] ?? 0) + inMemory
+        unreclaimableBytesMax = max(unreclaimableBytesMax, unreclaimableBytes)
+        filesMax = max(filesMax, (counts[files] ?? 0) - inMemory)
+        kills = countedKills ?? kills
+    }
+
+    /// Samples and returns the usage so far, before the cgroup is removed; `code` is the exit code, or 0 while running.
+    func finish(code: Int32) -> MemoryUsage {
+        sample()
+        let file = directory + (isUnified ? "/memory.peak" : "/memory.max_usage_in_bytes")
+        // cgroup v2 has this file since Linux 5.19.
+        let peak = content(file)?.split(separator: "\n").first.flatMap { Int64($0) } ?? 0
+        var use = MemoryUsage(peakBytes: max(unreclaimableBytesMax, peak - filesMax))
+        // Without a per-cgroup count, an OOM kill on the host is attributed to a step that was killed or was at its
+        // limit.
+        let isExposed = code == ResourceMonitor.killedCode || countedKills == nil && wasAtOwnLimit(peak: use.peakBytes)
+        let isSuspect = isExposed && initialHostKills.map { hostKills ?? 0 > $0 } ?? false
+        if kills ?? 0 > 0 || isSuspect { use.kill = wasAtOwnLimit(peak: peak) ? .ownLimit : .nodeOutOfMemory }
+        return use
+    }
+
+    private func wasAtOwnLimit(peak: Int64) -> Bool {
+        guard let limitBytes else { return false }
+        // `oom` counts the limits of this cgroup and its children, never an ancestor's (cgroup-v2.rst, memory.events).
+        if isUnified, let count = numbers("\(directory)/memory.events")["oom"] { return count > 0 }
+        return peak >= limitBytes - min(limitBytes / 8, Self.limitSlackBytes)
+    }
+
+    private var countedKills: Int64? {
+        let inner = isNested ? "/" + Cgroup.innerName : ""
+        return numbers(directory + (isUnified ? "/memory.events" : inner + "/memory.oom_control"))["oom_kill"]
+    }
+
+    private var hostKills: Int64? { numbers("/proc/vmstat")["oom_kill"] }
+
+    /// Parses a file with lines of the form `NAME NUMBER`.
+    private func numbers(_ path: String) -> [String: Int64] {
+        var numbers: [String: Int64] = [:]
+        for line in content(path)?.utf8.split(separator: UInt8(ascii: "\n")) ?? [] {
+            guard let blank = line.firstIndex(of: UInt8(ascii: " ")) else { continue }
+            numbers[String(Substring(line[..<blank]))] = Int64(Substring(line[blank...].dropFirst()))
+        }
+        return numbers
+    }
+}

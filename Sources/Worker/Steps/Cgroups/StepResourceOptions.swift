@@ -1,0 +1,28 @@
+/// A step's CPU weight, and the callback that receives its memory usage.
+package struct StepResourceOptions: Sendable {
+    /// The step's CPU share under contention, as a multiple of the default.
+    var cpuWeight: Int
+    /// Called once after the step's container has exited, unless it was cancelled.
+    var reportMemoryUsage: @Sendable (MemoryUsage) -> Void
+
+    package init(cpuWeight: Int = 1, reportMemoryUsage: @escaping @Sendable (MemoryUsage) -> Void = { _ in }) {
+        self.cpuWeight = cpuWeight
+        self.reportMemoryUsage = reportMemoryUsage
+    }
+}
+
+/// The memory usage of one run of a step, measured in its cgroup.
+package struct MemoryUsage: Hashable, Sendable {
+    /// The cause of an OOM kill.
+    package enum OOMKill: Hashable, Sendable {
+        /// The step exceeded the limit that its build requested.
+        case ownLimit
+        /// The host or a parent cgroup ran out of memory.
+        case nodeOutOfMemory
+    }
+
+    /// The peak usage without the reclaimable page cache; 0 if unknown.
+    package var peakBytes: Int64
+    /// Nil if no process was OOM-killed.
+    package var kill: OOMKill?
+}

@@ -1,0 +1,287 @@
+internal import ClusterModel
+internal import Files
+internal import Glibc
+internal import Interfaces
+internal import LLB
+internal import Snapshots
+
+/// The mounts of a step: prepared before it runs, and committed or discarded afterwards.
+///
+/// The methods block their thread. `release` must always be called once.
+final class StepMounts {
+    /// The client's secrets by ID, fetched before anything is mounted.
+    typealias Secrets = [String: [UInt8]]
+
+    private struct Content {
+        var destination: [String]
+        /// The tree in which nested mount points are created; nil if the runtime creates them.
+        var tree: RootedTree?
+    }
+
+    private let snapshots: SnapshotStore
+    private let inputs: [LayerChain]
+    private let bundle: String
+    private var works: [ActiveSnapshot] = []
+    private var views: [ViewSnapshot] = []
+    private var outputs: [(index: Int, result: Output)] = []
+    /// The snapshot of each bind mount, by destination.
+    private var shown: [[String]: Output] = [:]
+    private var contents: [Content] = []
+    private var stubs = MountStubs()
+    private(set) var mounts: [OCIRuntimeSpec.Mount] = []
+    private(set) var sockets: [SSHSocket] = []
+
+    private enum Output {
+        case work(ActiveSnapshot)
+        case unchanged(LayerChain)
+    }
+
+    init(snapshots: SnapshotStore, inputs: [LayerChain], bundle: String) {
+        self.snapshots = snapshots
+        self.inputs = inputs
+        self.bundle = bundle
+    }
+
+    /// Mounts the root file system; its snapshot is always writable, because even a read-only root may need mount
+    /// points.
+    func mountRoot(_ mount: Pb_Mount) throws -> RootedTree {
+        let work = try prepare(mount)
+        let path = try Self.locate(mount.selector, in: work.path, wantsDirectory: true)
+        let tree = try RootedTree(path)
+        contents.append(Content(destination: [], tree: tree))
+        return tree
+    }
+
+    /// Adds all mounts except the root; `all` must list parents first.
+    func add(
+        _ all: [Pb_Mount], caches: [Int: CacheMounts.Lease], secrets: Secrets
+    ) throws {
+        for (position, mount) in all.enumerated() {
+            let nested = all.contains { Self.isBelow(Self.components($0.dest), Self.components(mount.dest)) }
+            switch mount.mountType {
+            case .bind: try addBind(mount, hasNested: nested)
+            case .cache:
+                guard let lease = caches[position] else { preconditionFailure("no lease for cache mount \(position)") }
+                append(bind(lease.path, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: lease.path)
+            case .tmpfs: addTmpfs(mount)
+            case .secret: try addSecret(mount, position, secrets)
+            case .ssh: try addSocket(mount, position)
+            case .UNRECOGNIZED(let number):
+                throw OperationError.unsupported("mount type \(number) of \(mount.dest) is unknown to this version")
+            }
+        }
+    }
+
+    /// Adds a read-only file from the node, such as `/etc/hosts`, which is never part of the result.
+    func addFile(_ path: String, at destination: String) {
+        append(bind(path, at: destination, ["ro"]))
+    }
+
+    /// Adds a host mount of a CDI device, which is never part of the result.
+    func addDevice(_ mount: CDIContainerEdits.Mount) {
+        let isBind = mount.type.isEmpty || mount.type == "bind"
+        let hasBind = !isBind || mount.options.contains("bind") || mount.options.contains("rbind")
+        append(
+            .init(
+                destination: mount.destination, type: isBind ? "bind" : mount.type, source: mount.source,
+                options: hasBind ? mount.options : ["rbind"] + mount.options))
+    }
+
+    /// Creates the missing mount points; must be called after all mounts have been added.
+    func makeStubs(removesParents: Bool) throws {
+        let system = ["/proc", "/dev", "/sys"]
+        for path in system { try makeStub(path, isDirectory: true, removesParents) }
+        for mount in mounts {
+            let isFile = mount.type == "bind" && stat.of(mount.source, followingLinks: true)?.isDirectory == false
+            try makeStub(mount.destination, isDirectory: !isFile, removesParents)
+        }
+    }
+
+    /// Returns the tree that contains a container path, and the path within it; nil if the runtime provides that mount.
+    func owner(of path: String) -> (tree: RootedTree, path: String)? {
+        let components = Self.components(path)
+        let owner = contents.filter { Self.isBelow(components, $0.destination) }
+            .max { $0.destination.count < $1.destination.count }
+        guard let owner, let tree = owner.tree else { return nil }
+        return (tree, "/" + components.dropFirst(owner.destination.count).joined(separator: "/"))
+    }
+
+    /// The directories that receive what the step writes to its root and its bind mounts.
+    var upperDirectories: [String] { works.map(\.upperPath) }
+
+    /// Returns the tree of the mount at a destination; nil for mounts without one on the host, such as a tmpfs.
+    func tree(at destination: String) -> RootedTree? {
+        let components = Self.components(destination)
+        return contents.last { $0.destination == components }?.tree
+    }
+
+    private func makeStub(_ path: String, isDirectory: Bool, _ removesParents: Bool) throws {
+        guard !Self.isSystem(path), let owner = owner(of: path) else { return }
+        try stubs.add(owner.path, isDirectory: isDirectory, in: owner.tree, removesParents: removesParents)
+    }
+
+    /// Removes the mount stubs and closes all directories, which would keep their mounts busy.
+    private func removeStubs() {
+        stubs.remove()
+        stubs = MountStubs()
+        contents = []
+    }
+
+    /// Commits the step's outputs; the results are indexed by output.
+    func commit() throws -> [LayerChain?] {
+        removeStubs()
+        var results: [LayerChain?] = []
+        for (index, output) in outputs {
+            while results.count <= index { results.append(nil) }
+            switch output {
+            case .unchanged(let chain): results[index] = chain
+            case .work(let work):
+                works.removeAll { $0 === work }
+                results[index] = work.chain.appending(try snapshots.commit(work) ?? snapshots.emptyLayer())
+            }
+        }
+        outputs = []
+        return results
+    }
+
+    /// Commits what a failed step wrote; returns a snapshot for each mount, or nil if it has none or the commit fails.
+    func commitPartialResults(by mounts: [Pb_Mount]) -> [LayerChain?] {
+        removeStubs()
+        return mounts.map { mount in
+            let place = Self.components(mount.dest)
+            switch shown[place] {
+            case nil: return nil
+            case .unchanged(let chain): return chain
+            case .work(let work):
+                works.removeAll { $0 === work }
+                shown[place] = nil
+                guard let layer = try? snapshots.commit(work) ?? snapshots.emptyLayer() else { return nil }
+                let chain = work.chain.appending(layer)
+                shown[place] = .unchanged(chain)
+                return chain
+            }
+        }
+    }
+
+    /// Discards uncommitted snapshots and releases the inputs.
+    func release() {
+        removeStubs()
+        for work in works { snapshots.discard(work) }
+        for view in views { view.release() }
+        works = []
+        views = []
+    }
+
+    private func prepare(_ mount: Pb_Mount) throws -> ActiveSnapshot {
+        let chain = try input(mount)
+        let work = try snapshots.prepare(over: chain)
+        works.append(work)
+        shown[Self.components(mount.dest)] = .work(work)
+        if let index = try outputIndex(mount) {
+            outputs.append((index, mount.readonly ? .unchanged(chain) : .work(work)))
+        }
+        return work
+    }
+
+    private func addBind(_ mount: Pb_Mount, hasNested: Bool) throws {
+        var source: String
+        if mount.readonly, !hasNested {
+            let chain = try input(mount)
+            let view = try snapshots.view(of: chain)
+            views.append(view)
+            shown[Self.components(mount.dest)] = .unchanged(chain)
+            if let index = try outputIndex(mount) { outputs.append((index, .unchanged(chain))) }
+            source = view.path
+        } else {
+            source = try prepare(mount).path
+        }
+        source = try Self.locate(mount.selector, in: source, wantsDirectory: false)
+        append(bind(source, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: source)
+    }
+
+    private func addTmpfs(_ mount: Pb_Mount) {
+        let size = mount.tmpfsOpt.size
+        let options = ["nosuid"] + (mount.readonly ? ["ro"] : []) + (size > 0 ? ["size=\(size)"] : [])
+        append(
+            .init(destination: mount.dest, type: "tmpfs", source: "tmpfs", options: options))
+    }
+
+    private func addSecret(_ mount: Pb_Mount, _ position: Int, _ secrets: Secrets) throws {
+        let option = mount.secretOpt
+        guard let content = secrets[option.id] else { return }
+        let path = "\(bundle)/secret-\(position)"
+        try RunDirectory.write(content, to: path)
+        guard lchown(path, option.uid, option.gid) == 0, chmod(path, mode_t(option.mode & 0o777)) == 0 else {
+            throw SystemError("chown", path, code: errno)
+        }
+        // No `noexec`: a secret may be a program, and its mode decides whether it can run.
+        append(bind(path, at: mount.dest, ["ro", "nosuid", "nodev"]))
+    }
+
+    private func addSocket(_ mount: Pb_Mount, _ position: Int) throws {
+        let option = mount.sshopt
+        let socket = try SSHSocket(
+            directory: bundle, name: "ssh-\(position)", options: (option.uid, option.gid, option.mode),
+            agentID: option.agentID)
+        let destination = mount.dest.isEmpty ? "/run/buildkit/ssh_agent.\(sockets.count)" : mount.dest
+        sockets.append(socket)
+        append(bind(socket.path, at: destination, ["rw", "nosuid", "nodev", "noexec"]))
+    }
+
+    private func append(_ mount: OCIRuntimeSpec.Mount, content: String? = nil) {
+        mounts.append(mount)
+        contents.append(
+            Content(destination: Self.components(mount.destination), tree: content.flatMap { try? RootedTree($0) }))
+    }
+
+    private func bind(_ source: String, at destination: String, _ options: [String]) -> OCIRuntimeSpec.Mount {
+        .init(destination: destination, type: "bind", source: source, options: ["rbind", "rprivate"] + options)
+    }
+
+    private func input(_ mount: Pb_Mount) throws(OperationError) -> LayerChain {
+        guard mount.input >= 0 else { return .scratch }
+        guard mount.input < inputs.count else {
+            throw .invalid("mount \(mount.dest): input \(mount.input) is out of range; the op has \(inputs.count)")
+        }
+        return inputs[Int(mount.input)]
+    }
+
+    /// The maximum number of outputs of an op, which bounds the memory that a request can allocate.
+    private static let outputsMax = 1024
+
+    private func outputIndex(_ mount: Pb_Mount) throws(OperationError) -> Int? {
+        guard mount.output >= 0 else { return nil }
+        guard mount.output < Self.outputsMax else {
+            throw .invalid("mount \(mount.dest): output \(mount.output) is above \(Self.outputsMax - 1)")
+        }
+        return Int(mount.output)
+    }
+
+    /// Returns the real path of a selector inside a tree, without letting links escape it.
+    static func locate(_ selector: String, in root: String, wantsDirectory: Bool) throws -> String {
+        guard !components(selector).isEmpty else { return root }
+        let tree = try RootedTree(root)
+        guard try tree.resolve(selector).exists else { throw OperationError.notFound(path: selector) }
+        return try tree.open(selector, O_RDONLY | O_NONBLOCK | (wantsDirectory ? O_DIRECTORY : 0)).currentPath()
+    }
+
+    /// Returns whether a path is the root or below `/proc`, `/dev` or `/sys`, where the runtime creates mount points.
+    private static func isSystem(_ path: String) -> Bool {
+        guard let first = components(path).first else { return true }
+        return ["proc", "dev", "sys"].contains(first) && components(path).count > 1
+    }
+
+    static func components(_ path: String) -> [String] {
+        path.split(separator: "/").map(String.init).filter { $0 != "." }
+    }
+
+    /// Whether `path` is strictly below `parent`.
+    static func isBelow(_ path: [String], _ parent: [String]) -> Bool {
+        path.count > parent.count && path.starts(with: parent)
+    }
+}
+
+extension Pb_SSHOpt {
+    /// The agent's name; `default` when the op names none.
+    var agentID: String { id.isEmpty ? "default" : id }
+}

@@ -1,0 +1,182 @@
+internal import Files
+internal import Glibc
+internal import Isolation
+internal import Processes
+
+/// One run of a container by the OCI runtime.
+///
+/// The runtime is a single process (`crun run`) that creates, waits for and deletes the container. The methods block
+/// their thread. The caller removes the cgroup of `placement`.
+struct ContainerRun {
+    enum Outcome {
+        case exited(Int32)
+        case notStarted(reason: String)
+        case cancelled
+        /// The step was killed, because it made a call that a rootless node does not support.
+        case needsRoot(reason: String)
+    }
+
+    var runtime: ContainerRuntime
+    /// An in-memory copy that is executed instead of the runtime's file.
+    var sealedRuntime: FileDescriptor?
+    var stateDirectory: String
+    var bundle: String
+    var id: String
+    var cgroup: Cgroup
+    /// The cgroup in which the runtime starts; nil if the runtime creates one itself.
+    var placement: StepCgroup?
+    /// Mounts to hide from the runtime; nil if there are none.
+    var hiddenMounts: [String]?
+    /// Whether the container is in the node's PID namespace, so that its processes do not end with the first one.
+    var sharesPIDNamespace = false
+
+    private static let pieceBytes = 64 << 10
+    /// The interval between attempts to kill the processes of a cancelled step.
+    private static let killIntervalMilliseconds: Int32 = 10
+    /// The number of attempts after which the runtime itself is killed.
+    private static let killAttemptsMax = 300
+    private static let runtimeLogBytesMax = 1 << 20
+    private static let environment = [StepEnvironment.defaultPath]
+
+    func run(
+        log: inout StepLog, monitor: ResourceMonitor, cancellation: CancellationSignal, sockets: [SSHSocket],
+        accepted: (String, FileDescriptor) -> Void
+    ) throws -> Outcome {
+        if cancellation.isRaised { return .cancelled }
+        let output = try Pipe()
+        let errors = try Pipe()
+        let (process, watch) = try startWatched(output: output, errors: errors)
+        let (code, unavailableReason) = pump(
+            process, watch, [output.reading, errors.reading], log: &log, monitor: monitor, cancellation: cancellation,
+            sockets: sockets, accepted: accepted)
+        if cancellation.isRaised {
+            cleanUp()
+            return .cancelled
+        }
+        if let unavailableReason {
+            cleanUp()
+            return .needsRoot(reason: unavailableReason)
+        }
+        // A kill by the monitor is not a runtime error.
+        if monitor.violation != nil { return .exited(ResourceMonitor.killedCode) }
+        guard code != 0, let reason = Self.runtimeError(in: logPath) else { return .exited(code) }
+        cleanUp()
+        return .notStarted(reason: reason)
+    }
+
+    private func startWatched(output: Pipe, errors: Pipe) throws -> (ChildProcess, PrivilegedCallMonitor?) {
+        guard let namespace = UserNamespace.current else { return (try start(output: output, errors: errors), nil) }
+        return try DisposableThread.run {
+            let watch = try PrivilegedCallMonitor(in: namespace)
+            return (try start(output: output, errors: errors), watch)
+        }
+    }
+
+    private func start(output: Pipe, errors: Pipe) throws(SystemError) -> ChildProcess {
+        let command = ["run", "--bundle", bundle] + (sharesPIDNamespace ? ["--pid-file", pidPath] : [])
+        let process = try launch(
+            command + [id], log: logPath, input: nil, output: output.writing, errors: errors.writing)
+        output.closeWriting()
+        errors.closeWriting()
+        return process
+    }
+
+    /// Starts the runtime with a subcommand, in the step's cgroup.
+    func launch(
+        _ command: [String], log: String, input: FileDescriptor?, output: FileDescriptor, errors: FileDescriptor
+    ) throws(SystemError) -> ChildProcess {
+        let options = placement == nil ? [] : ["--cgroup-manager", "disabled"]
+        return try ChildProcess(
+            [runtime.path, "--root", stateDirectory, "--log", log, "--log-format", "json"] + options + command,
+            environment: Self.environment, directory: bundle, input: input, output: output, errors: errors,
+            detachedMounts: hiddenMounts, taskFiles: placement?.taskFiles, cgroup: placement?.group,
+            executable: sealedRuntime)
+    }
+
+    private var logPath: String { "\(bundle)/runtime.log" }
+    private var pidPath: String { "\(bundle)/main.pid" }
+
+    /// Forwards output until the runtime has exited and the pipes are drained.
+    ///
+    /// Returns the exit code, and the reason if `watch` aborted the step.
+    private func pump(
+        _ process: ChildProcess, _ watch: PrivilegedCallMonitor?, _ streams: [FileDescriptor], log: inout StepLog,
+        monitor: ResourceMonitor,
+        cancellation: CancellationSignal, sockets: [SSHSocket], accepted: (String, FileDescriptor) -> Void
+    ) -> (code: Int32, unavailableReason: String?) {
+        var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
+        let readable = Int16(POLLIN)
+        var requests = streams.map { pollfd(fd: $0.number, events: readable, revents: 0) }
+        requests.append(pollfd(fd: process.pidfd.number, events: readable, revents: 0))
+        requests.append(pollfd(fd: cancellation.descriptor, events: readable, revents: 0))
+        requests += sockets.map { pollfd(fd: $0.listener.number, events: readable, revents: 0) }
+        requests.append(pollfd(fd: watch?.listener.descriptor.number ?? -1, events: readable, revents: 0))
+        let watchIndex = requests.count - 1
+        var unavailableReason: String?
+        let processIndex = streams.count
+        let cancelIndex = streams.count + 1
+        var attempts = 0
+        var background = sharesPIDNamespace ? BackgroundProcesses(pidPath: pidPath) : nil
+        while true {
+            let isCancelled = requests[cancelIndex].fd < 0
+            let timeoutMilliseconds = isCancelled ? Self.killIntervalMilliseconds : monitor.waitMilliseconds
+            let longest = background == nil ? Int32.max : BackgroundProcesses.intervalMilliseconds
+            if poll(&requests, nfds_t(requests.count), min(timeoutMilliseconds, longest)) < 0 { continue }
+            background?.killIfOrphaned(under: process)
+            for index in streams.indices where requests[index].revents != 0 {
+                if !forward(streams[index], index + 1, &piece, &log) { requests[index].fd = -1 }
+            }
+            for (index, socket) in sockets.enumerated() where requests[cancelIndex + 1 + index].revents != 0 {
+                if let connection = socket.acceptConnection() { accepted(socket.agentID, connection) }
+            }
+            if requests[processIndex].revents != 0 { break }
+            if requests[watchIndex].revents & readable != 0 {
+                unavailableReason = watch?.unavailableReason()
+            } else if requests[watchIndex].revents != 0 {
+                requests[watchIndex].fd = -1
+            }
+            if unavailableReason != nil { requests[watchIndex].fd = -1 }
+            if !isCancelled, requests[cancelIndex].revents != 0 || unavailableReason != nil || monitor.check() {
+                requests[cancelIndex].fd = -1
+            }
+            if requests[cancelIndex].fd < 0 {
+                cgroup.killAll(startedBy: process)
+                attempts += 1
+                if attempts == Self.killAttemptsMax { process.kill() }
+            }
+        }
+        // The container has exited, but its last output is still in the pipes.
+        for index in streams.indices where requests[index].fd >= 0 {
+            while streams[index].isReadable(), forward(streams[index], index + 1, &piece, &log) {}
+        }
+        return (process.wait(), unavailableReason)
+    }
+
+    /// Forwards one chunk; returns false at end of file.
+    private func forward(_ source: FileDescriptor, _ stream: Int, _ piece: inout [UInt8], _ log: inout StepLog) -> Bool
+    {
+        let count = read(source.number, &piece, piece.count)
+        if count < 0 { return errno == EINTR || errno == EAGAIN }
+        log.write(stream, piece[..<count])
+        return count > 0
+    }
+
+    /// Returns the last error in the runtime's log; nil means that the exit code came from the container's process.
+    static func runtimeError(in log: String) -> String? {
+        guard let file = try? FileDescriptor.open(log, O_RDONLY | O_NOFOLLOW) else { return nil }
+        let content = try? file.readAll(bytesMax: runtimeLogBytesMax, name: log)
+        let lines = String(decoding: content ?? [], as: UTF8.self).split(separator: "\n")
+        return lines.last { $0.contains("\"level\":\"error\"") }.map(RuntimeLogLine.message)
+    }
+
+    /// Removes the processes, cgroup and state that a killed or failed runtime may have left.
+    func cleanUp() {
+        cgroup.destroy(rounds: Self.killAttemptsMax)
+        guard access("\(stateDirectory)/\(id)", F_OK) == 0 else { return }
+        let deletion = try? ChildProcess(
+            [runtime.path, "--root", stateDirectory, "delete", "--force", id], environment: Self.environment,
+            directory: bundle, detachedMounts: hiddenMounts)
+        deletion?.wait()
+        cgroup.destroy(rounds: Self.killAttemptsMax)
+    }
+}

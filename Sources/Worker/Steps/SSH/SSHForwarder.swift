@@ -1,0 +1,96 @@
+internal import Files
+internal import Glibc
+internal import Interfaces
+internal import Sockets
+internal import Tasks
+
+/// A Unix socket in a step whose connections are forwarded to an SSH agent of the client.
+struct SSHSocket: Sendable {
+    let agentID: String
+    private let socket: UnixListener
+
+    var path: String { socket.path }
+    var listener: FileDescriptor { socket.listener }
+
+    /// Listens at `name` in the step's bundle directory.
+    init(
+        directory: String, name: String, options: (uid: UInt32, gid: UInt32, mode: UInt32), agentID: String
+    )
+        throws(SystemError)
+    {
+        self.agentID = agentID
+        socket = try UnixListener(directory: directory, name: name)
+        guard chmod(path, mode_t(options.mode & 0o777)) == 0, lchown(path, options.uid, options.gid) == 0 else {
+            throw SystemError("chown", path, code: errno)
+        }
+    }
+
+    /// Accepts a pending connection.
+    func acceptConnection() -> FileDescriptor? { socket.acceptConnection() }
+}
+
+/// Copies bytes between connections of a step and the client's SSH agent.
+enum SSHForwarder {
+    /// The size of one read, as in BuildKit.
+    private static let pieceBytes = 32 << 10
+
+    /// Serves connections until the stream of them ends.
+    static func serve(
+        _ connections: AsyncStream<(agentID: String, socket: FileDescriptor)>, session: any StepSession
+    ) async {
+        await withDiscardingTaskGroup { group in
+            for await connection in connections {
+                group.addTask {
+                    await forward(connection.socket, to: connection.agentID, session: session)
+                }
+            }
+            // The step has ended, so cancel the remaining connections.
+            group.cancelAll()
+        }
+    }
+
+    private static func forward(_ socket: FileDescriptor, to agentID: String, session: any StepSession) async {
+        guard let agent = try? await session.connectSSHAgent(agentID) else { return }
+        await withTaskCancellationHandler {
+            await withDiscardingTaskGroup { group in
+                group.addTask {
+                    while let piece = try? await BlockingThread.run({ readPiece(socket) }), !piece.isEmpty {
+                        guard (try? await agent.write(piece)) != nil else { break }
+                    }
+                    await agent.finishWriting()
+                }
+                group.addTask {
+                    while let piece = try? await agent.read() {
+                        let isSent = try? await BlockingThread.run { send(piece, to: socket) }
+                        guard isSent == true else { break }
+                    }
+                    // The agent has disconnected; further writes by the step fail.
+                    shutdown(socket.number, Int32(SHUT_RDWR))
+                }
+            }
+        } onCancel: {
+            shutdown(socket.number, Int32(SHUT_RDWR))
+            agent.close()
+        }
+        agent.close()
+    }
+
+    /// Sends a chunk without raising SIGPIPE; returns false if the step has closed the connection.
+    private static func send(_ piece: [UInt8], to socket: FileDescriptor) -> Bool {
+        var rest = piece[...]
+        while !rest.isEmpty {
+            let count = rest.withUnsafeBytes {
+                Glibc.send(socket.number, $0.baseAddress, $0.count, Int32(MSG_NOSIGNAL))
+            }
+            guard count >= 0 || errno == EINTR else { return false }
+            rest = rest.dropFirst(max(0, count))
+        }
+        return true
+    }
+
+    private static func readPiece(_ socket: FileDescriptor) -> [UInt8] {
+        var piece = [UInt8](repeating: 0, count: pieceBytes)
+        let count = read(socket.number, &piece, piece.count)
+        return Array(piece.prefix(max(0, count)))
+    }
+}

@@ -1,0 +1,144 @@
+import Cluster
+import Files
+import GarbageCollection
+import Glibc
+import Interfaces
+import Logging
+import Snapshots
+import Synchronization
+import Testing
+import Worker
+
+@testable import ClusterCache
+
+/// Garbage collection on a disk of 1,000 MB.
+@Suite(.timeLimit(.minutes(1)))
+struct GarbageCollectorTests {
+    private static let megabyte: Int64 = 1_000_000
+
+    private final class Disk: Sendable {
+        let entries: Mutex<[CacheUsage]>
+        let reports = Mutex(0)
+
+        /// Creates entries of 300 MB, the least recently used first.
+        init(inUse: [Bool]) {
+            entries = Mutex(
+                inUse.enumerated().map { index, isInUse in
+                    var usage = CacheUsage(
+                        id: "\(index)", kind: "regular", size: 300 * GarbageCollectorTests.megabyte, created: 0)
+                    usage.lastUsed = Int64(index)
+                    usage.isInUse = isInUse
+                    return usage
+                })
+        }
+
+        var names: [String] { entries.withLock { $0.map(\.id) } }
+        var free: Int64 { entries.withLock { 1_000 * GarbageCollectorTests.megabyte - $0.reduce(0) { $0 + $1.size } } }
+
+        func collector(removing: @escaping @Sendable () async -> Void = {}) async -> GarbageCollector {
+            var limits = DiskLimits()
+            limits.collects = false
+            let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
+            let collector = GarbageCollector(limits, at: "/root", jobs: TaskRegistry(), logger: logger) {
+                (self.free, 1_000 * GarbageCollectorTests.megabyte)
+            }
+            await collector.start(
+                GarbageCollector.Backend(
+                    report: {
+                        self.reports.withLock { $0 += 1 }
+                        return DiskUsageReport(
+                            records: self.entries.withLock(\.self), freeBytes: self.free,
+                            diskBytes: 1_000 * GarbageCollectorTests.megabyte)
+                    },
+                    leasedByPeers: { Set($0.map(\.id)) },
+                    remove: { gone, _, _ in
+                        await removing()
+                        self.entries.withLock { entries in entries.removeAll { gone.contains($0) } }
+                    }))
+            return collector
+        }
+    }
+
+    @Test func `GC frees at most a step's disk limit for it, and exceeding that limit is not a full disk`() async {
+        let disk = Disk(inUse: [false, false, false])
+        let collector = await disk.collector()
+        // The first scan, which evicts the oldest result.
+        await collector.reclaimSpace(for: 1)
+        #expect(await collector.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
+        let exceeded = OperationError.limitExceeded(.disk(StepDiskLimit(bytes: 1)), arguments: [], code: nil)
+        #expect(await !collector.isOutOfSpace(exceeded))
+        _ = try? await collector.retryingOnDiskFull({ _ in }) { () throws -> Void in
+            throw OperationError.diskFull(arguments: [], code: 1, path: "/root", bytesFree: 0)
+        }
+        #expect(disk.names == ["1", "2"])
+    }
+
+    @Test func `space is freed before work starts by evicting only the least recently used entries`() async {
+        let disk = Disk(inUse: [false, true, false])
+        let collector = await disk.collector()
+        await collector.reclaimSpace()
+        #expect(disk.names == ["0", "1", "2"] && disk.reports.withLock(\.self) == 0)
+        await collector.reclaimSpace(for: 200 * Self.megabyte)
+        #expect(disk.names == ["1", "2"])
+        await collector.reclaimSpace(for: 200 * Self.megabyte)
+        #expect(disk.reports.withLock(\.self) == 1)
+    }
+
+    /// Fails the first `failures` attempts with a full disk; returns the number of attempts and whether the last
+    /// succeeded.
+    private static func attempts(failures: Int, on disk: Disk) async -> (count: Int, isDone: Bool) {
+        let collector = await disk.collector()
+        var count = 0
+        let isDone: Void? = try? await collector.retryingOnDiskFull({ _ in }) {
+            count += 1
+            if count <= failures { throw SnapshotError.diskFull(path: "/root") }
+        }
+        return (count, isDone != nil)
+    }
+
+    @Test func `work that fills the disk is retried after an eviction, but not if nothing can be evicted`() async {
+        let disk = Disk(inUse: [false, true, false])
+        #expect(await Self.attempts(failures: 0, on: disk) == (1, true))
+        #expect(disk.names == ["0", "1", "2"])
+        // 100 MB were free, so the retry requests four times as much.
+        #expect(await Self.attempts(failures: 1, on: disk) == (2, true))
+        #expect(disk.names == ["1"])
+        let used = Disk(inUse: [true, true, true])
+        #expect(await Self.attempts(failures: 3, on: used) == (1, false))
+    }
+
+    @Test func `an out-of-space error says what uses the disk`() async {
+        let disk = Disk(inUse: [true, true])
+        let collector = await disk.collector()
+        await collector.reclaimSpace(for: 900 * Self.megabyte)
+        let text = await collector.diskUsageSummary
+        for part in ["400 MB of the 1000 MB of the disk of /root are free", "600 MB are the node's cache", "--root"] {
+            #expect(text.contains(part), "\(text)")
+        }
+        #expect(await collector.isOutOfSpace(SystemError("write", "/a", code: ENOSPC)))
+        #expect(await !collector.isOutOfSpace(SystemError("write", "/a", code: EIO)))
+    }
+
+    @Test func `entries in use are kept, and the disk is not scanned again immediately`() async {
+        let disk = Disk(inUse: [true, true, true])
+        let collector = await disk.collector()
+        for _ in 0..<3 { await collector.reclaimSpace(for: 200 * Self.megabyte) }
+        #expect(disk.names.count == 3 && disk.reports.withLock(\.self) == 1)
+    }
+
+    @Test func `a cancelled caller stops waiting for space`() async {
+        let (gate, opening) = AsyncStream.makeStream(of: Void.self)
+        let (started, starting) = AsyncStream.makeStream(of: Void.self)
+        let disk = Disk(inUse: [false, false, false])
+        let collector = await disk.collector {
+            starting.finish()
+            for await _ in gate {}
+        }
+        let work = Task { await collector.reclaimSpace(for: 200 * Self.megabyte) }
+        for await _ in started {}
+        work.cancel()
+        await work.value
+        #expect(disk.names.count == 3)
+        opening.finish()
+    }
+}

@@ -1,0 +1,205 @@
+import Foundation
+import Interfaces
+import LLB
+import OCI
+import RegistryFixtures
+import RemoteCache
+import Sodium
+import SwiftProtobuf
+import Testing
+
+@testable import Coordinator
+@testable import Daemon
+
+/// Exporting and importing remote caches in real builds.
+@Suite(.serialized, .timeLimit(.minutes(3))) struct RemoteCacheBuildTests {
+    /// A copy of the client's directory, and a step on it whose output differs each time.
+    ///
+    /// With `asStage`, only the step's file is in the result.
+    private static func definition(asStage: Bool = false) throws -> Pb_Definition {
+        var graph = TestGraph()
+        let directory = graph.directory()
+        let copy = graph.add(
+            .with {
+                $0.inputs = [directory]
+                $0.file.actions = [
+                    .with {
+                        $0.input = -1
+                        $0.secondaryInput = 0
+                        $0.copy.src = "/"
+                        $0.copy.dest = "/"
+                        $0.copy.dirCopyContents = true
+                        $0.copy.mode = -1
+                        $0.copy.timestamp = -1
+                    }
+                ]
+            })
+        let step = graph.run("cat /proc/sys/kernel/random/uuid > /stamp", on: copy)
+        guard asStage else { return try graph.definition(for: step) }
+        let file = graph.add(
+            .with {
+                $0.inputs = [step]
+                $0.file.actions = [
+                    .with {
+                        $0.input = -1
+                        $0.secondaryInput = 0
+                        $0.copy.src = "/stamp"
+                        $0.copy.dest = "/stamp"
+                        $0.copy.mode = -1
+                        $0.copy.timestamp = -1
+                    }
+                ]
+            })
+        return try graph.definition(for: file)
+    }
+
+    @Test func `an inline cache has records for all layers of its image`() async throws {
+        try await TestCluster.with(1) { cluster in
+            var request = BuildRequest(reference: "one", session: cluster.session("one"))
+            request.cacheExports = [CacheOption(type: "inline", attributes: [:])]
+            let node = cluster.nodes[0]
+            let build = try #require(try await node.builds.beginBuild(request) as? Build)
+            let result = BuildResult(references: .single(try await build.load(try Self.definition())))
+            let keys = VertexKeys(
+                metadata: node.parts.metadata, snapshots: node.parts.snapshots, session: request.session)
+            let exports = try RemoteCacheExports(build: build, node: node.parts, keys: keys)
+            let json = try #require(try await exports.inlining(result).metadata["containerimage.inlinecache"])
+            let config = try CacheConfig(inlineRecords: json, layers: [Digest.of([1]), Digest.of([2])])
+            // The content of the client's directory, the copy that is keyed by it, and the step on top.
+            #expect(config.records.count == 3)
+            #expect(config.records.flatMap(\.results).map(\.layer).sorted() == [0, 1])
+            await build.abandon(reason: "test")
+        }
+    }
+
+    @Test func `an unsupported cache backend is refused by name`() async throws {
+        try await TestCluster.with(1) { cluster in
+            var request = BuildRequest(reference: "one", session: cluster.session("one"))
+            request.cacheExports = [CacheOption(type: "azblob", attributes: [:])]
+            let build = try await cluster.nodes[0].builds.beginBuild(request)
+            let error = await #expect(throws: (any Error).self) {
+                try await build.run(exporting: BuildResult(references: .none))
+            }
+            #expect("\(String(describing: error))".contains("azblob"))
+        }
+    }
+
+    private struct Outcome {
+        /// The step's output.
+        var stamp: [UInt8]
+        /// The number of executed operations.
+        var executed: UInt64
+        /// The digest of the exported image.
+        var digest: String?
+        /// The sources of results whose costs were compared.
+        var places: [String]
+    }
+
+    /// Runs the build on a fresh cluster, and pushes an image if it has a name.
+    private static func build(
+        exporting exports: [CacheOption] = [], importing imports: [CacheOption] = [], image: String? = nil,
+        asStage: Bool = false
+    ) async throws -> Outcome {
+        let outcome = Promise<Outcome>()
+        try await TestCluster.with(1) { cluster in
+            var request = BuildRequest(reference: "one", session: cluster.session("one"))
+            request.cacheExports = exports
+            request.cacheImports = imports
+            request.exporters = [image].compactMap(\.self).map {
+                ExporterRequest(type: "image", attributes: ["name": $0, "push": "true"])
+            }
+            let handle = try await cluster.nodes[0].builds.beginBuild(request)
+            let reference = try await handle.load(try definition(asStage: asStage))
+            let stamp = try await handle.readFile(reference, path: "stamp", range: nil)
+            let response = try await handle.run(exporting: BuildResult(references: .single(reference)))
+            let report = await cluster.nodes[0].report(ofBuild: "one")
+            outcome.fulfil(
+                Outcome(
+                    stamp: stamp, executed: await cluster.executed(), digest: response["containerimage.digest"],
+                    places: report?.vertices.flatMap(\.candidates).map(\.node) ?? []))
+        }
+        return try await outcome.value
+    }
+
+    private static func option(_ registry: DockerRegistry, _ attributes: [String: String] = [:]) -> CacheOption {
+        CacheOption(type: "registry", attributes: attributes.merging(["ref": registry.host + "/cache:1"]) { $1 })
+    }
+
+    @Test func `a registry cache lets another cluster skip all steps`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let first = try await Self.build(exporting: [Self.option(registry, ["mode": "max"])])
+        #expect(first.executed == 2)
+        let second = try await Self.build(importing: [Self.option(registry)])
+        #expect(second.executed == 0)
+        // That cluster has never run the step, so only the download has an estimate.
+        #expect(second.places == [registry.host + "/cache:1"])
+        #expect(second.stamp == first.stamp)
+    }
+
+    @Test func `a cache is exported by the node that holds the layers`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let key = try ClusterKey.generate()
+        try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
+            let coordinator = cluster.nodes[0]
+            try await coordinator.setDraining(node: "n0", true)
+            var request = BuildRequest(reference: "one", session: cluster.session("one"))
+            request.cacheExports = [Self.option(registry, ["mode": "max"])]
+            let handle = try await coordinator.builds.beginBuild(request)
+            let reference = try await handle.load(try Self.definition())
+            _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
+            #expect(await coordinator.counters().verticesExecuted == 0)
+            #expect(await coordinator.counters().layerBytesPulled == 0)
+        }
+        #expect(try await Self.build(importing: [Self.option(registry)]).executed == 0)
+    }
+
+    @Test func `a re-exported cache keeps the results that the build did not need`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let next = CacheOption(type: "registry", attributes: ["ref": registry.host + "/next:1", "mode": "max"])
+        let first = try await Self.build(exporting: [Self.option(registry, ["mode": "max"])], asStage: true)
+        let second = try await Self.build(exporting: [next], importing: [Self.option(registry)], asStage: true)
+        #expect(second.executed == 0)
+        let third = try await Self.build(importing: [next])
+        #expect(third.executed == 0)
+        #expect(third.stamp == first.stamp)
+    }
+
+    @Test func `a min-mode cache that has the final result skips an intermediate stage`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let first = try await Self.build(exporting: [Self.option(registry)], asStage: true)
+        #expect(first.executed == 3)
+        let second = try await Self.build(importing: [Self.option(registry)], asStage: true)
+        #expect(second.executed == 0)
+        #expect(second.stamp == first.stamp)
+    }
+
+    @Test func `an inline cache rebuilds an image with the same digest`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let name = registry.host + "/image:1"
+        let inline = CacheOption(type: "inline", attributes: [:])
+        let first = try await Self.build(exporting: [inline], image: name)
+        let image = CacheOption(type: "registry", attributes: ["ref": name])
+        let second = try await Self.build(exporting: [inline], importing: [image], image: name)
+        #expect(second.executed == 0)
+        #expect(second.digest != nil)
+        #expect(second.digest == first.digest)
+    }
+
+    @Test func `a build that imports a missing cache runs all its steps`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        #expect(try await Self.build(importing: [Self.option(registry)]).executed == 2)
+    }
+
+    @Test func `a failed cache export fails the build unless errors are ignored`() async throws {
+        let registry = try await DockerRegistry.start()
+        registry.stop()
+        await #expect(throws: (any Error).self) { try await Self.build(exporting: [Self.option(registry)]) }
+        #expect(try await Self.build(exporting: [Self.option(registry, ["ignore-error": "true"])]).executed == 2)
+    }
+}

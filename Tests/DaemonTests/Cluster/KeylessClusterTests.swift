@@ -1,0 +1,123 @@
+import ClusterModel
+import ContentStore
+import Foundation
+import ImageSource
+import Interfaces
+import Logging
+import OCI
+import Registry
+import SwiftProtobuf
+import Synchronization
+import Testing
+
+@testable import Cluster
+@testable import ClusterCache
+@testable import Coordinator
+@testable import Daemon
+@testable import Execution
+@testable import Gossip
+
+/// Without a cluster key any program on the machine can be a member, so no member receives a client's secrets.
+struct KeylessClusterTests {
+    @Test(arguments: [false, true])
+    func `members receive clients' secrets and credentials only if the cluster has a key`(
+        hasKey: Bool
+    )
+        async throws
+    {
+        let session = DirectorySession(
+            id: "s", directory: "/", secrets: ["token": "t0p"],
+            registryCredentials: RegistryCredentials(username: "ann", secret: "word"))
+        let service = SessionServer(session: { _ in session }, hasClusterKey: hasKey)
+        for kind in [Peerbuild_Peer_V1_SessionRequest.OneOf_Kind.secret("token"), .credentialsHost("registry.test")] {
+            let (near, far) = MemoryStream.pair()
+            try await near.send(
+                Peerbuild_Peer_V1_SessionRequest.with {
+                    $0.requester.build = "b"
+                    $0.kind = kind
+                })
+            try await service.serve(far)
+            let reply = try await near.receive(Peerbuild_Peer_V1_SessionReply.self)
+            #expect(reply.found == hasKey && reply.error.isEmpty)
+            #expect((reply.secret.isEmpty && reply.password.isEmpty) == !hasKey)
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `a member that pulls an image for others gets their credentials only with a cluster key`(
+        hasKey: Bool
+    )
+        async throws
+    {
+        let root = NSTemporaryDirectory() + "peerbuild-keyless-\(UUID().uuidString)"
+        defer { try? FileManager.default.removeItem(atPath: root) }
+        let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
+        let registry = RegistryClient(configuration: RegistryConfiguration(), logger: logger)
+        defer { registry.shutdown() }
+        let dialer = CredentialsProbingDialer()
+        let share = ImageShare(
+            content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
+            counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: hasKey, logger: logger)
+        let registryCredentials = RegistryCredentials(username: "ann", secret: "word")
+        let reference = try Reference(parsing: "registry.test/team/base:1")
+        let source = SharedSource(
+            reference: reference, provider: ClosedRegistry(),
+            credentials: ClosureCredentials { _ in registryCredentials })
+        let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
+        await #expect(throws: ClosedRegistry.Closed.self) { try await share.fetchBlob(blob, from: source) }
+        #expect(Set(dialer.received) == [hasKey ? "login of ann" : "no login"])
+        _ = await share.resolutionFromPeers(
+            of: reference, to: [CredentialsHash(registryCredentials, host: "registry.test")])
+        #expect(dialer.received.last == (hasKey ? "1 marks" : "0 marks"))
+    }
+}
+
+/// A registry that serves nothing.
+private struct ClosedRegistry: BlobProvider {
+    struct Closed: Error {}
+
+    let name = "registry.test"
+    let layerAnnotations: [String: String] = [:]
+
+    func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] { throw Closed() }
+
+    func read(
+        _ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
+    ) async throws { throw Closed() }
+}
+
+/// Connects to one member, which requests credentials and disconnects.
+private final class CredentialsProbingDialer: PeerDialer {
+    private let messages = Mutex<[String]>([])
+
+    /// The responses that the member received.
+    var received: [String] { messages.withLock { $0 } }
+
+    let selfID = PeerID(rawValue: 1)
+    let livePeers = [
+        Member(
+            id: PeerID(rawValue: 2), bootID: 1, incarnation: 0, state: .alive,
+            metadata: MemberMetadata(name: "n2", address: PeerAddress(host: "h", port: 1)), load: LoadRecord())
+    ]
+
+    func name(of peer: PeerID) -> String { "\(peer)" }
+
+    func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream {
+        let (near, far) = MemoryStream.pair()
+        Task {
+            defer { far.reset() }
+            guard let first = try await far.receive() else { return }
+            if case .resolve(_, let marks) = try ShareMessage(decoding: first) {
+                return messages.withLock { $0.append("\(marks.count) marks") }
+            }
+            try await far.send(ShareMessage.credentialsRequest(host: "registry.test").proto)
+            guard let bytes = try await far.receive(),
+                case .registryCredentials(let registryCredentials) = try ShareMessage(decoding: bytes)
+            else {
+                return
+            }
+            messages.withLock { $0.append(registryCredentials.map { "login of \($0.username)" } ?? "no login") }
+        }
+        return near
+    }
+}

@@ -1,0 +1,59 @@
+import Files
+import Foundation
+import Testing
+
+struct TreeDiskUsageTests {
+    /// Runs `body` with two directories that each contain a 1 MiB file.
+    private static func withTrees(_ body: (_ one: String, _ other: String) throws -> Void) throws {
+        let root = FileManager.default.temporaryDirectory.path + "/peerbuild-share-\(UUID().uuidString)"
+        defer { try? FileManager.default.removeItem(atPath: root) }
+        for name in ["one", "other"] {
+            try FileManager.default.createDirectory(atPath: "\(root)/\(name)", withIntermediateDirectories: true)
+            try Data(repeating: 1, count: 1 << 20).write(to: URL(fileURLWithPath: "\(root)/\(name)/own"))
+        }
+        try body(root + "/one", root + "/other")
+    }
+
+    @Test func `a file with hard links in two trees counts half in each`() throws {
+        try Self.withTrees { one, other in
+            let (before, alone) = (TreeDiskUsage(of: one), TreeDiskUsage(of: other))
+            #expect(before.bytes >= 1 << 20 && !before.isShared)
+            try FileManager.default.linkItem(atPath: one + "/own", toPath: other + "/linked")
+            let (first, second) = (TreeDiskUsage(of: one), TreeDiskUsage(of: other))
+            #expect(first.isShared && second.isShared)
+            #expect(first.bytes < before.bytes && first.bytes + second.bytes == before.bytes + alone.bytes)
+        }
+    }
+
+    @Test func `hard links within one tree count once`() throws {
+        try Self.withTrees { one, _ in
+            let before = TreeDiskUsage(of: one)
+            try FileManager.default.linkItem(atPath: one + "/own", toPath: one + "/again")
+            #expect(TreeDiskUsage(of: one) == before)
+        }
+    }
+
+    @Test func `recording a use invalidates the cached disk usage`() throws {
+        try Self.withTrees { one, _ in
+            let directory = PersistentDirectory(path: one)
+            _ = directory.bytes(isInUse: false)
+            try Data(repeating: 1, count: 1 << 20).write(to: URL(fileURLWithPath: one + "/more"))
+            #expect(directory.bytes(isInUse: true) == TreeDiskUsage(of: one).bytes)
+            directory.recordUse("test", at: 1)
+            #expect(directory.bytes(isInUse: false) == TreeDiskUsage(of: one).bytes)
+        }
+    }
+
+    @Test func `cached disk usage is reused until it is invalidated`() throws {
+        try Self.withTrees { one, other in
+            let bytes = TreeDiskUsage.cachedBytes(one)
+            try Data(repeating: 1, count: 1 << 20).write(to: URL(fileURLWithPath: one + "/more"))
+            // A file system without these extended attributes cannot cache the usage.
+            let noted = TreeDiskUsage.cachedBytes(one)
+            #expect(noted == bytes || noted == TreeDiskUsage(of: one).bytes)
+            try FileManager.default.linkItem(atPath: one + "/own", toPath: other + "/linked")
+            TreeDiskUsage.invalidate(one)
+            #expect(TreeDiskUsage.cachedBytes(one) == TreeDiskUsage(of: one).bytes)
+        }
+    }
+}

@@ -1,0 +1,203 @@
+import Archive
+import ClusterModel
+import ContentStore
+import Foundation
+import Interfaces
+import Logging
+import OCI
+import Registry
+import RegistryFixtures
+import Snapshots
+import Synchronization
+import Testing
+
+@testable import Exporters
+@testable import ImageSource
+
+@Suite struct RegistryImageSourceTests {
+    @Test func `a pulled image has the expected files, digests and blob descriptors`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        try await ImageFixture.with { node in
+            let base = try await node.pushBase(to: "\(registry.host)/base:1")
+            let resolved = try await node.source.resolve(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
+            #expect(resolved.digest == Digest.of(base.manifest))
+            #expect(resolved.config == base.config)
+            let reports = Mutex<[String]>([])
+            let chain = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials(),
+                progress: { status in
+                    if status.isDone { reports.withLock { $0.append(status.id) } }
+                })
+            #expect(chain.layers.map(\.diffID) == base.diffIDs)
+            #expect(chain.layers.map { $0.blob?.digest } == base.layers.map(\.digest))
+            let view = try node.snapshots.view(of: chain)
+            defer { view.release() }
+            #expect(try String(contentsOfFile: view.path + "/etc/release", encoding: .utf8) == "new")
+            #expect(!FileManager.default.fileExists(atPath: view.path + "/etc/gone"))
+            #expect(FileManager.default.contentsEqual(atPath: "/bin/busybox", andPath: view.path + "/bin/busybox"))
+            let done = Set(reports.withLock { $0 })
+            let expected =
+                ["resolve \(base.reference)"] + base.layers.flatMap { ["\($0.digest)", "extracting \($0.digest)"] }
+            #expect(done == Set(expected))
+        }
+    }
+
+    @Test func `cached layers are not pulled again, and a known digest is not resolved again`() async throws {
+        let registry = try await DockerRegistry.start()
+        try await ImageFixture.with { node in
+            let base = try await node.pushBase(to: "\(registry.host)/base:1")
+            let first = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
+            for layer in base.layers { try node.content.delete(layer.digest) }
+            registry.stop()
+            var pinned = base.reference
+            pinned.digest = Digest.of(base.manifest)
+            let second = try await node.source.fetch(pinned, platform: .host, credentials: AnonymousCredentials())
+            #expect(second == first)
+        }
+    }
+
+    @Test func `a blob or manifest that is corrupt on disk is fetched again`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        try await ImageFixture.with { node in
+            let base = try await node.pushBase(to: "\(registry.host)/base:1")
+            let first = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
+            for layer in first.layers { try node.snapshots.remove(layer.id) }
+            let blobs = base.layers.map(\.digest) + [Digest.of(base.config), Digest.of(base.manifest)]
+            for blob in blobs {
+                var bytes = try node.content.read(blob)
+                bytes[bytes.count / 2] ^= 1
+                try Data(bytes).write(to: URL(fileURLWithPath: node.content.path(of: blob)))
+            }
+            let second = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
+            #expect(second == first)
+            for blob in blobs { #expect(try node.content.reader(of: blob).damage() == nil) }
+        }
+    }
+
+    @Test func `a blob that a mirror corrupts is pulled from the registry`() async throws {
+        let bytes = (0..<100_000).map { UInt8(truncatingIfNeeded: $0 >> 3) }
+        let mirror = try await LoopbackHTTPServer.start { _ in
+            LoopbackHTTPServer.Response(200, body: bytes.reversed())
+        }
+        let server = try await LoopbackHTTPServer.start { _ in LoopbackHTTPServer.Response(200, body: bytes) }
+        let settings = RegistryConfiguration(hosts: [server.host: RegistryHostConfiguration(mirrors: [mirror.host])])
+        let client = RegistryClient(configuration: settings, logger: Logger(label: "test"))
+        let blob = Descriptor(mediaType: "application/x", digest: Digest.of(bytes), size: Int64(bytes.count))
+        let provider = RegistryBlobs(
+            client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials()))
+        try await ImageFixture.with { node in
+            try await node.loader.receive(blob, from: provider, progress: { _ in })
+            #expect(try node.content.read(blob.digest) == bytes)
+        }
+        #expect(mirror.requests.count == 1 && server.requests.count == 1)
+        client.shutdown()
+        try await mirror.stop()
+        try await server.stop()
+    }
+
+    @Test func `a layer with the wrong diff id is rejected, and its blob is kept`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        try await ImageFixture.with { node in
+            let base = try await node.pushBase(to: "\(registry.host)/base:1")
+            let provider = RegistryBlobs(
+                node.registry.repository(of: base.reference, credentials: AnonymousCredentials()))
+            var config = ImageConfig(platform: .host)
+            config.rootfs = ImageConfig.RootFilesystem(diffIDs: base.diffIDs.reversed())
+            let loaded = ImageLoader.Loaded(
+                manifestDigest: Digest.of(base.manifest),
+                manifest: try JSONDecoder().decode(ImageManifest.self, from: Data(base.manifest)),
+                config: [UInt8](try JSONEncoder().encode(config)))
+            await #expect(throws: ArchiveError.self) {
+                try await node.loader.layers(
+                    of: loaded, limit: 1, from: provider, blobFetcher: nil, progress: { _ in })
+            }
+            #expect(node.content.contains(base.layers[0].digest))
+        }
+    }
+
+    @Test func `blobs are requested from peers before the registry`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        try await ImageFixture.with { node in
+            let base = try await node.pushBase(to: "\(registry.host)/base:1")
+            try await ImageFixture.with { other in
+                _ = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
+                let reports = Mutex<[Digest]>([])
+                _ = try await other.source.fetch(
+                    base.reference, platform: .host, credentials: AnonymousCredentials(),
+                    blobFetcher: { blob in
+                        reports.withLock { $0.append(blob.digest) }
+                        try other.content.put(try node.content.read(blob.digest), expected: blob.digest)
+                        return true
+                    })
+                #expect(Set(reports.withLock { $0 }) == Set(base.layers.map(\.digest)))
+            }
+        }
+    }
+
+    @Test func `a layer limit keeps the lowest layers, and a wrong checksum is rejected`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        try await ImageFixture.with { node in
+            let base = try await node.pushBase(to: "\(registry.host)/base:1")
+            let limited = try await node.source.fetch(
+                base.reference, platform: .host, attributes: ImageAttributes(attributes: ["image.layerlimit": "1"]),
+                credentials: AnonymousCredentials())
+            #expect(limited.layers.map(\.diffID) == [base.diffIDs[0]])
+            let wrong = try ImageAttributes(attributes: ["image.checksum": Digest.of([1]).description])
+            let error = await #expect(throws: ImageError.self) {
+                try await node.source.fetch(
+                    base.reference, platform: .host, attributes: wrong, credentials: AnonymousCredentials())
+            }
+            #expect(error?.description.contains("does not match expected checksum") == true)
+        }
+    }
+
+    @Test func `a missing image is reported with BuildKit's message`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        try await ImageFixture.with { node in
+            let name = "\(registry.host)/nothing:1"
+            let error = await #expect(throws: ImageError.self) {
+                try await node.source.resolve(
+                    try Reference(parsing: name), platform: .host, credentials: AnonymousCredentials())
+            }
+            let text = try #require(error?.description)
+            #expect(text.hasPrefix("failed to resolve source metadata for \(name): not found"))
+        }
+    }
+
+    @Test func `an image from a client's content store has the same layers as from a registry`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        try await ImageFixture.with { node in
+            let base = try await node.pushBase(to: "\(registry.host)/base:1")
+            let pulled = try await node.source.fetch(
+                base.reference, platform: .host, credentials: AnonymousCredentials())
+            let client = MemoryContentStore()
+            for blob in try base.layers.map({ try node.content.read($0.digest) }) + [base.config, base.manifest] {
+                await client.set(blob)
+            }
+            let provider = SessionBlobs(client, name: "lib")
+            try await ImageFixture.with { other in
+                let source = OCILayoutSource(loader: other.loader)
+                let digest = Digest.of(base.manifest)
+                #expect(try await source.resolve(digest, platform: .host, in: provider).config == base.config)
+                let chain = try await source.fetch(digest, platform: .host, in: provider)
+                #expect(chain.id == pulled.id)
+                // Garbage collection may evict the blobs and keep the layers.
+                let blob = try #require(chain.layers.first?.blob)
+                try other.content.delete(blob.digest)
+                await source.restoreBlobs(of: chain, from: provider) { _ in }
+                #expect(other.content.contains(blob.digest))
+            }
+        }
+    }
+}

@@ -1,0 +1,82 @@
+import ClusterModel
+import LLB
+import OCI
+import Scheduler
+import Solver
+import Testing
+
+@Suite struct DurationEstimateTests {
+    private func step(_ build: BuildID, chain: Double, isSmall: Bool = false) -> SlotRequest {
+        SlotRequest(
+            build: build,
+            estimate: DurationEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
+    }
+
+    /// Returns the start order of steps that are queued behind a running one for the only slot.
+    private func order(_ steps: [SlotRequest]) -> [Int] {
+        var (queue, order) = (SlotQueue(slots: 1), [-1])
+        _ = queue.handle(.requested(-1, SlotRequest(build: "first")), at: .zero)
+        for (ticket, step) in steps.enumerated() { _ = queue.handle(.requested(ticket, step), at: .zero) }
+        while case .grant(let ticket, _) = queue.handle(.left(order[order.count - 1]), at: .zero).first {
+            order.append(ticket)
+        }
+        return Array(order.dropFirst())
+    }
+
+    @Test func `small builds start first and long critical paths next, without starving other steps`() {
+        let (short, long) = (step("short", chain: 20), step("long", chain: 1e9))
+        let small = step("small", chain: 1, isSmall: true)
+        #expect(order([short, step("long", chain: 90), long, small]) == [3, 2, 1, 0])
+        #expect(order([short] + Array(repeating: small, count: 9)).firstIndex(of: 0) == SlotQueue.smallStreakMax)
+        #expect(order([short] + Array(repeating: long, count: 300)).prefix(258).contains(0))
+    }
+
+    @Test func `a step's expected wait includes the running step and more urgent ones`() {
+        var queue = SlotQueue(slots: 1)
+        for (ticket, chain) in [10.0, 20, 90].enumerated() {
+            _ = queue.handle(.requested(ticket, step("\(ticket)", chain: chain)), at: .zero)
+        }
+        let waits = [5.0, 50, .nan].map {
+            queue.expectedWait(of: DurationEstimate(seconds: 1, chainSeconds: $0), behind: [], at: .zero + .seconds(4))
+        }
+        #expect(waits == [26, 16, 26])
+    }
+
+    @Test func `a long queue moves steps behind its most urgent one, and reuses their target`() {
+        let steps = (0..<40).map {
+            RebalancePolicy.Step(
+                number: $0, since: .zero, inputs: [],
+                estimate: DurationEstimate(seconds: 10, chainSeconds: Double(99 - $0)))
+        }
+        let peers = (2...200).map { NodeInfo(peer: PeerID(rawValue: $0), slots: 1) }
+        let own = PeerID(rawValue: 1)
+        var (rebalancer, takers) = (RebalancePolicy(node: own), [PeerID]())
+        for round in 1...4 {
+            let now = MonotonicInstant.zero + .seconds(2 * round)
+            var effects = rebalancer.handle(.due(steps, peers: peers), at: now)
+            while case .ask(let query) = effects.first {
+                let offers = ((query.includesCoordinator ? [own] : []) + query.peers).map { peer in
+                    var offer = Candidate(
+                        peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0, isRebalancing: true)
+                    // The first step waits as long here as anywhere.
+                    let behind: Double = 99 - (query.estimate?.chainSeconds ?? 99)
+                    offer.waitSeconds = peer == own ? 10 + 10 * behind : takers.contains(peer) ? 9 : 10
+                    return offer
+                }
+                effects = rebalancer.handle(.offered(offers), at: now)
+            }
+            for case .requeue(_, let taker) in effects { takers.append(taker) }
+        }
+        #expect(takers.count > 1 && Set(takers).count == 1, "\(takers)")
+    }
+
+    @Test func `all coordinators query the same estimate owner, and only once per name`() throws {
+        let peers = (1...9).map { PeerID(rawValue: $0) }
+        var owners = EstimateOwners()
+        let asked = (0..<2).map { _ in
+            owners.queries(for: ["make"], coordinator: PeerID(rawValue: 77), peers: peers).map(\.owner)
+        }
+        let owner = try #require(EstimateOwners.owner(of: "make", among: peers.reversed()))
+        #expect(asked == [[owner], []])
+    }
+}
