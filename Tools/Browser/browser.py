@@ -13,18 +13,18 @@ import tempfile
 import time
 
 # The timeout in seconds for one response or one condition. It is long because the machine may be overloaded.
-PATIENCE = 90
+TIMEOUT = 90
 
 
 class Browser:
-    """A browser with one tab. `faults` collects the page's exceptions and Content Security Policy violations."""
+    """A browser with one tab. `errors` collects the page's exceptions and Content Security Policy violations."""
 
     def __init__(self):
         self.directory = tempfile.mkdtemp(prefix="peerbuild-browser-")
         theirs_in, self.writer = os.pipe()
         self.reader, theirs_out = os.pipe()
 
-        def give_pipes():
+        def pass_pipes():
             for number, pipe in enumerate([fcntl.fcntl(end, fcntl.F_DUPFD, 10) for end in (theirs_in, theirs_out)], 3):
                 os.dup2(pipe, number)
 
@@ -34,11 +34,11 @@ class Browser:
              "--disable-background-networking", "--disable-component-update", "--disable-dev-shm-usage", "--no-proxy-server",
              "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--hide-scrollbars",
              f"--user-data-dir={self.directory}", "about:blank"],
-            preexec_fn=give_pipes, close_fds=False, start_new_session=True, stdin=subprocess.DEVNULL,
+            preexec_fn=pass_pipes, close_fds=False, start_new_session=True, stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env={**os.environ, "HOME": self.directory})
         os.close(theirs_in)
         os.close(theirs_out)
-        self.unread, self.count, self.session, self.faults, self.traced = bytearray(), 0, None, [], []
+        self.unread, self.count, self.session, self.errors, self.traced = bytearray(), 0, None, [], []
         self.failed_request = None
 
     def __enter__(self):
@@ -53,22 +53,22 @@ class Browser:
         os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
         shutil.rmtree(self.directory, ignore_errors=True)
-        if self.faults:
-            raise SystemExit(f"the page has faults: {self.faults[:3]}")
+        if self.errors:
+            raise SystemExit(f"the page has errors: {self.errors[:3]}")
 
     def receive(self):
         while b"\0" not in self.unread:
-            piece = select.select([self.reader], [], [], PATIENCE)[0] and os.read(self.reader, 1 << 20)
+            piece = select.select([self.reader], [], [], TIMEOUT)[0] and os.read(self.reader, 1 << 20)
             if not piece:
-                raise SystemExit("Chromium has ended, or says nothing")
+                raise SystemExit("Chromium exited or does not respond")
             self.unread += piece
         text, _, self.unread = self.unread.partition(b"\0")
         message = json.loads(text)
         method, details = message.get("method"), message.get("params")
         if method == "Runtime.exceptionThrown":
-            self.faults.append(details["exceptionDetails"].get("exception", {}).get("description"))
+            self.errors.append(details["exceptionDetails"].get("exception", {}).get("description"))
         elif method == "Log.entryAdded" and details["entry"]["source"] == "security":
-            self.faults.append(details["entry"]["text"])
+            self.errors.append(details["entry"]["text"])
         elif method == "Log.entryAdded":
             self.failed_request = details["entry"]["text"]
         elif method == "Tracing.dataCollected":
@@ -96,7 +96,7 @@ class Browser:
             self.until(lambda: self.value("location.href != 'about:blank' && document.readyState == 'complete'"), "loaded")
             if self.value("document.getElementById('link').textContent"):
                 return
-            print(f"loading anew after {self.failed_request}", file=sys.stderr)
+            print(f"reloading after {self.failed_request}", file=sys.stderr)
 
     def value(self, expression):
         """Evaluates a JavaScript expression. Returns None if it throws or the page is still loading."""
@@ -107,9 +107,9 @@ class Browser:
         return None if "exceptionDetails" in answer else answer["result"].get("value")
 
     def until(self, condition, what):
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not (value := condition()):
-            if time.monotonic() > deadline or self.faults:
+            if time.monotonic() > deadline or self.errors:
                 raise SystemExit(f"the page never had {what}:\n{self.value('document.body.innerText')}")
             time.sleep(0.05)
         return value
@@ -133,7 +133,7 @@ class Browser:
 
     def screenshot(self, path):
         if self.value("document.documentElement.scrollWidth") > self.width:
-            self.faults.append(f"{path}: the page is wider than its screen")
+            self.errors.append(f"{path}: the page is wider than its screen")
         with open(path, "wb") as file:
             file.write(base64.b64decode(self.call("Page.captureScreenshot")["data"]))
 

@@ -124,8 +124,8 @@ function condition(member, node, running) {
   if (state === 'dead') return [2, `${name} is dead: it has stopped responding`];
   if (state !== 'alive') return [2, `${name} is not responding and may be dead`];
   if (node?.drain) return [1, node.drain.replace(/^node /, '')];
-  const faults = flags.filter(flag => flag in conditions).map(flag => conditions[flag]);
-  if (faults.length) return [2, `${name} ${faults.join(', and ')}`];
+  const problems = flags.filter(flag => flag in conditions).map(flag => conditions[flag]);
+  if (problems.length) return [2, `${name} ${problems.join(', and ')}`];
   if (flags.includes('draining')) return [1, `${name} is cordoned: it gets no new steps${running ? `, and has ${count(running, 'step')} left` : ''}`];
   if (!node) return now() - model.since < 3e3 ? [0, `${name} is connecting…`] : [1, `${name} sends no dashboard data; it has version ${member.version}`];
   return [node.warnings ? 1 : 0, `${name} is ${node.warnings ? 'up' : 'healthy'} and ${running ? `runs ${count(running, 'step')}` : 'is idle'}`];
