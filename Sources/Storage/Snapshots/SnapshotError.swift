@@ -49,14 +49,6 @@ package enum SnapshotError: Error, CustomStringConvertible {
         SnapshotError(SystemError(call, path, code: code))
     }
 
-    /// Whether a hard link is impossible: the file is on another file system or has too many links.
-    var forbidsLink: Bool {
-        switch self {
-        case .system("linkat", _, EXDEV), .system("linkat", _, EMLINK): true
-        default: false
-        }
-    }
-
     /// Creates the error for the current `errno`.
     static func last(_ call: String, _ path: String) -> SnapshotError { failed(call, path, code: errno) }
 }

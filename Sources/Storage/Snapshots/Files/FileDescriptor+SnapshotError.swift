@@ -6,7 +6,7 @@ internal import Glibc
 extension FileDescriptor {
     /// Opens a file of the store, at a path in which no step can have placed a symbolic link.
     static func file(_ path: String, _ flags: Int32, mode: mode_t = 0) throws(SnapshotError) -> FileDescriptor {
-        do throws(SystemError) { return try open(path, flags, mode: mode) } catch { throw SnapshotError(error) }
+        try SnapshotError.converting(open(path, flags, mode: mode))
     }
 
     /// Opens a directory of the store.
@@ -25,17 +25,16 @@ extension FileDescriptor {
     func file(
         beneath path: some Collection<UInt8>, _ flags: Int32, mode: mode_t = 0
     ) throws(SnapshotError) -> FileDescriptor {
-        let opened = withCPath(path) { text in
-            Result { () throws(SystemError) in
-                if path.isEmpty { return try open(beneath: ".", flags, mode: mode, shown: "/") }
-                return try open(beneath: text, flags, mode: mode, shown: display(path))
-            }
+        try withCPath(path) { text throws(SnapshotError) in
+            try SnapshotError.converting(open(beneath: text, flags, mode: mode, shown: display(path)))
         }
-        do throws(SystemError) { return try opened.get() } catch { throw SnapshotError(error) }
     }
 
-    /// Returns a `/proc` path for system calls without an `at` variant; `l...` calls do not follow its last component.
-    func procPath(_ name: some Collection<UInt8>) -> [UInt8] { Array("\(procPath)/".utf8) + [UInt8](name) }
+    /// Opens the parent of a path below this directory.
+    func entry(beneath path: [UInt8]) throws(SnapshotError) -> DirectoryEntry {
+        let (parent, name) = split(path)
+        return DirectoryEntry(directory: try directory(beneath: parent), name: name, path: path)
+    }
 
     func sync(_ path: String, _ disk: DiskCalls) throws(SnapshotError) {
         guard disk.sync(number) == 0 else { throw .last("fsync", path) }
@@ -45,7 +44,7 @@ extension FileDescriptor {
     @discardableResult
     static func create(_ path: String, content: [UInt8]) throws(SnapshotError) -> FileDescriptor {
         let file = try file(path, O_RDWR | O_CREAT | O_TRUNC, mode: 0o600)
-        do throws(SystemError) { try file.writeAll(content, name: path) } catch { throw SnapshotError(error) }
+        try SnapshotError.converting(file.writeAll(content, name: path))
         return file
     }
 
@@ -96,22 +95,23 @@ extension FileDescriptor {
     func read(
         into buffer: UnsafeMutableRawBufferPointer, at offset: Int64, _ path: @autoclosure () -> String
     ) throws(SnapshotError) -> Int {
-        do throws(SystemError) { return try read(into: buffer, at: offset, name: path()) } catch {
-            throw SnapshotError(error)
-        }
+        try SnapshotError.converting(read(into: buffer, at: offset, name: path()))
     }
 
     /// Lists the raw names in this directory in byte order, without `.` and `..`.
     func names(_ path: @autoclosure () -> String) throws(SnapshotError) -> [[UInt8]] {
-        do throws(SystemError) { return try DirectoryListing.names(rewinding: self, shown: path()) } catch {
-            throw SnapshotError(error)
-        }
+        try SnapshotError.converting(DirectoryListing.names(rewinding: self, shown: path()))
     }
 }
 
 /// Creates a directory of the store unless it exists.
 func makeDirectory(_ path: String, mode: mode_t = 0o700) throws(SnapshotError) {
     guard mkdir(path, mode) == 0 || errno == EEXIST else { throw .last("mkdir", path) }
+}
+
+/// Lists the names in a directory of the store, in byte order.
+func listDirectory(_ path: String) throws(SnapshotError) -> [String] {
+    try FileDescriptor.directory(path).names(path).map { String(decoding: $0, as: UTF8.self) }
 }
 
 /// Makes a directory's entries durable.

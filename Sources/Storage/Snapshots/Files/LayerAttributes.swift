@@ -2,18 +2,21 @@ internal import Files
 internal import Glibc
 internal import Transfer
 
-/// Accesses the extended attributes of a path by their names in layers, without following symbolic links.
+/// Accesses the extended attributes of an entry by their names in layers, without following symbolic links.
 enum LayerAttributes {
-    static let opaqueName = Array("trusted.overlay.opaque".utf8)
+    /// overlayfs' marker of an opaque directory.
+    static let opaque = ExtendedAttribute(name: Array("trusted.overlay.opaque".utf8), value: [UInt8(ascii: "y")])
 
     /// Reads all attributes, unsorted; empty if the file system does not support them.
-    static func read(_ path: [UInt8], _ shown: @autoclosure () -> String) throws(SnapshotError) -> [ExtendedAttribute] {
-        let text = path.cString
+    static func read(_ entry: DirectoryEntry) throws(SnapshotError) -> [ExtendedAttribute] {
+        // The path is only valid while the directory is open.
+        defer { withExtendedLifetime(entry) {} }
+        let text = entry.procPath.cString
         var attributes: [ExtendedAttribute] = []
         do throws(SystemError) {
-            for name in try ExtendedAttributes.names(at: text, shown: shown()) {
+            for name in try ExtendedAttributes.names(at: text, shown: display(entry.path)) {
                 // Skip an attribute that was removed meanwhile.
-                guard let value = try ExtendedAttributes.value(of: name, at: text, shown: shown()) else {
+                guard let value = try ExtendedAttributes.value(of: name, at: text, shown: display(entry.path)) else {
                     continue
                 }
                 let stored = name.dropLast().map { UInt8(bitPattern: $0) }
@@ -25,12 +28,11 @@ enum LayerAttributes {
         return attributes
     }
 
-    static func set(
-        _ attribute: ExtendedAttribute, at path: [UInt8], _ shown: @autoclosure () -> String
-    ) throws(SnapshotError) {
-        let name = try stored(attribute.name, shown()).cString
+    static func set(_ attribute: ExtendedAttribute, at entry: DirectoryEntry) throws(SnapshotError) {
+        defer { withExtendedLifetime(entry) {} }
+        let name = try stored(attribute.name, display(entry.path)).cString
         try SnapshotError.converting(
-            ExtendedAttributes.set(name, to: attribute.value, at: path.cString, shown: shown()))
+            ExtendedAttributes.set(name, to: attribute.value, at: entry.procPath.cString, shown: display(entry.path)))
     }
 
     /// Sets an attribute of an open file.
@@ -49,10 +51,9 @@ enum LayerAttributes {
         return AttributeNames.current.stored(name)
     }
 
-    static func remove(
-        _ name: [UInt8], at path: [UInt8], _ shown: @autoclosure () -> String
-    ) throws(SnapshotError) {
-        let stored = AttributeNames.current.stored(name).cString
-        try SnapshotError.converting(ExtendedAttributes.remove(stored, at: path.cString, shown: shown()))
+    static func remove(_ name: [UInt8], at entry: DirectoryEntry) throws(SnapshotError) {
+        defer { withExtendedLifetime(entry) {} }
+        let (stored, path) = (AttributeNames.current.stored(name).cString, entry.procPath.cString)
+        try SnapshotError.converting(ExtendedAttributes.remove(stored, at: path, shown: display(entry.path)))
     }
 }

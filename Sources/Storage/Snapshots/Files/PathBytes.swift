@@ -7,14 +7,17 @@ func split(_ path: some Collection<UInt8>) -> (parent: ArraySlice<UInt8>, name: 
     return (bytes[..<slash], bytes[(slash + 1)...])
 }
 
-/// Calls `body` with `path` as a C string; short paths need no heap allocation.
-func withCPath<Result>(_ path: some Collection<UInt8>, _ body: (UnsafePointer<CChar>) -> Result) -> Result {
+/// Calls `body` with `path` as a C string, which is `.` for the empty path; short paths need no heap allocation.
+func withCPath<Result, Failure: Error>(
+    _ path: some Collection<UInt8>, _ body: (UnsafePointer<CChar>) throws(Failure) -> Result
+) throws(Failure) -> Result {
     let count = path.count
-    return withUnsafeTemporaryAllocation(of: CChar.self, capacity: count + 1) { text in
+    guard count > 0 else { return try body(".") }
+    return try withUnsafeTemporaryAllocation(of: CChar.self, capacity: count + 1) { text throws(Failure) in
         UnsafeMutableRawBufferPointer(text).copyBytes(from: path)
         text[count] = 0
         guard let base = text.baseAddress else { preconditionFailure("a C string has its zero byte at least") }
-        return body(base)
+        return try body(base)
     }
 }
 

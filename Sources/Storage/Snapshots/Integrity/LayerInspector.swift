@@ -27,23 +27,16 @@ package struct LayerInspector: Sendable {
         let hasRoot = manifest.entries.first?.path.isEmpty == true
         let found = scanner.entries.filter { hasRoot || !$0.path.isEmpty }
             .sorted { $0.path.lexicographicallyPrecedes($1.path) }
-        var damages: [LayerDamage] = scanner.sockets.map { LayerDamage(layer: layer, path: $0, kind: .unexpected) }
-        var index = 0
+        var damages = scanner.sockets.map { LayerDamage(layer: layer, path: $0, kind: .unexpected) }
+        var rest = found[...]
         for entry in manifest.entries {
-            while index < found.count, found[index].path.lexicographicallyPrecedes(entry.path) {
-                damages.append(LayerDamage(layer: layer, path: found[index].path, kind: .unexpected))
-                index += 1
+            while let extra = rest.first, extra.path.lexicographicallyPrecedes(entry.path) {
+                damages.append(LayerDamage(layer: layer, path: rest.removeFirst().path, kind: .unexpected))
             }
-            guard index < found.count, found[index].path == entry.path else {
-                damages.append(LayerDamage(layer: layer, path: entry.path, kind: .missing))
-                continue
-            }
-            if let kind = Self.difference(entry, found[index]) {
-                damages.append(LayerDamage(layer: layer, path: entry.path, kind: kind))
-            }
-            index += 1
+            let kind = rest.first?.path == entry.path ? Self.difference(entry, rest.removeFirst()) : .missing
+            if let kind { damages.append(LayerDamage(layer: layer, path: entry.path, kind: kind)) }
         }
-        return damages + found[index...].map { LayerDamage(layer: layer, path: $0.path, kind: .unexpected) }
+        return damages + rest.map { LayerDamage(layer: layer, path: $0.path, kind: .unexpected) }
     }
 
     private static func difference(_ expected: LayerEntry, _ found: LayerEntry) -> LayerDamage.Kind? {
@@ -103,39 +96,28 @@ package struct LayerInspector: Sendable {
     /// Removes damage that a resumed pull would miss, since it only verifies chunks and sets the listed metadata.
     private static func removeDamaged(
         _ damage: LayerDamage, _ manifest: LayerManifest, in content: FileDescriptor
-    ) throws(SnapshotError) {
+    ) throws {
         if damage.kind == .missing { return }
-        let (parentPath, lastName) = split(damage.path)
         // The path may have been removed with its unexpected parent.
-        guard let parent = try? content.directory(beneath: parentPath) else { return }
+        guard let target = try? content.entry(beneath: damage.path) else { return }
         if damage.kind == .content || damage.kind == .metadata, let entry = manifest.entry(at: damage.path) {
             switch entry.kind {
             // A repair in place would hide the damage of other layers that share the file, and of results built on them.
-            case .file where isShared(lastName, in: parent): break
-            case .file, .directory:
-                let name = damage.path.isEmpty ? [UInt8(ascii: ".")] : [UInt8](lastName)
-                return try removeUnexpectedAttributes(of: entry, at: parent.procPath(name))
+            case .file where ((try? target.status())?.st_nlink ?? 0) > 1: break
+            case .file, .directory: return try removeUnexpectedAttributes(of: entry, at: target)
             // Other types are cheap to recreate.
             default: break
             }
         }
-        let name = lastName.map { CChar(bitPattern: $0) } + [0]
-        do throws(SystemError) { try FileTree.remove(name, in: parent, shown: display(damage.path)) } catch {
-            throw SnapshotError(error)
-        }
+        try SnapshotError.converting(
+            FileTree.remove(target.name.cString, in: target.directory, shown: display(damage.path)))
     }
 
-    private static func isShared(_ name: ArraySlice<UInt8>, in parent: FileDescriptor) -> Bool {
-        var status = stat()
-        return withCPath(name) { fstatat(parent.number, $0, &status, AT_SYMLINK_NOFOLLOW) } == 0 && status.st_nlink > 1
-    }
-
-    private static func removeUnexpectedAttributes(of entry: LayerEntry, at path: [UInt8]) throws(SnapshotError) {
+    private static func removeUnexpectedAttributes(of entry: LayerEntry, at target: DirectoryEntry) throws {
         var listed = Set(entry.attributes.map(\.name))
-        if entry.kind == .directory(isOpaque: true) { listed.insert(LayerAttributes.opaqueName) }
-        let found = try LayerAttributes.read(path, entry.displayPath)
-        for attribute in found where !listed.contains(attribute.name) {
-            try LayerAttributes.remove(attribute.name, at: path, entry.displayPath)
+        if entry.kind == .directory(isOpaque: true) { listed.insert(LayerAttributes.opaque.name) }
+        for attribute in try LayerAttributes.read(target) where !listed.contains(attribute.name) {
+            try LayerAttributes.remove(attribute.name, at: target)
         }
     }
 }
@@ -183,7 +165,5 @@ package struct LayerDamage: Sendable, Hashable, CustomStringConvertible {
     package let path: [UInt8]
     package let kind: Kind
 
-    package var description: String {
-        "layer \(layer): /\(String(decoding: path, as: UTF8.self)): \(kind.rawValue)"
-    }
+    package var description: String { "layer \(layer): \(display(path)): \(kind.rawValue)" }
 }

@@ -140,16 +140,12 @@ package struct LayerVerifier: Sendable {
     private func difference(
         _ entry: LayerEntry, _ batch: Batch, _ reader: LayerFileReader
     ) throws(SnapshotError) -> LayerDamage.Kind? {
-        var status = stat()
         guard case .file(let size, let content) = entry.kind else {
-            let path = entry.path.isEmpty ? [UInt8(ascii: ".")] : entry.path
-            guard withCPath(path, { fstatat(reader.root.number, $0, &status, AT_SYMLINK_NOFOLLOW) }) == 0 else {
-                throw .last("fstatat", entry.displayPath)
-            }
+            let status = try DirectoryEntry(directory: reader.root, name: entry.path[...], path: entry.path).status()
             return try Self.difference(entry, status, root: reader.root)
         }
         let file = try reader.open(entry.path)
-        guard fstat(file.number, &status) == 0 else { throw .last("fstat", entry.displayPath) }
+        guard let status = file.status else { throw .last("fstat", entry.displayPath) }
         if let kind = try Self.difference(entry, status, root: reader.root) { return kind }
         guard Int64(status.st_size) == size else { return .content }
         let pieces = content.allPieces(size: size)
@@ -186,10 +182,7 @@ package struct LayerVerifier: Sendable {
             return type == S_IFCHR && status.st_rdev == DeviceNumber(major: major, minor: minor).encoded
         case .blockDevice(let major, let minor):
             return type == S_IFBLK && status.st_rdev == DeviceNumber(major: major, minor: minor).encoded
-        case .hardlink(let target):
-            var other = stat()
-            return withCPath(target) { fstatat(root.number, $0, &other, AT_SYMLINK_NOFOLLOW) } == 0
-                && other.st_ino == status.st_ino
+        case .hardlink(let target): return root.status(of: target.cString)?.st_ino == status.st_ino
         case .symlink(let target):
             var found = [CChar](repeating: 0, count: target.count + 1)
             let count = withCPath(entry.path) { readlinkat(root.number, $0, &found, target.count + 1) }
@@ -210,13 +203,8 @@ package struct LayerVerifier: Sendable {
     /// Compares the opaque mark and the attributes that the kernel stores verbatim.
     private static func hasAttributes(of entry: LayerEntry, root: FileDescriptor) throws(SnapshotError) -> Bool {
         guard entry.isDirectory || !entry.attributes.isEmpty else { return true }
-        let (parent, name) = split(entry.path)
-        let directory = try root.directory(beneath: parent)
-        // The path is only valid while the directory is open.
-        defer { withExtendedLifetime(directory) {} }
-        let path = directory.procPath(name.isEmpty ? [UInt8(ascii: ".")] : name)
-        let found = try LayerAttributes.read(path, entry.displayPath)
-        let isOpaque = found.contains { $0.name == LayerAttributes.opaqueName && $0.value == [UInt8(ascii: "y")] }
+        let found = try LayerAttributes.read(root.entry(beneath: entry.path))
+        let isOpaque = found.contains(LayerAttributes.opaque)
         guard entry.path.isEmpty || isOpaque == (entry.kind == .directory(isOpaque: true)) else { return false }
         return entry.attributes.allSatisfy { !$0.name.starts(with: "user.".utf8) || found.contains($0) }
     }

@@ -1,6 +1,5 @@
 package import ClusterModel
 internal import Files
-internal import Glibc
 internal import OCI
 internal import Transfer
 
@@ -129,17 +128,10 @@ package struct DerivedSnapshots: Sendable {
         for entry in manifest.entries {
             guard case .file(let size, _) = entry.kind, let origin = origin(entry) else { continue }
             let source = try FileDescriptor.directory(store.contentPath(of: origin.layer))
-            let parent = try source.directory(beneath: split(origin.path).parent)
-            do throws(SnapshotError) {
-                // Sharing the inode is safe: committed files never change, and they have the entry's metadata.
-                try builder.link(parent, origin.path, as: entry)
-                linked.insert(entry.path)
-                origins.insert(origin.layer)
-            } catch {
-                guard error.forbidsLink else { throw error }
-                let from = try parent.file(beneath: split(origin.path).name, O_RDONLY)
-                try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
-            }
+            // Sharing the inode is safe: committed files never change, and they have the entry's metadata.
+            guard try builder.linkOrCopy(source.entry(beneath: origin.path), size: size, as: entry) else { continue }
+            linked.insert(entry.path)
+            origins.insert(origin.layer)
         }
         for origin in origins { TreeDiskUsage.invalidate(store.directory(of: origin).path) }
         try builder.finish { linked.contains(manifest.entries[$0].path) }

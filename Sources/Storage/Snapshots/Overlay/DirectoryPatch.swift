@@ -41,25 +41,15 @@ struct DirectoryPatch {
     /// Applies the patch from a directory that has the `staged` entries; returns the digests of the files written.
     func apply(from staging: String) throws(SnapshotError) -> FileDigests {
         let removed = old.entries.filter { new.entry(at: $0.path)?.isDirectory != $0.isDirectory }
-        for entry in removed.reversed() {
-            try ignoringConflicts { () throws(SnapshotError) in try remove(entry) }
-        }
+        for entry in removed.reversed() { try ignoringConflicts(remove(entry)) }
         let source = try FileDescriptor.directory(staging)
-        for entry in staged where !entry.path.isEmpty {
-            try ignoringConflicts { () throws(SnapshotError) in try move(entry, from: source) }
-        }
-        for entry in touched {
-            try ignoringConflicts { () throws(SnapshotError) in
-                guard try isUnchanged(entry.path), let file = try root.regularFile(beneath: entry.path) else { return }
-                try LayerMaterializer.setMetadata(of: entry, on: file, isNew: false)
-            }
-        }
+        for entry in staged where !entry.path.isEmpty { try ignoringConflicts(move(entry, from: source)) }
+        for entry in touched { try ignoringConflicts(touch(entry)) }
         // Last, because the changes above set the times of directories.
         let parents = removed.compactMap { new.entry(at: LayerEntry.parent(of: $0.path)) }
         for entry in Set(staged + parents) where entry.isDirectory {
-            try ignoringConflicts { () throws(SnapshotError) in
-                try LayerMaterializer.setMetadata(of: entry, on: root.directory(beneath: entry.path), isNew: false)
-            }
+            try ignoringConflicts(
+                LayerMaterializer.setMetadata(of: entry, on: root.directory(beneath: entry.path), isNew: false))
         }
         var digests = FileDigests()
         for entry in staged + touched {
@@ -73,25 +63,25 @@ struct DirectoryPatch {
 
     private func remove(_ entry: LayerEntry) throws(SnapshotError) {
         if !entry.isDirectory, try !isUnchanged(entry.path) { return }
-        let (parent, name) = split(entry.path)
-        let directory = try root.directory(beneath: parent)
-        let flags = entry.isDirectory ? AT_REMOVEDIR : 0
-        let code = withCPath(name) { unlinkat(directory.number, $0, flags) == 0 ? 0 : errno }
-        guard code == 0 else { throw .failed("unlinkat", entry.displayPath, code: code) }
+        try root.entry(beneath: entry.path).perform("unlinkat") {
+            unlinkat($0, $1, entry.isDirectory ? AT_REMOVEDIR : 0)
+        }
+    }
+
+    private func touch(_ entry: LayerEntry) throws(SnapshotError) {
+        guard try isUnchanged(entry.path), let file = try root.regularFile(beneath: entry.path) else { return }
+        try LayerMaterializer.setMetadata(of: entry, on: file, isNew: false)
     }
 
     /// Moves a file, or a new directory with its content.
     ///
     /// Entries that moved with their parent are not found, and skipped.
     private func move(_ entry: LayerEntry, from source: FileDescriptor) throws(SnapshotError) {
-        let (parent, name) = split(entry.path)
-        let from = try source.directory(beneath: parent)
+        let from = try source.entry(beneath: entry.path)
         if try status(of: entry.path) != nil {
             guard !entry.isDirectory, try isUnchanged(entry.path) else { return }
         }
-        let to = try root.directory(beneath: parent)
-        let code = withCPath(name) { renameat(from.number, $0, to.number, $0) == 0 ? 0 : errno }
-        guard code == 0 else { throw .failed("renameat", entry.displayPath, code: code) }
+        try root.entry(beneath: entry.path).perform("renameat") { renameat(from.directory.number, $1, $0, $1) }
     }
 
     /// Whether the path still has the file that `old` lists.
@@ -108,12 +98,11 @@ struct DirectoryPatch {
 
     /// Returns the status of a path; nil if its parent exists but the path does not.
     private func status(of path: [UInt8]) throws(SnapshotError) -> stat? {
-        let (parent, name) = split(path)
-        let directory = try root.directory(beneath: parent)
-        return directory.status(of: name.cString)
+        let entry = try root.entry(beneath: path)
+        return try? entry.status()
     }
 
-    private func ignoringConflicts(_ change: () throws(SnapshotError) -> Void) throws(SnapshotError) {
+    private func ignoringConflicts(_ change: @autoclosure () throws(SnapshotError) -> Void) throws(SnapshotError) {
         do { try change() } catch { guard error.isOfConcurrentChange else { throw error } }
     }
 }

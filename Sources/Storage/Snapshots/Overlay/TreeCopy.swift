@@ -58,8 +58,7 @@ struct TreeCopy: Sendable {
         for entry in entries {
             guard case .file(let size, let content) = entry.kind else { continue }
             if let linkSource = linkSources.first(where: { $0.manifest.entry(at: entry.path) == entry }),
-                let parent = try? opened(linkSource.path).directory(beneath: split(entry.path).parent),
-                (try? builder.link(parent, entry.path, as: entry)) != nil
+                (try? builder.link(opened(linkSource.path).entry(beneath: entry.path), as: entry)) != nil
             {
                 continue
             }

@@ -67,9 +67,8 @@ package final class PartialPulls: Sendable {
 
     /// Lists the partly pulled layers, their directories, and whether a pull is running.
     package func list() throws -> [(layer: Digest, path: String, isInUse: Bool)] {
-        let directory = root + "/pulls"
-        return try FileDescriptor.directory(directory).names(directory).compactMap { name in
-            guard let layer = Digest(hex: String(decoding: name, as: UTF8.self)) else { return nil }
+        try listDirectory(root + "/pulls").compactMap { name in
+            guard let layer = Digest(hex: name) else { return nil }
             return (layer, path(of: layer), state.withLock { $0.pulls[layer] != nil })
         }
     }

@@ -19,11 +19,6 @@ struct TreeScanner {
         case exact
     }
 
-    struct Inode: Hashable {
-        var device: UInt64
-        var number: UInt64
-    }
-
     let form: Form
     /// Selects the paths of the layer; excluded directories are not entered.
     var filter: (([UInt8], _ isDirectory: Bool) -> Bool)?
@@ -52,8 +47,8 @@ struct TreeScanner {
     private(set) var sockets: [[UInt8]] = []
     /// The number of files that were read because no digest was known.
     private(set) var filesRead = 0
-    /// The entries of hard-linked files, by inode.
-    private var groups: [Inode: [Int]] = [:]
+    /// The entries of hard-linked files, by device and inode number.
+    private var groups: [SIMD2<UInt64>: [Int]] = [:]
     /// The files whose content is unknown; they are read on all CPUs after the directory walk.
     private var unread: [Unread] = []
     /// All entries that share each unread file.
@@ -94,14 +89,12 @@ struct TreeScanner {
                 guard childPath.count <= LayerManifest.pathBytesMax else {
                     throw .unsupported(path: display(childPath), "its path is longer than 4,095 bytes")
                 }
-                do throws(SnapshotError) {
-                    if try scan(name, at: childPath, in: directory) { pending.append(childPath) }
-                } catch { try ignoreVanished(error) }
+                let child = DirectoryEntry(directory: directory, name: name[...], path: childPath)
+                do { if try scan(child) { pending.append(childPath) } } catch { try ignoreVanished(error) }
             }
         }
-        var status = stat()
-        guard fstat(root.number, &status) == 0 else { throw .last("fstat", "/") }
-        entries.append(try entry(at: [], status, attributesOf: root.procPath([UInt8(ascii: ".")]), root))
+        guard let status = root.status else { throw .last("fstat", "/") }
+        entries.append(try entry(of: DirectoryEntry(directory: root, name: [], path: []), status, isBare: false))
         guard let spool else {
             try readFiles(root)
             return linkGroups()
@@ -134,68 +127,59 @@ struct TreeScanner {
                 continue
             }
             let target = try FileDescriptor.file("\(spool)/\(file.entry)", O_WRONLY | O_CREAT | O_EXCL, mode: 0o600)
-            var status = stat()
-            guard fstat(source.number, &status) == 0 else { throw .last("fstat", display(file.path)) }
+            guard let status = source.status else { throw .last("fstat", display(file.path)) }
             do throws(SnapshotError) {
                 try FileContent.copy(from: source, to: target, size: Int64(status.st_size), file.path)
             } catch {
                 // A file that was truncated meanwhile is used as far as it was copied.
                 guard case .unsupported = error else { throw error }
             }
-            guard fstat(target.number, &status) == 0 else { throw .last("fstat", spool) }
-            copies.append(
-                Unread(
-                    entry: file.entry, path: Array("\(file.entry)".utf8), size: Int64(status.st_size), stamp: file.stamp
-                ))
+            guard let size = target.status?.st_size else { throw .last("fstat", spool) }
+            let name = Array("\(file.entry)".utf8)
+            copies.append(Unread(entry: file.entry, path: name, size: Int64(size), stamp: file.stamp))
         }
         unread = copies
         return vanished
     }
 
     /// Scans one name; returns whether it is a directory to enter.
-    private mutating func scan(
-        _ name: [UInt8], at path: [UInt8], in directory: FileDescriptor
-    ) throws(SnapshotError) -> Bool {
-        var status = stat()
-        guard withCPath(name, { fstatat(directory.number, $0, &status, AT_SYMLINK_NOFOLLOW) }) == 0 else {
-            throw .last("fstatat", display(path))
-        }
-        let type = status.st_mode & S_IFMT
+    private mutating func scan(_ child: DirectoryEntry) throws(SnapshotError) -> Bool {
+        let (status, path) = (try child.status(), child.path)
+        let type = status.fileType
         if let filter, !filter(path, type == S_IFDIR) { return false }
         if type == S_IFSOCK {
             sockets.append(path)
             return false
         }
-        let isBare = spool == nil && type == S_IFREG && Self.hasNoAttributes(name, in: directory)
-        let entry = try entry(at: path, status, attributesOf: isBare ? nil : directory.procPath(name), directory)
+        let isBare = spool == nil && type == S_IFREG && Self.hasNoAttributes(child)
+        let entry = try entry(of: child, status, isBare: isBare)
         if let why = rejectionReason?(entry) { throw .unsupported(path: entry.displayPath, why) }
         if case .file = entry.kind, status.st_nlink > 1 {
-            let inode = Inode(device: UInt64(status.st_dev), number: UInt64(status.st_ino))
-            groups[inode, default: []].append(entries.count)
+            groups[[UInt64(status.st_dev), UInt64(status.st_ino)], default: []].append(entries.count)
         }
         entries.append(entry)
         return type == S_IFDIR
     }
 
     /// Whether a regular file certainly has no extended attributes; opening it is faster than using a `/proc` path.
-    private static func hasNoAttributes(_ name: [UInt8], in directory: FileDescriptor) -> Bool {
-        let file = try? directory.open(entry: name.cString, O_RDONLY | O_NONBLOCK | O_NOFOLLOW, shown: "")
+    private static func hasNoAttributes(_ child: DirectoryEntry) -> Bool {
+        let file = try? child.directory.open(entry: child.name.cString, O_RDONLY | O_NONBLOCK | O_NOFOLLOW, shown: "")
         return file.flatMap(ExtendedAttributes.exist) == false
     }
 
+    /// Converts a file's status to an entry; `isBare` means that it is known to have no attributes.
     private mutating func entry(
-        at path: [UInt8], _ status: stat, attributesOf procPath: [UInt8]?, _ directory: FileDescriptor
+        of child: DirectoryEntry, _ status: stat, isBare: Bool
     ) throws(SnapshotError) -> LayerEntry {
-        let type = status.st_mode & S_IFMT
+        let (type, path) = (status.fileType, child.path)
         if type == S_IFCHR, status.st_rdev == 0, form != .plain { return .whiteout(path) }
-        let (attributes, isOpaque) =
-            if let procPath { try attributes(at: procPath, path) } else { ([ExtendedAttribute](), false) }
+        let (attributes, isOpaque) = isBare ? ([], false) : try attributes(of: child)
         let device = DeviceNumber(status.st_rdev)
         let kind: LayerEntry.Kind
         switch type {
         case S_IFDIR: kind = .directory(isOpaque: isOpaque)
         case S_IFREG: kind = file(at: path, status)
-        case S_IFLNK: kind = .symlink(target: try linkTarget(path, directory))
+        case S_IFLNK: kind = .symlink(target: try linkTarget(of: child))
         case S_IFCHR: kind = .characterDevice(major: device.major, minor: device.minor)
         case S_IFBLK: kind = .blockDevice(major: device.major, minor: device.minor)
         case S_IFIFO: kind = .fifo
@@ -256,15 +240,15 @@ struct TreeScanner {
         }
     }
 
-    private func linkTarget(_ path: [UInt8], _ directory: FileDescriptor) throws(SnapshotError) -> [UInt8] {
-        try SnapshotError.converting(directory.readLink(split(path).name.cString, shown: display(path)))
+    private func linkTarget(of child: DirectoryEntry) throws(SnapshotError) -> [UInt8] {
+        try SnapshotError.converting(child.directory.readLink(child.name.cString, shown: display(child.path)))
     }
 
     /// Reads the attributes that belong in the layer, and whether overlayfs' opaque marker is set.
     private func attributes(
-        at procPath: [UInt8], _ path: [UInt8]
+        of child: DirectoryEntry
     ) throws(SnapshotError) -> (attributes: [ExtendedAttribute], isOpaque: Bool) {
-        let all = try LayerAttributes.read(procPath, display(path))
+        let all = try LayerAttributes.read(child)
         guard !all.isEmpty else { return ([], false) }
         var isOpaque = false
         var kept: [ExtendedAttribute] = []
@@ -273,12 +257,12 @@ struct TreeScanner {
                 kept.append(attribute)
                 continue
             }
-            guard form != .exact else { throw .unsupported(path: display(path), "it has an overlayfs attribute") }
+            guard form != .exact else { throw .unsupported(path: display(child.path), "it has an overlayfs attribute") }
             guard form == .overlayUpper else { continue }
-            if attribute.name == LayerAttributes.opaqueName, attribute.value == [UInt8(ascii: "y")] {
+            if attribute == LayerAttributes.opaque {
                 isOpaque = true
             } else {
-                try LayerAttributes.remove(attribute.name, at: procPath, display(path))
+                try LayerAttributes.remove(attribute.name, at: child)
             }
         }
         return (kept.sorted(), isOpaque)

@@ -32,15 +32,10 @@ struct UpperDirectoryDiff: ~Copyable {
     /// Removes sockets from the disk; a socket that hides a lower entry becomes a whiteout.
     mutating func removeSockets() throws(SnapshotError) {
         for path in sockets {
-            let (parent, name) = split(path)
-            let directory = try upper.directory(beneath: parent)
-            guard withCPath(name, { unlinkat(directory.number, $0, 0) }) == 0 else {
-                throw .last("unlinkat", display(path))
-            }
+            let socket = try upper.entry(beneath: path)
+            try socket.perform("unlinkat") { unlinkat($0, $1, 0) }
             guard lowers.entry(at: path) != nil else { continue }
-            guard withCPath(name, { mknodat(directory.number, $0, S_IFCHR, 0) }) == 0 else {
-                throw .last("mknodat", display(path))
-            }
+            try socket.perform("mknodat") { mknodat($0, $1, S_IFCHR, 0) }
             entries.append(.whiteout(path))
         }
     }
@@ -54,19 +49,12 @@ struct UpperDirectoryDiff: ~Copyable {
         let count = entries.count
         entries = ExplicitWhiteouts.of(entries, over: try tree())
         for entry in marked {
-            let (parent, name) = split(entry.path)
-            let directory = try upper.directory(beneath: parent)
-            try LayerAttributes.remove(
-                LayerAttributes.opaqueName, at: directory.procPath(name), entry.displayPath)
+            try LayerAttributes.remove(LayerAttributes.opaque.name, at: upper.entry(beneath: entry.path))
         }
         var touched: Set<[UInt8]> = []
         for entry in entries[count...] {
-            let (parent, name) = split(entry.path)
-            let directory = try upper.directory(beneath: parent)
-            guard withCPath(name, { mknodat(directory.number, $0, S_IFCHR, 0) }) == 0 else {
-                throw SnapshotError.last("mknodat", entry.displayPath)
-            }
-            touched.insert([UInt8](parent))
+            try upper.entry(beneath: entry.path).perform("mknodat") { mknodat($0, $1, S_IFCHR, 0) }
+            touched.insert([UInt8](split(entry.path).parent))
         }
         try restoreTimes(of: touched)
     }
@@ -75,7 +63,7 @@ struct UpperDirectoryDiff: ~Copyable {
     private func restoreTimes(of touched: Set<[UInt8]>) throws(SnapshotError) {
         guard !touched.isEmpty else { return }
         for entry in entries where entry.isDirectory && touched.contains(entry.path) {
-            try LayerMaterializer.setTimes(of: entry, beneath: upper)
+            try LayerMaterializer.setTimes(of: entry, at: upper.entry(beneath: entry.path))
         }
     }
 
@@ -105,11 +93,9 @@ struct UpperDirectoryDiff: ~Copyable {
                 dropped.remove(entry.path)
                 continue
             }
-            let (parent, name) = split(entry.path)
-            let directory = try upper.directory(beneath: parent)
-            guard withCPath(name, { unlinkat(directory.number, $0, entry.isDirectory ? AT_REMOVEDIR : 0) }) == 0 else {
-                throw .last("unlinkat", entry.displayPath)
-            }
+            let flags = entry.isDirectory ? AT_REMOVEDIR : 0
+            try upper.entry(beneath: entry.path).perform("unlinkat") { unlinkat($0, $1, flags) }
+            let parent = split(entry.path).parent
             children[parent, default: 1] -= 1
             touched.insert([UInt8](parent))
         }

@@ -1,5 +1,4 @@
 internal import Files
-internal import Glibc
 internal import OCI
 internal import Transfer
 
@@ -8,13 +7,12 @@ internal import Transfer
 /// Layer order is fastest, because adjacent chunks share open files and reads.
 struct ChunkReader: ~Copyable {
     private let manifest: LayerManifest
-    private let root: FileDescriptor
+    private var finder: EntryFinder
     private var file: (entry: Int, descriptor: FileDescriptor)?
-    private var parent: (path: ArraySlice<UInt8>, directory: FileDescriptor)?
 
     init(_ manifest: LayerManifest, at path: String) throws(SnapshotError) {
         self.manifest = manifest
-        root = try FileDescriptor.directory(path)
+        finder = EntryFinder(try FileDescriptor.directory(path))
     }
 
     /// Fills `buffer` with unverified bytes from a file of the layer.
@@ -58,16 +56,12 @@ struct ChunkReader: ~Copyable {
         while runs.rest > 0 {
             let head = head(messages.count)
             let size = head.count + min(bytesMax, runs.rest)
-            var failure: SnapshotError?
-            let message = [UInt8](unsafeUninitializedCapacity: size) { buffer, filled in
+            let message = try [UInt8](unsafeUninitializedCapacity: size) { buffer, filled throws(SnapshotError) in
                 let raw = UnsafeMutableRawBufferPointer(buffer)
                 raw.copyBytes(from: head)
                 filled = size
-                do throws(SnapshotError) {
-                    try read(&runs, into: UnsafeMutableRawBufferPointer(rebasing: raw[head.count..<size]))
-                } catch { failure = error }
+                try read(&runs, into: UnsafeMutableRawBufferPointer(rebasing: raw[head.count..<size]))
             }
-            if let failure { throw failure }
             messages.append(message)
         }
         return messages
@@ -108,15 +102,7 @@ struct ChunkReader: ~Copyable {
 
     private mutating func open(_ entry: Int) throws(SnapshotError) -> FileDescriptor {
         if let file, file.entry == entry { return file.descriptor }
-        let (parentPath, name) = split(manifest.entries[entry].path)
-        let directory: FileDescriptor
-        if let parent, parent.path == parentPath {
-            directory = parent.directory
-        } else {
-            directory = try root.directory(beneath: parentPath)
-            parent = (parentPath, directory)
-        }
-        let descriptor = try directory.file(beneath: name, O_RDONLY | O_NONBLOCK)
+        let descriptor = try finder.entry(at: manifest.entries[entry].path).open()
         file = (entry, descriptor)
         return descriptor
     }

@@ -21,14 +21,10 @@ struct CrashRecovery {
         for name in ["work", "staging", "trash"] { try empty(name) }
         // Remove entries that are not named by a digest. A partly deleted layer is replaced when it is rebuilt.
         let layers = root + "/layers"
-        for child in try FileDescriptor.directory(layers).names(layers) {
-            let name = String(decoding: child, as: UTF8.self)
-            if Digest(hex: name) == nil { FileTree.remove(layers + "/" + name) }
-        }
+        for name in try listDirectory(layers) where Digest(hex: name) == nil { FileTree.remove(layers + "/" + name) }
         // A resumed pull verifies its data again, so only the age matters here.
-        let pulls = root + "/pulls"
-        for child in try FileDescriptor.directory(pulls).names(pulls) {
-            let path = pulls + "/" + String(decoding: child, as: UTF8.self)
+        for name in try listDirectory(root + "/pulls") {
+            let path = root + "/pulls/" + name
             var status = stat()
             let isFresh = stat(path, &status) == 0 && status.st_mtim.tv_sec > time(nil) - Self.partialPullMaxAgeSeconds
             if !isFresh || access(path + "/layer/manifest", F_OK) != 0 { FileTree.remove(path) }
@@ -53,10 +49,9 @@ struct CrashRecovery {
     @discardableResult
     private func empty(_ name: String) throws(SnapshotError) -> Int {
         let path = root + "/" + name
-        let children = try FileDescriptor.directory(path).names(path)
+        let children = try listDirectory(path)
         for child in children {
-            let failure = FileTree.remove(path + "/" + String(decoding: child, as: UTF8.self))
-            if let failure { throw SnapshotError(failure) }
+            if let failure = FileTree.remove(path + "/" + child) { throw SnapshotError(failure) }
         }
         return children.count
     }

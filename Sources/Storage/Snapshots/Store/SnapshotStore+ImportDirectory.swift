@@ -68,26 +68,13 @@ extension SnapshotStore {
         _ indices: Range<Int>, of manifest: LayerManifest, from source: FileDescriptor, to target: String
     ) throws(SnapshotError) -> [FileDigests.Stamp?] {
         var builder = try LayerMaterializer(manifest, at: target)
-        var last: (path: ArraySlice<UInt8>, directory: FileDescriptor) = ([], source)
+        var finder = EntryFinder(source)
         var stamps = [FileDigests.Stamp?](repeating: nil, count: indices.count)
         for (position, entry) in manifest.entries[indices].enumerated() {
             guard case .file(let size, _) = entry.kind else { continue }
-            let (parentPath, name) = split(entry.path)
-            if parentPath != last.path { last = (parentPath, try source.directory(beneath: parentPath)) }
-            let parent = last.directory
-            do throws(SnapshotError) {
-                try builder.link(parent, entry.path, as: entry)
-            } catch {
-                guard error.forbidsLink else { throw error }
-                let from = try parent.file(beneath: name, O_RDONLY | O_NONBLOCK)
-                try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
-                continue
-            }
-            var status = stat()
-            guard withCPath(name, { fstatat(parent.number, $0, &status, AT_SYMLINK_NOFOLLOW) }) == 0 else {
-                throw .last("fstatat", entry.displayPath)
-            }
-            stamps[position] = FileDigests.Stamp(status)
+            let file = try finder.entry(at: entry.path)
+            guard try builder.linkOrCopy(file, size: size, as: entry) else { continue }
+            stamps[position] = FileDigests.Stamp(try file.status())
         }
         return stamps
     }

@@ -137,9 +137,7 @@ package final class SnapshotStore: Sendable {
 
     /// Lists all layers in digest order.
     package func list() throws -> [Digest] {
-        let path = root + "/layers"
-        return try FileDescriptor.directory(path).names(path)
-            .compactMap { Digest(hex: String(decoding: $0, as: UTF8.self)) }.sorted()
+        try listDirectory(root + "/layers").compactMap { Digest(hex: $0) }.sorted()
     }
 
     /// Deletes a layer if it exists.
