@@ -1,6 +1,7 @@
 internal import Archive
 internal import ArchiveFixtures
 internal import ClusterModel
+internal import Files
 internal import Glibc
 internal import OCI
 internal import Testing
@@ -132,7 +133,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         defer { close(directory) }
         store.snapshots.discard(other)
         store.snapshots.discard(other)
-        #expect(try OverlayMount.mounts(below: store.root).isEmpty)
+        #expect(try MountTable.mounts(below: store.root).isEmpty)
     }
 
     @Test func `layers in use cannot be removed`() throws {

@@ -38,10 +38,10 @@ internal import Transfer
             _ = try store.makeStaging()
             kill(getpid(), SIGKILL)
         }
-        #expect(try OverlayMount.mounts(below: root).count == 1)
+        #expect(try MountTable.mounts(below: root).count == 1)
         mkdir(root + "/layers/half", 0o755)
         let store = try SnapshotStore(root: root)
-        #expect(try OverlayMount.mounts(below: root).isEmpty)
+        #expect(try MountTable.mounts(below: root).isEmpty)
         #expect(
             output("ls \(root)/work \(root)/staging \(root)/trash | grep '^[0-9]'; ls \(root)/layers | wc -l") == "1\n")
         let kept = try store.list()

@@ -26,7 +26,7 @@ final class TestStore: Sendable {
     }
 
     deinit {
-        for mount in (try? OverlayMount.mounts(below: root)) ?? [] { try? OverlayMount.unmount(mount) }
+        for mount in (try? MountTable.mounts(below: root)) ?? [] { try? MountTable.unmount(mount) }
         FileTree.remove(root)
     }
 

@@ -40,27 +40,27 @@ package final class BlobLease: Sendable {
 
     fileprivate init(_ store: ContentStore) {
         self.store = store
-        number = store.withLeases { $0.begin() }
+        number = store.leases.withLock { $0.begin() }
     }
 
     deinit { end() }
 
     /// Ends the lease; further calls have no effect.
-    package func end() { store.withLeases { $0.end(number) } }
+    package func end() { store.leases.withLock { $0.end(number) } }
 }
 
 extension ContentStore {
     /// Opens a lease, during which no accessed blob is evicted.
     package func lease() -> BlobLease { BlobLease(self) }
 
-    package func isInUse(_ blob: Digest) -> Bool { withLeases { $0.isInUse(blob) } }
+    package func isInUse(_ blob: Digest) -> Bool { leases.withLock { $0.isInUse(blob) } }
 
     /// Whether any lease is open, such as for a build, or for a step or export of another node.
-    package var hasLeases: Bool { withLeases { !$0.isEmpty } }
+    package var hasLeases: Bool { leases.withLock { !$0.isEmpty } }
 
     /// Deletes a blob unless a lease protects it; returns whether it was deleted.
     package func evict(_ blob: Digest) throws(ContentStoreError) -> Bool {
-        try withLeases { (leases) throws(ContentStoreError) in
+        try leases.withLock { (leases) throws(ContentStoreError) in
             guard !leases.isInUse(blob) else { return false }
             try delete(blob)
             return true

@@ -17,8 +17,7 @@ package final class BlobReader: Sendable {
         do throws(SystemError) { file = try FileDescriptor.open(path, O_RDONLY) } catch {
             throw error.code == ENOENT ? .notFound(digest) : ContentStoreError(error)
         }
-        var status = stat()
-        guard fstat(file.number, &status) == 0 else { throw .last("fstat", path) }
+        guard let status = file.status else { throw .last("fstat", path) }
         self.path = path
         size = Int64(status.st_size)
         self.digest = digest
@@ -26,31 +25,13 @@ package final class BlobReader: Sendable {
 
     /// Reads into `buffer` from `offset`; returns the byte count, which is 0 at the end.
     package func read(into buffer: UnsafeMutableRawBufferPointer, at offset: Int64) throws(ContentStoreError) -> Int {
-        do throws(SystemError) { return try file.read(into: buffer, at: offset, name: "blob \(digest)") } catch {
-            throw ContentStoreError(error)
-        }
+        try ContentStoreError.converting(file.read(into: buffer, at: offset, name: "blob \(digest)"))
     }
 
     /// Reads `count` bytes from `offset`; fewer only at the end of the blob.
     package func bytes(at offset: Int64, count: Int) throws(ContentStoreError) -> [UInt8] {
         let wanted = Int(max(0, min(Int64(count), size - offset)))
-        var failure: ContentStoreError?
-        let bytes = [UInt8](unsafeUninitializedCapacity: wanted) { buffer, filled in
-            while filled < wanted {
-                let rest = UnsafeMutableRawBufferPointer(
-                    rebasing: UnsafeMutableRawBufferPointer(buffer)[filled..<wanted])
-                do throws(ContentStoreError) {
-                    let count = try read(into: rest, at: offset + Int64(filled))
-                    if count == 0 { break }
-                    filled += count
-                } catch {
-                    failure = error
-                    break
-                }
-            }
-        }
-        if let failure { throw failure }
-        return bytes
+        return try ContentStoreError.converting(file.bytes(at: offset, count: wanted, name: "blob \(digest)"))
     }
 
     /// Passes the whole blob to `body` in pieces of 1 MiB.

@@ -18,12 +18,7 @@ package final class BlobWriter: Sendable {
     private let state: Mutex<State>
 
     init(store: ContentStore, path: String) throws(ContentStoreError) {
-        let file: FileDescriptor
-        do throws(SystemError) {
-            file = try FileDescriptor.open(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600)
-        } catch {
-            throw ContentStoreError(error)
-        }
+        let file = try ContentStoreError.converting(FileDescriptor.open(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600))
         self.store = store
         self.path = path
         state = Mutex(State(file: file))
@@ -40,7 +35,7 @@ package final class BlobWriter: Sendable {
     package func write(_ bytes: UnsafeRawBufferPointer) throws(ContentStoreError) {
         try state.withLock { state throws(ContentStoreError) in
             guard let file = state.file else { preconditionFailure("a blob writer was used after commit or abort") }
-            do throws(SystemError) { try file.writeAll(bytes, name: path) } catch { throw ContentStoreError(error) }
+            try ContentStoreError.converting(file.writeAll(bytes, name: path))
             state.hasher.update(bytes)
             state.checksum = ChecksumCache.checksum(bytes, after: state.checksum)
             state.written += Int64(bytes.count)
@@ -48,11 +43,9 @@ package final class BlobWriter: Sendable {
     }
 
     package func write(_ bytes: some Sequence<UInt8>) throws(ContentStoreError) {
-        let contiguous = [UInt8](bytes)
-        let result = contiguous.withUnsafeBytes { raw in
-            Result { () throws(ContentStoreError) in try write(raw) }
+        try [UInt8](bytes).withUnsafeBufferPointer { buffer throws(ContentStoreError) in
+            try write(UnsafeRawBufferPointer(buffer))
         }
-        try result.get()
     }
 
     /// Reads up to `count` of the bytes written so far, from `offset`; returns nil after commit or abort.
@@ -60,14 +53,7 @@ package final class BlobWriter: Sendable {
         try state.withLock { state throws(ContentStoreError) in
             guard let file = state.file else { return nil }
             let wanted = Int(max(0, min(Int64(count), state.written - offset)))
-            var failure: SystemError?
-            let bytes = [UInt8](unsafeUninitializedCapacity: wanted) { buffer, filled in
-                do throws(SystemError) {
-                    filled = try file.read(into: UnsafeMutableRawBufferPointer(buffer), at: offset, name: path)
-                } catch { failure = error }
-            }
-            if let failure { throw ContentStoreError(failure) }
-            return bytes
+            return try ContentStoreError.converting(file.bytes(at: offset, count: wanted, name: path))
         }
     }
 

@@ -13,7 +13,7 @@ package final class ContentStore: Sendable {
     let checksums = ChecksumCache()
     let damageObserver = Mutex<(@Sendable (String) -> Void)?>(nil)
     private let ingests = Atomic<UInt64>(0)
-    private let leases = Mutex(BlobLeases())
+    let leases = Mutex(BlobLeases())
 
     /// Opens the store at `root`, creates its directories, and removes unfinished writes.
     package init(root: String, disk: DiskCalls = .system) throws(ContentStoreError) {
@@ -35,14 +35,8 @@ package final class ContentStore: Sendable {
 
     package func contains(_ digest: Digest) -> Bool {
         // Touch first, so that a blob found here is not evicted afterwards.
-        withLeases { $0.touch(digest) }
+        leases.withLock { $0.touch(digest) }
         return access(path(of: digest), F_OK) == 0
-    }
-
-    func withLeases<Value, Failure: Error>(
-        _ body: (inout BlobLeases) throws(Failure) -> Value
-    ) throws(Failure) -> Value {
-        try leases.withLock { (leases) throws(Failure) in try body(&leases) }
     }
 
     /// Returns a blob's size in bytes.
@@ -76,7 +70,7 @@ package final class ContentStore: Sendable {
 
     /// Opens a blob for reading; it can be read to its end even if it is deleted meanwhile.
     package func reader(of digest: Digest) throws(ContentStoreError) -> BlobReader {
-        withLeases { $0.touch(digest) }
+        leases.withLock { $0.touch(digest) }
         return try BlobReader(path: path(of: digest), digest: digest)
     }
 
@@ -121,24 +115,16 @@ package final class ContentStore: Sendable {
     /// Moves a verified, synced file into place and syncs the directory.
     func adopt(_ file: String, as digest: Digest) throws(ContentStoreError) {
         let target = path(of: digest)
-        withLeases { $0.touch(digest) }
+        leases.withLock { $0.touch(digest) }
         // A second writer of the same blob replaces identical bytes; open readers keep their inode.
         guard disk.rename(file, target) == 0 else { throw .last("rename", target) }
-        let directory: FileDescriptor
-        do throws(SystemError) {
-            directory = try FileDescriptor.open(root + "/blobs/sha256", O_RDONLY | O_DIRECTORY)
-        } catch {
-            throw ContentStoreError(error)
-        }
-        guard disk.sync(directory.number) == 0 else { throw .last("fsync", root + "/blobs/sha256") }
+        let blobs = root + "/blobs/sha256"
+        let directory = try ContentStoreError.converting(FileDescriptor.open(blobs, O_RDONLY | O_DIRECTORY))
+        guard disk.sync(directory.number) == 0 else { throw .last("fsync", blobs) }
     }
 
     private static func names(in path: String) throws(ContentStoreError) -> [String] {
-        do throws(SystemError) {
-            let directory = try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY)
-            return try DirectoryListing.names(in: directory, shown: path).map { String(decoding: $0, as: UTF8.self) }
-        } catch {
-            throw ContentStoreError(error)
-        }
+        try ContentStoreError.converting(DirectoryListing.names(in: .open(path, O_RDONLY | O_DIRECTORY), shown: path))
+            .map { String(decoding: $0, as: UTF8.self) }
     }
 }

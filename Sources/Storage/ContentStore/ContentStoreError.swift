@@ -29,6 +29,11 @@ package enum ContentStoreError: Error, Hashable, CustomStringConvertible {
         ContentStoreError(SystemError(call, path, code: errno))
     }
 
+    /// Evaluates `call` and converts its error.
+    static func converting<Value>(_ call: @autoclosure () throws(SystemError) -> Value) throws(Self) -> Value {
+        do { return try call() } catch { throw ContentStoreError(error) }
+    }
+
     /// Converts a system error, and recognises a full disk.
     init(_ error: SystemError) {
         self =

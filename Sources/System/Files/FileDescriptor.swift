@@ -151,6 +151,18 @@ package final class FileDescriptor: Sendable {
         }
     }
 
+    /// Reads `count` bytes at `offset` without moving the file position; fewer only at end of file.
+    package func bytes(at offset: Int64, count: Int, name: @autoclosure () -> String) throws(SystemError) -> [UInt8] {
+        try [UInt8](unsafeUninitializedCapacity: count) { buffer, filled throws(SystemError) in
+            while filled < count {
+                let rest = UnsafeMutableRawBufferPointer(UnsafeMutableBufferPointer(rebasing: buffer[filled..<count]))
+                let more = try read(into: rest, at: offset + Int64(filled), name: name())
+                guard more > 0 else { break }
+                filled += more
+            }
+        }
+    }
+
     /// Writes all of `content` at the file position; `name` is for error messages.
     package func writeAll(_ content: some Collection<UInt8>, name: String) throws(SystemError) {
         let bytes = Array(content)

@@ -63,9 +63,8 @@ package struct DerivedSnapshots: Sendable {
         let difference = TreeDiff(from: MergedTree(), to: try store.tree(of: LayerChain(layers)))
         // Keep the root entry even if it equals that of an empty tree.
         let root = try layers.compactMap { try store.manifest(of: $0.id).entries.first }.last { $0.path.isEmpty }
-        let manifest = try layerManifest((root.map { [$0] } ?? []) + difference.entries.filter { !$0.path.isEmpty })
-        try build(manifest) { difference.origins[$0.path] }
-        var layer = LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
+        let entries = (root.map { [$0] } ?? []) + difference.entries.filter { !$0.path.isEmpty }
+        var layer = try build(entries) { difference.origins[$0.path] }
         layer.created = layers.last?.created
         return layer
     }
@@ -85,9 +84,7 @@ package struct DerivedSnapshots: Sendable {
         defer { store.unpin(pinned) }
         let difference = TreeDiff(from: try store.tree(of: lower), to: try store.tree(of: upper))
         guard !difference.entries.isEmpty else { return .scratch }
-        let manifest = try layerManifest(difference.entries)
-        try build(manifest) { difference.origins[$0.path] }
-        return LayerChain([LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)])
+        return LayerChain([try build(difference.entries) { difference.origins[$0.path] }])
     }
 
     private func withoutTouchedDirectories(_ chain: LayerChain, from start: Int) throws -> LayerChain {
@@ -107,9 +104,7 @@ package struct DerivedSnapshots: Sendable {
             }
             let kept = manifest.entries.enumerated().filter { !touched.contains($0.offset) }.map(\.element)
             guard !kept.isEmpty else { continue }
-            let fresh = try layerManifest(kept)
-            try build(fresh) { TreeDiff.Origin(layer: manifest.id, path: $0.path) }
-            var layer = LayerDescriptor(id: fresh.id, bytes: fresh.contentBytes)
+            var layer = try build(kept) { TreeDiff.Origin(layer: manifest.id, path: $0.path) }
             layer.created = chain.layers[position].created
             layers.append(layer)
         }
@@ -117,8 +112,9 @@ package struct DerivedSnapshots: Sendable {
     }
 
     /// Creates a layer whose files all exist in other local layers.
-    private func build(_ manifest: LayerManifest, from origin: (LayerEntry) -> TreeDiff.Origin?) throws {
-        guard !store.contains(manifest.id) else { return }
+    func build(_ entries: [LayerEntry], from origin: (LayerEntry) -> TreeDiff.Origin?) throws -> LayerDescriptor {
+        let manifest = try layerManifest(entries)
+        guard !store.contains(manifest.id) else { return manifest.layerDescriptor }
         let staging = try store.makeStaging()
         defer { staging.remove() }
         var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
@@ -136,6 +132,7 @@ package struct DerivedSnapshots: Sendable {
         for origin in origins { TreeDiskUsage.invalidate(store.directory(of: origin).path) }
         try builder.finish { linked.contains(manifest.entries[$0].path) }
         try store.seal(staging.layer, as: manifest, staging.writes)
+        return manifest.layerDescriptor
     }
 
     /// Returns the chain's layers in a form that overlayfs can mount, lowest first.
@@ -145,8 +142,7 @@ package struct DerivedSnapshots: Sendable {
     /// replaced by one without that whiteout.
     func stackable(_ chain: LayerChain) throws -> [Digest] {
         var seen: Set<Digest> = []
-        var layers: [Digest] = []
-        for layer in chain.layers.reversed() where seen.insert(layer.id).inserted { layers.append(layer.id) }
+        var layers = chain.layers.reversed().map(\.id).filter { seen.insert($0).inserted }
         guard layers.count < SnapshotStore.layersMax else { throw SnapshotError.tooManyLayers(layers.count) }
         layers.reverse()
         let manifests = try layers.map { try store.manifest(of: $0) }
@@ -154,10 +150,7 @@ package struct DerivedSnapshots: Sendable {
             let stray = LayerStack(manifests[..<position]).strayWhiteouts(of: manifest)
             guard !stray.isEmpty else { continue }
             let entries = manifest.entries.enumerated().filter { !stray.contains($0.offset) }.map(\.element)
-            let settled = try layerManifest(entries)
-            let id = manifest.id
-            try build(settled) { TreeDiff.Origin(layer: id, path: $0.path) }
-            layers[position] = settled.id
+            layers[position] = try build(entries) { TreeDiff.Origin(layer: manifest.id, path: $0.path) }.id
         }
         return layers
     }

@@ -17,7 +17,7 @@ package final class LayerPuller: Sendable {
     /// The timeouts for holders.
     private let limits: TransferLimits
     /// Recently fetched manifests of layers that are not on this node.
-    private let manifestCache = Mutex(LayerManifestCache(entriesMax: cachedEntriesMax))
+    private let manifestCache = Mutex(FIFOCache<LayerManifest>(costMax: cachedEntriesMax))
 
     /// Creates a puller.
     ///

@@ -15,7 +15,7 @@ struct CrashRecovery {
     /// Creates the store's directories and removes stale content; returns the number of layers dropped for their
     /// format.
     func run() throws(SnapshotError) -> Int {
-        for mount in try OverlayMount.mounts(below: root) { try OverlayMount.unmount(mount) }
+        for mount in try MountTable.mounts(below: root) { try SnapshotError.converting(MountTable.unmount(mount)) }
         for name in ["layers", "work", "staging", "trash", "pulls"] { try makeDirectory(root + "/" + name) }
         let dropped = try dropOtherFormats()
         for name in ["work", "staging", "trash"] { try empty(name) }
@@ -54,5 +54,12 @@ struct CrashRecovery {
             if let failure = FileTree.remove(path + "/" + child) { throw SnapshotError(failure) }
         }
         return children.count
+    }
+}
+
+extension MountTable {
+    /// Lists the mount points below `root` in this mount namespace, newest first.
+    static func mounts(below root: String) throws(SnapshotError) -> [String] {
+        try SnapshotError.converting(entries()).map(\.mountPoint).filter { $0.hasPrefix(root + "/") }.reversed()
     }
 }

@@ -102,12 +102,6 @@ func readFile(_ path: String) throws(SnapshotError) -> [UInt8]? {
         if error.code == ENOENT { return nil }
         throw SnapshotError(error)
     }
-    var status = stat()
-    guard fstat(file.number, &status) == 0 else { throw .last("fstat", path) }
-    var bytes = [UInt8](repeating: 0, count: Int(status.st_size))
-    let result = bytes.withUnsafeMutableBytes { raw in
-        Result { () throws(SnapshotError) in try file.fill(raw, at: 0, path) }
-    }
-    _ = try result.get()
-    return bytes
+    guard let size = file.status?.st_size else { throw .last("fstat", path) }
+    return try SnapshotError.converting(file.bytes(at: 0, count: Int(size), name: path))
 }

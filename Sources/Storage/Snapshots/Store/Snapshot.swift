@@ -5,8 +5,6 @@ internal import Transfer
 
 /// A writable overlay mount on top of a chain, which `SnapshotStore.commit` turns into a layer.
 package final class ActiveSnapshot: Sendable {
-    /// The mounted root directory.
-    package let path: String
     package let chain: LayerChain
     /// The directory `work/<n>`, with `layer/fs` (upper), `work` and `merged`; before Linux 6.5 also `links`.
     let directory: String
@@ -17,18 +15,17 @@ package final class ActiveSnapshot: Sendable {
     package let writes: PendingWrites
     private let isOpen = Mutex(true)
 
+    /// The mounted root directory.
+    package var path: String { directory + "/merged" }
+
     /// The upper directory, in overlayfs format.
     ///
     /// It may only be read, and only while no process uses the snapshot.
     package var upperPath: String { layer.contentPath }
     var layer: LayerDirectory { LayerDirectory(path: directory + "/layer") }
 
-    init(
-        path: String, chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest],
-        writes: PendingWrites
-    ) {
+    init(chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest], writes: PendingWrites) {
         self.writes = writes
-        self.path = path
         self.chain = chain
         self.directory = directory
         self.rootEntry = rootEntry
@@ -36,12 +33,7 @@ package final class ActiveSnapshot: Sendable {
     }
 
     /// Marks the snapshot as ended; returns false if it already was.
-    func close() -> Bool {
-        isOpen.withLock { isOpen in
-            defer { isOpen = false }
-            return isOpen
-        }
-    }
+    func close() -> Bool { isOpen.withLock { exchange(&$0, with: false) } }
 }
 
 /// A read-only snapshot.
@@ -64,11 +56,5 @@ package final class ViewSnapshot: Sendable {
     deinit { release() }
 
     /// Unmounts the snapshot and unpins its layers; further calls have no effect.
-    package func release() {
-        let end = end.withLock { end in
-            defer { end = nil }
-            return end
-        }
-        end?()
-    }
+    package func release() { end.withLock { $0.take() }?() }
 }

@@ -45,7 +45,7 @@ extension SnapshotStore {
                 try copy.make(in: staging.layer.contentPath)
                 try sealDeferringSync(staging.layer, as: whole)
             }
-            return LayerDescriptor(id: whole.id, bytes: whole.contentBytes)
+            return whole.layerDescriptor
         }
     }
 

@@ -27,7 +27,7 @@ extension SnapshotStore {
         try scanner.scan(source)
         let entries = scanner.entries.filter { !$0.path.isEmpty }
         let manifest = try layerManifest(entries.isEmpty ? [] : entries + [Self.defaultRoot])
-        let descriptor = LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
+        let descriptor = manifest.layerDescriptor
         guard !contains(manifest.id) else {
             cache(manifest)
             return DirectoryImport(layer: descriptor, digests: scanner.digests, filesRead: scanner.filesRead)

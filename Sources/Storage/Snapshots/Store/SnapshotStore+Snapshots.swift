@@ -1,6 +1,5 @@
 package import ClusterModel
 internal import Files
-internal import Glibc
 internal import OCI
 internal import Transfer
 
@@ -26,26 +25,37 @@ extension SnapshotStore {
                 // overlayfs requires a lower directory, and scratch has none.
                 try makeDirectory(directory + "/empty")
             }
-            try OverlayMount.mount(
-                base: root, lowers: layers.isEmpty ? [relative + "/empty"] : layers, upper: relative + "/layer/fs",
-                work: relative + "/work", target: relative + "/merged", links: relative + "/links")
+            try mount(layers.isEmpty ? [relative + "/empty"] : layers, in: relative, isWritable: true)
             return ActiveSnapshot(
-                path: directory + "/merged", chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned,
-                writes: writes)
+                chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned, writes: writes)
         } catch {
-            FileTree.remove(directory)
-            unpin(pinned)
+            release(directory, pinned)
             throw error
         }
     }
 
     /// Discards a writable snapshot and its changes; it has no effect after `commit`.
     package func discard(_ work: ActiveSnapshot) {
-        guard work.close() else { return }
-        try? OverlayMount.unmount(work.path)
+        if work.close() { release(work.directory, work.pinned) }
+    }
+
+    /// Mounts an overlay at `merged` in a snapshot's directory.
+    ///
+    /// All paths are relative to `root`; `lowers` starts with the uppermost.
+    private func mount(_ lowers: [String], in directory: String, isWritable: Bool) throws(SnapshotError) {
+        try SnapshotError.converting(
+            MountTable.mountOverlay(
+                base: root, lowers: lowers, upper: isWritable ? directory + "/layer/fs" : nil,
+                work: isWritable ? directory + "/work" : nil, target: directory + "/merged", links: directory + "/links"
+            ))
+    }
+
+    /// Unmounts and removes a snapshot's directory as far as it exists, and unpins its layers.
+    private func release(_ directory: String, _ pinned: [Digest]) {
+        try? MountTable.unmount(directory + "/merged")
         // Files that cannot be removed, such as those of a lazily unmounted overlay, are removed at the next start.
-        FileTree.remove(work.directory)
-        unpin(work.pinned)
+        FileTree.remove(directory)
+        unpin(pinned)
     }
 
     /// Returns a read-only snapshot of `chain`.
@@ -56,6 +66,8 @@ extension SnapshotStore {
         var layers = Self.directories(stack)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
+        let relative = "work/\(nextNumber())"
+        let directory = root + "/" + relative
         do {
             let rootEntry = try rootEntry(of: chain)
             let top = try stack.last.map { try manifest(of: $0) }
@@ -63,33 +75,19 @@ extension SnapshotStore {
             if layers.count == 1, !needsRoot, let top, top.deletions.isEmpty, !Self.hasEscapedAttributes(top) {
                 return ViewSnapshot(path: root + "/" + layers[0], chain: chain) { [self] in unpin(pinned) }
             }
-            let relative = "work/\(nextNumber())"
-            let directory = root + "/" + relative
-            let end: @Sendable () -> Void = { [self] in
-                try? OverlayMount.unmount(directory + "/merged")
-                FileTree.remove(directory)
-                unpin(pinned)
-            }
-            do {
-                try makeDirectory(directory)
-                for name in ["empty", "merged"] { try makeDirectory(directory + "/" + name) }
-                try LayerMaterializer.setMetadata(ofRoot: directory + "/empty", to: rootEntry)
-                guard !layers.isEmpty else {
-                    return ViewSnapshot(path: directory + "/empty", chain: chain, end: end)
-                }
+            try makeDirectory(directory)
+            for name in ["empty", "merged"] { try makeDirectory(directory + "/" + name) }
+            try LayerMaterializer.setMetadata(ofRoot: directory + "/empty", to: rootEntry)
+            if !layers.isEmpty {
                 // The empty directory provides the root's metadata, or the second lower directory that overlayfs
                 // requires.
                 if needsRoot || layers.count == 1 { layers.insert(relative + "/empty", at: 0) }
-                try OverlayMount.mount(
-                    base: root, lowers: layers, upper: nil, work: nil, target: relative + "/merged",
-                    links: relative + "/links")
-            } catch {
-                FileTree.remove(directory)
-                throw error
+                try mount(layers, in: relative, isWritable: false)
             }
-            return ViewSnapshot(path: directory + "/merged", chain: chain, end: end)
+            let path = directory + (layers.isEmpty ? "/empty" : "/merged")
+            return ViewSnapshot(path: path, chain: chain) { [self] in release(directory, pinned) }
         } catch {
-            unpin(pinned)
+            release(directory, pinned)
             throw error
         }
     }
@@ -105,10 +103,9 @@ extension SnapshotStore {
     /// Returns the root directory's metadata from the uppermost layer that specifies it.
     func rootEntry(of chain: LayerChain) throws -> LayerEntry {
         for layer in chain.layers.reversed() {
-            guard let first = try manifest(of: layer.id).entries.first, first.path.isEmpty else { continue }
-            return LayerEntry(
-                path: [], mode: first.mode, uid: first.uid, gid: first.gid, modified: first.modified,
-                attributes: first.attributes, kind: .directory(isOpaque: false))
+            guard var first = try manifest(of: layer.id).entries.first, first.path.isEmpty else { continue }
+            first.kind = .directory(isOpaque: false)
+            return first
         }
         return Self.defaultRoot
     }
@@ -133,7 +130,7 @@ extension SnapshotStore {
             if isEmptied { backgroundRemover.remove(work.directory) } else { FileTree.remove(work.directory) }
             unpin(work.pinned)
         }
-        try OverlayMount.unmount(work.path)
+        try SnapshotError.converting(MountTable.unmount(work.path))
         let lowers = try work.chain.layers.map { try self.manifest(of: $0.id) }
         var changes = try UpperDirectoryDiff(
             at: work.layer.contentPath, over: LayerStack(lowers[...]), knowing: copied, checksums: checksums)
@@ -156,21 +153,15 @@ extension SnapshotStore {
         let manifest = try layerManifest(entries)
         try seal(work.layer, as: manifest, work.writes)
         isEmptied = true
-        return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
+        return manifest.layerDescriptor
     }
 
     /// Returns the empty layer, which a step without changes adds so that every history entry has a layer.
-    package func emptyLayer() throws -> LayerDescriptor {
-        let manifest = try layerManifest([])
-        if !contains(manifest.id) {
-            let staging = try makeStaging()
-            defer { staging.remove() }
-            var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
-            try builder.finish()
-            try seal(staging.layer, as: manifest, staging.writes)
-        }
-        return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
-    }
+    package func emptyLayer() throws -> LayerDescriptor { try DerivedSnapshots(in: self).build([]) { _ in nil } }
+}
+
+extension LayerManifest {
+    var layerDescriptor: LayerDescriptor { LayerDescriptor(id: id, bytes: contentBytes) }
 }
 
 /// Creates and validates a manifest, converting the error to `SnapshotError`.

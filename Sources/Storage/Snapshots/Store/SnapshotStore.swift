@@ -17,11 +17,13 @@ package final class SnapshotStore: Sendable {
     package static let layersMax = 500
     /// The size of the manifest cache, in manifest entries.
     private static let cachedEntriesMax = 300_000
+    private static let cachedTreesMax = 64
 
     private struct State {
         var pins = LayerPinCounts()
-        var manifests = LayerManifestCache(entriesMax: cachedEntriesMax)
-        var trees = TreeCache()
+        var manifests = FIFOCache<LayerManifest>(costMax: cachedEntriesMax)
+        /// Merged trees, by chain id.
+        var trees = FIFOCache<MergedTree>(costMax: cachedTreesMax)
         var inventory = LayerInventory()
         var quarantineCount = 0
         /// The value of `quarantineCount` after each layer's last quarantine.
@@ -125,15 +127,12 @@ package final class SnapshotStore: Sendable {
             start -= 1
         }
         for layer in chain.layers[start...] { tree = tree.applying(try manifest(of: layer.id)) }
-        let result = tree
-        state.withLock { $0.trees.insert(result, as: key) }
-        return result
+        state.withLock { [tree] in $0.trees.insert(tree, as: key, cost: 1) }
+        return tree
     }
 
     /// Returns the descriptor of a stored layer.
-    package func descriptor(of layer: Digest) throws -> LayerDescriptor {
-        LayerDescriptor(id: layer, bytes: try manifest(of: layer).contentBytes)
-    }
+    package func descriptor(of layer: Digest) throws -> LayerDescriptor { try manifest(of: layer).layerDescriptor }
 
     /// Lists all layers in digest order.
     package func list() throws -> [Digest] {
