@@ -41,7 +41,7 @@ struct DirectoryPatch {
     /// Applies the patch from a directory that has the `staged` entries; returns the digests of the files written.
     func apply(from staging: String) throws(SnapshotError) -> FileDigests {
         let removed = old.entries.filter { new.entry(at: $0.path)?.isDirectory != $0.isDirectory }
-        for entry in removed.reversed() { try ignoringConflicts(remove(entry)) }
+        for entry in removed.reversed() where !entry.path.isEmpty { try ignoringConflicts(remove(entry)) }
         let source = try FileDescriptor.directory(staging)
         for entry in staged where !entry.path.isEmpty { try ignoringConflicts(move(entry, from: source)) }
         for entry in touched { try ignoringConflicts(touch(entry)) }

@@ -1,4 +1,3 @@
-internal import ClusterModel
 internal import OCI
 internal import Transfer
 
@@ -17,7 +16,7 @@ struct ChangedChunks: Sendable {
     /// Batches the `missing` chunks that have at least `lengthMin` bytes and an old version; empty if the gain is too
     /// small.
     static func batches(
-        _ missing: [Int], of target: PulledLayer, _ old: DeltaBases, lengthMin: Int = 1
+        _ missing: [Int], of target: PulledLayer, _ old: DeltaBases, lengthMin: Int
     ) -> [ChangedChunks] {
         guard !old.layers.isEmpty else { return [] }
         var batches: [ChangedChunks] = []
@@ -80,16 +79,4 @@ struct ChangedChunks: Sendable {
         guard let part else { return ordinals }
         return Array(part.ownRanges(ranges(part)).joined())
     }
-}
-
-/// A strategy that fetches changed chunks from one holder before the main pull, which fetches any that fail.
-protocol ChangePull: Sendable {
-    /// Runs on a stream to the holder, and passes the ordinals of stored chunks to `stored`.
-    ///
-    /// The exchange may end early, for example if the holder is busy and `waitsIfBusy` is false.
-    func run(
-        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore,
-        _ limits: TransferLimits,
-        _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void
-    ) async throws
 }

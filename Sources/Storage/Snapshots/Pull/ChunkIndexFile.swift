@@ -48,8 +48,7 @@ enum ChunkIndexFile {
     /// The file is memory-mapped, so it uses only the page cache. An unreadable index counts as empty.
     static func search(_ path: String, keys: [UInt64], found: (_ position: Int, Record) -> Void) {
         guard let file = try? FileDescriptor.file(path, O_RDONLY) else { return }
-        var status = stat()
-        let size = fstat(file.number, &status) == 0 ? Int(status.st_size) : 0
+        let size = Int(file.status?.st_size ?? 0)
         guard size > magic.count, (size - magic.count) % recordBytes == 0,
             let base = mmap(nil, size, PROT_READ, MAP_SHARED, file.number, 0), base != MAP_FAILED
         else { return }
@@ -61,28 +60,25 @@ enum ChunkIndexFile {
         for (position, key) in keys.enumerated() {
             low = firstRecord(atLeast: key, bytes, low, count)
             guard low < count else { return }
-            let start = magic.count + low * recordBytes
-            guard UInt64(littleEndian: bytes.loadUnaligned(fromByteOffset: start, as: UInt64.self)) == key else {
-                continue
-            }
-            found(
-                position,
-                Record(
-                    key: key,
-                    entry: UInt32(littleEndian: bytes.loadUnaligned(fromByteOffset: start + 8, as: UInt32.self)),
-                    length: UInt32(littleEndian: bytes.loadUnaligned(fromByteOffset: start + 12, as: UInt32.self)),
-                    offset: UInt64(littleEndian: bytes.loadUnaligned(fromByteOffset: start + 16, as: UInt64.self))))
+            let record = record(low, in: bytes)
+            if record.key == key { found(position, record) }
         }
+    }
+
+    private static func record(_ index: Int, in bytes: UnsafeRawBufferPointer) -> Record {
+        let start = magic.count + index * recordBytes
+        return Record(
+            key: UInt64(littleEndian: bytes.loadUnaligned(fromByteOffset: start, as: UInt64.self)),
+            entry: UInt32(littleEndian: bytes.loadUnaligned(fromByteOffset: start + 8, as: UInt32.self)),
+            length: UInt32(littleEndian: bytes.loadUnaligned(fromByteOffset: start + 12, as: UInt32.self)),
+            offset: UInt64(littleEndian: bytes.loadUnaligned(fromByteOffset: start + 16, as: UInt64.self)))
     }
 
     /// Searches by galloping from `start`, which is fast for dense keys and logarithmic for sparse ones.
     private static func firstRecord(
         atLeast key: UInt64, _ bytes: UnsafeRawBufferPointer, _ start: Int, _ count: Int
     ) -> Int {
-        func isBelow(_ index: Int) -> Bool {
-            let offset = magic.count + index * recordBytes
-            return UInt64(littleEndian: bytes.loadUnaligned(fromByteOffset: offset, as: UInt64.self)) < key
-        }
+        func isBelow(_ index: Int) -> Bool { record(index, in: bytes).key < key }
         var low = start
         var step = 1
         while low + step <= count, isBelow(low + step - 1) {

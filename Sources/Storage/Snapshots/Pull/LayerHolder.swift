@@ -47,23 +47,28 @@ struct HolderMessageReader {
     private let stream: any PeerStream
     private let waitsIfBusy: Bool
     private var isServed: Bool
+    private let reportProgress: ProgressReport
 
     /// Creates a reader.
     ///
     /// `waitsIfBusy` controls whether to wait for a busy holder; `isServed` means it has already replied.
-    init(_ stream: any PeerStream, waitsIfBusy: Bool = true, isServed: Bool = false) {
+    init(
+        _ stream: any PeerStream, waitsIfBusy: Bool = true, isServed: Bool = false,
+        _ reportProgress: @escaping ProgressReport
+    ) {
         self.stream = stream
         self.waitsIfBusy = waitsIfBusy
         self.isServed = isServed
+        self.reportProgress = reportProgress
     }
 
     /// Returns the next message and its size on the wire; nil at the end of the stream.
     ///
-    /// `waiting` is called for each busy notice. After the holder's first reply, such a notice is returned like any
+    /// Each busy notice is reported as progress. After the holder's first reply, such a notice is returned like any
     /// other message, and callers reject it.
     ///
     /// - Throws: `TransferError.busy` instead of waiting; `.malformedMessage`; the stream's errors.
-    mutating func next(_ waiting: () -> Void) async throws -> (message: TransferMessage, bytes: Int)? {
+    mutating func next() async throws -> (message: TransferMessage, bytes: Int)? {
         while let bytes = try await stream.receive() {
             let message = try TransferMessage(decoding: bytes)
             guard case .waiting = message, !isServed else {
@@ -71,8 +76,35 @@ struct HolderMessageReader {
                 return (message, bytes.count)
             }
             guard waitsIfBusy else { throw TransferError.busy }
-            waiting()
+            reportProgress(.waiting)
         }
         return nil
+    }
+
+    /// Receives the pack of a request for `bytes` bytes; returns nil only if the holder cannot read a patch's base.
+    mutating func pack(_ request: Int, bytes: Int, isPatch: Bool = false) async throws -> ReceivedPack? {
+        var assembler = PackAssembler()
+        while let (message, wireBytes) = try await next() {
+            if isPatch, message == .noBase(request: request) {
+                reportProgress(.answer)
+                return nil
+            }
+            let pack = try assembler.receive(message) { $0 == request ? bytes : nil }
+            reportProgress(pack == nil ? .part(bytes: wireBytes) : .answer)
+            if let pack { return pack }
+        }
+        throw TransferError.endedEarly
+    }
+
+    /// Receives the list of pieces that a request asked for.
+    mutating func outline(_ request: Int) async throws -> [ChunkOutline.Piece] {
+        guard let (message, _) = try await next() else { throw TransferError.endedEarly }
+        switch message {
+        case .outline(request, let pieces):
+            reportProgress(.answer)
+            return pieces
+        case .failure(let why): throw TransferError.refused(why)
+        default: throw TransferError.unexpectedMessage("a message that is not outline \(request)")
+        }
     }
 }

@@ -107,56 +107,56 @@ package final class LayerPuller: Sendable {
             manifest = answer.manifest
             first = (answer.holder, answer.stream)
         }
-        do {
-            let answered = ContinuousClock.now
-            let target = try await BlockingThread.runPooled { [self] in try stage(manifest, in: directory) }
-            async let marked: Void = BlockingThread.runPooled { [store] in try target.mark(store.disk) }
-            var (missing, old) = try await BlockingThread.runPooled { [self] in try reuseLocalChunks(target, observer) }
-            if let idle = first, ContinuousClock.now - answered > limits.servingIdleTimeout / 2 {
-                // The holder's idle timeout for this stream may be about to expire.
-                idle.stream.reset()
-                candidates.insert(idle.holder, at: 0)
-                first = nil
-            }
-            if let patches = PatchPull(missing, of: target, old, part: part) {
-                let stored = try await fetchChanges(patches, old, &first, &candidates, observer)
-                missing.removeAll { stored.contains($0) }
-            }
-            if let delta = DeltaPull(missing, of: target, old, part: part) {
-                let stored = try await fetchChanges(delta, old, &first, &candidates, observer)
-                missing.removeAll { stored.contains($0) }
-            }
-            if !missing.isEmpty {
-                let table = part?.wholeTable ?? target.table
-                let wanted = part?.ordinalsOfWhole(missing) ?? missing
-                let plan = PullPlan(
-                    missing: wanted, holders: min(candidates.count + 1, Self.holdersMax), limits: limits
-                ) { table.chunks[$0].length }
-                let run = PullRun(plan, target, observer, part: part)
-                try await run.run(first: first, others: candidates)
-            }
-            first?.stream.reset()
-            try await marked
-            try await BlockingThread.runPooled { [store] in
-                try target.finish()
-                try store.seal(target)
-                FileTree.remove(directory)
-            }
-        } catch {
-            first?.stream.reset()
-            throw error
+        defer { first?.stream.reset() }
+        let answered = ContinuousClock.now
+        let target = try await BlockingThread.runPooled { [store] in
+            let target = try PulledLayer(manifest, in: directory, checksums: store.checksums)
+            try target.layer.write(manifest)
+            return target
+        }
+        async let marked: Void = BlockingThread.runPooled { [store] in try target.mark(store.disk) }
+        var (missing, old) = try await BlockingThread.runPooled { [self] in try reuseLocalChunks(target, observer) }
+        if let idle = first, ContinuousClock.now - answered > limits.servingIdleTimeout / 2 {
+            // The holder's idle timeout for this stream may be about to expire.
+            idle.stream.reset()
+            candidates.insert(idle.holder, at: 0)
+            first = nil
+        }
+        for method in ChangePull.Method.allCases {
+            let batches = ChangedChunks.batches(missing, of: target, old, lengthMin: method.chunkBytesMin)
+            guard !batches.isEmpty else { continue }
+            let changes = ChangePull(
+                method: method, batches: batches, target: target, old: old, part: part, store: store, observer: observer
+            )
+            let stored = try await fetch(changes, &first, &candidates)
+            missing.removeAll { stored.contains($0) }
+        }
+        if !missing.isEmpty {
+            let table = part?.wholeTable ?? target.table
+            let wanted = part?.ordinalsOfWhole(missing) ?? missing
+            let plan = PullPlan(
+                missing: wanted, holders: min(candidates.count + 1, Self.holdersMax), limits: limits
+            ) { table.chunks[$0].length }
+            try await PullRun(plan, target, observer, part: part).run(first: first, others: candidates)
+        }
+        first.take()?.stream.reset()
+        try await marked
+        try await BlockingThread.runPooled { [store] in
+            try target.finish()
+            try store.seal(target)
+            FileTree.remove(directory)
         }
     }
 
     /// Fetches deltas of changed chunks from the first holder; returns the ordinals that were stored.
     ///
     /// If the holder fails, the pull continues with whole chunks.
-    private func fetchChanges(
-        _ delta: any ChangePull, _ old: DeltaBases, _ first: inout (holder: LayerHolder, stream: any PeerStream)?,
-        _ candidates: inout [LayerHolder], _ observer: PullObserver
+    private func fetch(
+        _ changes: ChangePull, _ first: inout (holder: LayerHolder, stream: any PeerStream)?,
+        _ candidates: inout [LayerHolder]
     ) async throws -> Set<Int> {
         // If a base layer was removed meanwhile, its chunks are transferred in full.
-        let layers = old.layers.filter { (try? store.pin([$0])) != nil }
+        let layers = changes.old.layers.filter { (try? store.pin([$0])) != nil }
         defer { store.unpin(layers) }
         if first == nil, let holder = candidates.first, let stream = try? await holder.open() {
             first = (candidates.removeFirst(), stream)
@@ -166,9 +166,8 @@ package final class LayerPuller: Sendable {
         // Whole chunks from an available holder are faster than waiting for a busy one.
         let waitsIfBusy = !candidates.contains(where: \.isKnown)
         do {
-            try await delta.run(
-                on: current.stream, of: current.holder.id, waitsIfBusy: waitsIfBusy, in: store, limits, observer
-            ) { ordinals in
+            try await changes.run(on: current.stream, of: current.holder.id, waitsIfBusy: waitsIfBusy, limits) {
+                ordinals in
                 stored.withLock { $0.formUnion(ordinals) }
             }
         } catch let error as SnapshotError {
@@ -178,7 +177,7 @@ package final class LayerPuller: Sendable {
             current.stream.reset()
             first = nil
             if let error = error as? TransferError, error.isProtocolViolation {
-                observer.sentCorruptData(current.holder.id)
+                changes.observer.sentCorruptData(current.holder.id)
                 candidates.append(current.holder)
             } else {
                 candidates.insert(current.holder, at: 0)
@@ -191,12 +190,6 @@ package final class LayerPuller: Sendable {
     private func stagedManifest(_ id: Digest, in directory: String) -> LayerManifest? {
         guard let bytes = try? LayerDirectory(path: directory + "/layer").encodedManifest(of: id) else { return nil }
         return try? LayerManifest(decoding: bytes)
-    }
-
-    private func stage(_ manifest: LayerManifest, in directory: String) throws -> PulledLayer {
-        let target = try PulledLayer(manifest, in: directory, checksums: store.checksums)
-        try target.layer.write(manifest)
-        return target
     }
 
     /// Reuses local chunks; returns the ordinals that are still missing, and their delta bases.
@@ -227,20 +220,18 @@ package final class LayerPuller: Sendable {
             try Task.checkCancellation()
             let holder = candidates.removeFirst()
             let waitsIfBusy = busy.contains(holder.id) || !candidates.contains(where: \.isKnown)
+            var opened: (any PeerStream)?
             do {
                 let stream = try await holder.open()
-                do {
-                    let manifest = try await getManifest(of: id, on: stream, waitsIfBusy: waitsIfBusy)
-                    return (manifest, holder, stream)
-                } catch {
-                    stream.reset()
-                    throw error
-                }
+                opened = stream
+                return (try await getManifest(of: id, on: stream, waitsIfBusy: waitsIfBusy), holder, stream)
             } catch TransferError.busy {
+                opened?.reset()
                 busy.insert(holder.id)
                 let place = candidates.firstIndex { !$0.isKnown } ?? candidates.endIndex
                 candidates.insert(holder, at: place)
             } catch {
+                opened?.reset()
                 try Task.checkCancellation()
                 if let error = error as? TransferError, error.isProtocolViolation {
                     observer.sentCorruptData(holder.id)
@@ -258,10 +249,10 @@ package final class LayerPuller: Sendable {
         let limits = limits
         return try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress in
             try await stream.send(TransferMessage.getManifest.encoded())
-            var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy)
+            var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy, reportProgress)
             var pull = ManifestPull(id)
             var assembler = PackAssembler()
-            while let (message, bytes) = try await messages.next({ reportProgress(.waiting) }) {
+            while let (message, bytes) = try await messages.next() {
                 if case .manifest(let total) = message {
                     try pull.begin(total: total)
                     reportProgress(.answer)

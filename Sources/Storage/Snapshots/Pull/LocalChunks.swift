@@ -76,15 +76,14 @@ struct LocalChunks: Sendable {
         else { return [] }
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
         defer { buffer.deallocate() }
-        var chunks = try PulledLayer.WholeChunks(of: target)
+        var chunks = try ChunkWriter(of: target)
         var copied: [Int] = []
         for source in sources where source.place.entry < manifest.entries.count {
             let length = target.table.chunks[source.ordinal].length
             let bytes = UnsafeMutableRawBufferPointer(rebasing: buffer[..<length])
             // After a stale index entry or a damaged file, the chunk is pulled like any other.
             do throws(SnapshotError) { try reader.read(into: bytes, from: source.place) } catch { continue }
-            let ordinal = source.ordinal
-            if try chunks.store(ordinal, UnsafeRawBufferPointer(bytes)) { copied.append(ordinal) }
+            if try chunks.store(source.ordinal, UnsafeRawBufferPointer(bytes)) { copied.append(source.ordinal) }
         }
         return copied
     }

@@ -39,18 +39,16 @@ final class PullRun: Sendable {
     private let part: PartialLayer?
     private let observer: PullObserver
     private let state: Mutex<State>
-    private let clock = ContinuousClock()
-    private let start: ContinuousClock.Instant
+    private let start = ContinuousClock.now
 
-    init(_ plan: PullPlan, _ target: PulledLayer, _ observer: PullObserver, part: PartialLayer? = nil) {
+    init(_ plan: PullPlan, _ target: PulledLayer, _ observer: PullObserver, part: PartialLayer?) {
         self.target = target
         self.part = part
         self.observer = observer
         state = Mutex(State(plan: plan, isOver: plan.isFinished))
-        start = clock.now
     }
 
-    private var now: MonotonicInstant { .zero + (clock.now - start) }
+    private var now: MonotonicInstant { .zero + start.duration(to: .now) }
 
     /// Runs until all chunks are stored.
     func run(first: (holder: LayerHolder, stream: any PeerStream)?, others: [LayerHolder]) async throws {
@@ -140,8 +138,7 @@ final class PullRun: Sendable {
 
     private func session(_ number: Int, _ holder: LayerHolder, _ opened: (any PeerStream)?) async {
         do {
-            let stream: any PeerStream
-            if let opened { stream = opened } else { stream = try await holder.open() }
+            let stream = if let opened { opened } else { try await holder.open() }
             defer { stream.reset() }
             let (requests, continuation) = AsyncStream.makeStream(of: PullPlan.Request.self)
             defer { continuation.finish() }
@@ -159,7 +156,7 @@ final class PullRun: Sendable {
                     }
                 }
                 defer { continuation.finish() }
-                try await receive(number, holder.id, HolderMessageReader(stream, isServed: opened != nil))
+                try await receive(number, holder.id, on: stream, isServed: opened != nil)
             }
         } catch {
             let (isOver, works, why) = state.withLock { state in
@@ -179,12 +176,12 @@ final class PullRun: Sendable {
         handle(.left(number))
     }
 
-    private func receive(_ number: Int, _ holder: UInt64, _ messages: HolderMessageReader) async throws {
+    private func receive(_ number: Int, _ holder: UInt64, on stream: any PeerStream, isServed: Bool) async throws {
         try await withThrowingTaskGroup(of: Void.self) { checks in
             var running = 0
             var assembler = PackAssembler()
-            var inbox = messages
-            while let (message, bytes) = try await inbox.next({ handle(.progressed(number, .waiting)) }) {
+            var inbox = HolderMessageReader(stream, isServed: isServed) { self.handle(.progressed(number, $0)) }
+            while let (message, bytes) = try await inbox.next() {
                 guard let pack = try assembler.receive(message, expected: { self.expected($0, of: number) }) else {
                     handle(.progressed(number, .part(bytes: bytes)))
                     continue

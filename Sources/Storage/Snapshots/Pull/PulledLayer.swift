@@ -16,10 +16,10 @@ final class PulledLayer: Sendable {
     /// Whether the directory is new, so that this object created every file in it.
     let isFresh: Bool
     /// The entries whose metadata was set when their only chunk was stored.
-    private let settled: Mutex<[Bool]>
+    fileprivate let settled: Mutex<[Bool]>
 
     /// Receives the checksums of verified chunks.
-    private let checksums: ChecksumCache?
+    fileprivate let checksums: ChecksumCache?
 
     init(_ manifest: LayerManifest, in directory: String, checksums: ChecksumCache? = nil) throws(SnapshotError) {
         self.checksums = checksums
@@ -65,12 +65,10 @@ final class PulledLayer: Sendable {
         guard case .file(let size, _) = manifest.entries[entry].kind else { return [] }
         let root = try FileDescriptor.directory(layer.contentPath)
         let all = chunks.map(\.ordinal)
-        let file: FileDescriptor
-        do throws(SnapshotError) {
-            file = try root.file(beneath: manifest.entries[entry].path, O_RDONLY | O_NONBLOCK)
-        } catch { return all }
-        var status = stat()
-        guard fstat(file.number, &status) == 0, status.st_mode & S_IFMT == S_IFREG else { return all }
+        guard let file = try? root.file(beneath: manifest.entries[entry].path, O_RDONLY | O_NONBLOCK) else {
+            return all
+        }
+        guard let status = file.status, status.isRegularFile else { return all }
         // A short file is extended by `finish`; a file that is too long is not from this pull.
         guard Int64(status.st_size) <= size, size > Int64(ChunkedContent.blockBytes) || Int64(status.st_size) == size
         else { return all }
@@ -108,88 +106,22 @@ final class PulledLayer: Sendable {
     ///
     /// - Returns: the ordinal of the first corrupt chunk, or nil. The chunks before it are stored.
     func store(_ ranges: [Range<Int>], _ parts: [ArraySlice<UInt8>]) throws(SnapshotError) -> Int? {
-        var storing = try ChunkStoring(self, ranges)
+        let ordinals = Array(ranges.joined())
+        var writer = try ChunkWriter(of: self)
+        var index = 0
         for part in parts {
-            let taken = part.withUnsafeBytes { bytes in
-                Result { () throws(SnapshotError) in try storing.take(bytes) }
+            var rest = part
+            while !rest.isEmpty, index < ordinals.count {
+                let piece = rest.prefix(table.chunks[ordinals[index]].length - writer.pendingBytes)
+                rest = rest.dropFirst(piece.count)
+                let isValid = try piece.withUnsafeBufferPointer { buffer throws(SnapshotError) in
+                    try writer.store(piece: UnsafeRawBufferPointer(buffer), of: ordinals[index])
+                }
+                guard isValid else { return ordinals[index] }
+                if writer.pendingBytes == 0 { index += 1 }
             }
-            if let wrong = try taken.get() { return wrong }
         }
         return nil
-    }
-
-    /// Stores complete chunks.
-    ///
-    /// Layer order is fastest, because adjacent chunks share open files and directories.
-    struct WholeChunks: ~Copyable {
-        private let target: PulledLayer
-        private var writer: ChunkWriter
-
-        init(of target: PulledLayer) throws(SnapshotError) {
-            self.target = target
-            writer = try ChunkWriter(target.manifest, at: target.layer.contentPath, isFresh: target.isFresh)
-        }
-
-        /// Verifies and stores one chunk; returns whether it matched its digest.
-        mutating func store(_ ordinal: Int, _ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Bool {
-            guard Digest.of(bytes) == target.table.chunks[ordinal].digest else { return false }
-            target.checksums?.insert(bytes, for: target.table.chunks[ordinal].digest)
-            for place in target.table.locations(of: ordinal) {
-                try writer.write(bytes, at: place, 0)
-                if try writer.complete(place) { target.settled.withLock { $0[place.entry] = true } }
-            }
-            return true
-        }
-    }
-
-    /// Stores a sequence of chunks that arrives in arbitrary parts.
-    private struct ChunkStoring: ~Copyable {
-        private let target: PulledLayer
-        private let ordinals: [Int]
-        private var writer: ChunkWriter
-        private var index = 0
-        /// The number of bytes of the current chunk that earlier parts contained.
-        private var done = 0
-        private var hasher = DigestHasher()
-        private var checksum: UInt32 = 0
-
-        init(_ target: PulledLayer, _ ranges: [Range<Int>]) throws(SnapshotError) {
-            self.target = target
-            ordinals = Array(ranges.joined())
-            writer = try ChunkWriter(target.manifest, at: target.layer.contentPath, isFresh: target.isFresh)
-        }
-
-        /// Consumes the next bytes; returns the ordinal of a corrupt chunk, if any.
-        ///
-        /// A chunk that spans parts is written before it is verified, but does not count as stored until then.
-        mutating func take(_ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Int? {
-            var position = 0
-            while position < bytes.count, index < ordinals.count {
-                let chunk = target.table.chunks[ordinals[index]]
-                let count = min(chunk.length - done, bytes.count - position)
-                let piece = UnsafeRawBufferPointer(rebasing: bytes[position..<position + count])
-                let isWhole = done + count == chunk.length
-                if let digest = digest(with: piece, isWhole), digest != chunk.digest { return ordinals[index] }
-                checksum = ChecksumCache.checksum(piece, after: done == 0 ? 0 : checksum)
-                if isWhole { target.checksums?.insert(checksum, for: chunk.digest) }
-                for place in target.table.locations(of: ordinals[index]) {
-                    try writer.write(piece, at: place, Int64(done))
-                    if isWhole, try writer.complete(place) { target.settled.withLock { $0[place.entry] = true } }
-                }
-                position += count
-                done = isWhole ? 0 : done + count
-                index += isWhole ? 1 : 0
-            }
-            return nil
-        }
-
-        private mutating func digest(with piece: UnsafeRawBufferPointer, _ isWhole: Bool) -> Digest? {
-            if isWhole, done == 0 { return Digest.of(piece) }
-            hasher.update(piece)
-            guard isWhole else { return nil }
-            defer { hasher = DigestHasher() }
-            return hasher.finish()
-        }
     }
 
     /// Creates the entries without content and sets all metadata, once every chunk is stored.
@@ -205,43 +137,67 @@ final class PulledLayer: Sendable {
     }
 }
 
-/// Writes chunks into the files of a layer that is being pulled; layer order is fastest.
-private struct ChunkWriter: ~Copyable {
-    private let manifest: LayerManifest
-    private let isFresh: Bool
+/// Verifies chunks and writes them into the files of a layer that is being pulled.
+///
+/// Layer order is fastest, because adjacent chunks share open files and directories.
+struct ChunkWriter: ~Copyable {
+    private let target: PulledLayer
     private var builder: LayerMaterializer
     private var file: (entry: Int, descriptor: FileDescriptor)?
+    /// The number of bytes of an incomplete chunk that earlier calls stored.
+    private(set) var pendingBytes = 0
+    private var hasher = DigestHasher()
+    private var checksum: UInt32 = 0
 
-    init(_ manifest: LayerManifest, at path: String, isFresh: Bool) throws(SnapshotError) {
-        self.manifest = manifest
-        self.isFresh = isFresh
-        builder = try LayerMaterializer(manifest, at: path)
+    init(of target: PulledLayer) throws(SnapshotError) {
+        self.target = target
+        builder = try LayerMaterializer(target.manifest, at: target.layer.contentPath)
     }
 
-    /// Writes a piece of the chunk at `place`, `offset` bytes after its start.
-    mutating func write(
-        _ bytes: UnsafeRawBufferPointer, at place: ChunkTable.Location, _ offset: Int64
-    ) throws(SnapshotError) {
-        let file = try open(place.entry)
-        try file.write(bytes, at: place.offset + offset, manifest.entries[place.entry].displayPath)
-    }
-
-    /// Completes the verified chunk at `place`; returns whether that completed its file, including metadata.
-    mutating func complete(_ place: ChunkTable.Location) throws(SnapshotError) -> Bool {
-        let entry = manifest.entries[place.entry]
-        guard case .file(let size, let content) = entry.kind, content.pieces.isEmpty else { return false }
-        let file = try open(place.entry)
-        // A damaged layer may have extra bytes at the end.
-        if !isFresh, ftruncate(file.number, off_t(size)) != 0 { throw .last("ftruncate", entry.displayPath) }
-        try LayerMaterializer.setMetadata(of: entry, on: file, isNew: isFresh)
+    /// Verifies and stores one chunk; returns whether it matched its digest.
+    mutating func store(_ ordinal: Int, _ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Bool {
+        guard Digest.of(bytes) == target.table.chunks[ordinal].digest else { return false }
+        target.checksums?.insert(bytes, for: target.table.chunks[ordinal].digest)
+        try write(bytes, of: ordinal, isLast: true)
         return true
+    }
+
+    /// Stores the next piece of a chunk; returns false if that completes a corrupt chunk.
+    ///
+    /// A chunk in several pieces is written before it is verified, but does not count as stored until then.
+    mutating func store(piece: UnsafeRawBufferPointer, of ordinal: Int) throws(SnapshotError) -> Bool {
+        let chunk = target.table.chunks[ordinal]
+        guard piece.count < chunk.length else { return try store(ordinal, piece) }
+        hasher.update(piece)
+        checksum = ChecksumCache.checksum(piece, after: pendingBytes == 0 ? 0 : checksum)
+        let isLast = pendingBytes + piece.count == chunk.length
+        if isLast {
+            guard exchange(&hasher, with: DigestHasher()).finish() == chunk.digest else { return false }
+            target.checksums?.insert(checksum, for: chunk.digest)
+        }
+        try write(piece, of: ordinal, isLast: isLast)
+        return true
+    }
+
+    /// Writes a piece at all locations of its chunk, and sets the metadata of the files that have no other chunk.
+    private mutating func write(_ piece: UnsafeRawBufferPointer, of ordinal: Int, isLast: Bool) throws(SnapshotError) {
+        for place in target.table.locations(of: ordinal) {
+            let (entry, file) = (target.manifest.entries[place.entry], try open(place.entry))
+            try file.write(piece, at: place.offset + Int64(pendingBytes), entry.displayPath)
+            guard isLast, case .file(let size, let content) = entry.kind, content.pieces.isEmpty else { continue }
+            // A damaged layer may have extra bytes at the end.
+            if !target.isFresh, ftruncate(file.number, off_t(size)) != 0 { throw .last("ftruncate", entry.displayPath) }
+            try LayerMaterializer.setMetadata(of: entry, on: file, isNew: target.isFresh)
+            target.settled.withLock { $0[place.entry] = true }
+        }
+        pendingBytes = isLast ? 0 : pendingBytes + piece.count
     }
 
     private mutating func open(_ entry: Int) throws(SnapshotError) -> FileDescriptor {
         if let file, file.entry == entry { return file.descriptor }
         // Close the previous file before opening the next.
         file = nil
-        let descriptor = try builder.openFile(manifest.entries[entry])
+        let descriptor = try builder.openFile(target.manifest.entries[entry])
         file = (entry, descriptor)
         return descriptor
     }

@@ -50,8 +50,8 @@ extension ContentStore {
             let writer = try ingest()
             try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress -> Void in
                 var pull = BlobPull(digest)
-                var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy)
-                while let (message, count) = try await messages.next({ reportProgress(.waiting) }) {
+                var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy, reportProgress)
+                while let (message, count) = try await messages.next() {
                     let (bytes, isLast) = try pull.receive(message)
                     reportProgress(.part(bytes: count))
                     try writer.write(bytes)

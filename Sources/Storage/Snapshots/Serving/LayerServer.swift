@@ -31,20 +31,15 @@ package struct LayerServer: Sendable {
             throw error
         }
         defer { store.unpin([id]) }
-        do { try await serve(id, on: stream, counting) } catch let error as SnapshotError {
+        do {
+            try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servingIdleTimeout)) {
+                try await answer(id, on: stream, $0, counting)
+            }
+        } catch let error as SnapshotError {
             await onReadFailure()
             try await stream.send(TransferMessage.failure("\(error)").encoded())
             await stream.finish()
             throw error
-        }
-    }
-
-    private func serve(
-        _ id: Digest, on stream: any PeerStream, _ counting: @escaping @Sendable (Int64) -> Void
-    ) async throws {
-        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servingIdleTimeout)) {
-            reportProgress in
-            try await answer(id, on: stream, reportProgress, counting)
         }
         await stream.finish()
     }

@@ -45,12 +45,9 @@ final class OutgoingPacker: Sendable {
         }
         let head = TransferMessage.manifest(total: Int64(encoded.count)).encoded()
         var messages = [OutgoingPack(messages: [head], bytes: 0, contentBytes: 0)]
-        var position = 0
-        while position < encoded.count {
-            let end = min(encoded.count, position + TransferMessage.packBytesMax)
-            messages.append(
-                try encode(messages.count - 1, encoded[position..<end], level: Self.manifestLevel, contentBytes: 0))
-            position = end
+        for start in stride(from: 0, to: encoded.count, by: TransferMessage.packBytesMax) {
+            let part = encoded[start...].prefix(TransferMessage.packBytesMax)
+            messages.append(try encode(messages.count - 1, part, level: Self.manifestLevel, contentBytes: 0))
         }
         return messages
     }

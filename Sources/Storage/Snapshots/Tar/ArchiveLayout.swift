@@ -89,12 +89,6 @@ package struct ArchiveLayout {
             return
         }
         let node = try child(name, of: parent, at: Self.pathBytes(path, name), for: member)
-        if member.kind == .hardlink {
-            let inode = try linked(member)
-            node.inode = inode
-            node.children = [:]
-            return
-        }
         let kind: LayerEntry.Kind
         switch member.kind {
         case .directory: kind = .directory(isOpaque: false)
@@ -105,7 +99,10 @@ package struct ArchiveLayout {
         case .characterDevice: kind = .characterDevice(major: member.major, minor: member.minor)
         case .blockDevice: kind = .blockDevice(major: member.major, minor: member.minor)
         case .fifo: kind = .fifo
-        case .hardlink: return
+        case .hardlink:
+            node.inode = try linked(member)
+            node.children = [:]
+            return
         }
         if member.kind != .directory {
             node.children = [:]
@@ -283,10 +280,15 @@ package struct ArchiveLayout {
         var names: [ObjectIdentifier: [Int]] = [:]
         var inodes: [Int: Inode] = [:]
         var pending: [(node: Node, path: [UInt8], isBelowOpaque: Bool)] = [(root, [], false)]
+        func enter(_ node: Node, _ path: [UInt8], _ isBelowOpaque: Bool) {
+            for (name, child) in node.children {
+                pending.append((child, path.isEmpty ? name : path + [UInt8(ascii: "/")] + name, isBelowOpaque))
+            }
+        }
         while let (node, path, isBelowOpaque) = pending.popLast() {
             guard let inode = node.inode else {
                 if node === root {
-                    enter(node, path, isBelowOpaque, &pending)
+                    enter(node, path, isBelowOpaque)
                 } else if node.isWhiteout, !isBelowOpaque {
                     entries.append(.whiteout(path))
                 }
@@ -298,7 +300,7 @@ package struct ArchiveLayout {
                 // A whiteout beside a directory of the same name means that the directory replaces the lower one.
                 let isOpaque = !path.isEmpty && (node.isOpaque || node.isWhiteout)
                 entry.kind = .directory(isOpaque: isOpaque)
-                enter(node, path, isBelowOpaque || isOpaque, &pending)
+                enter(node, path, isBelowOpaque || isOpaque)
             } else if case .file = entry.kind {
                 names[ObjectIdentifier(inode), default: []].append(entries.count)
                 inodes[entries.count] = inode
@@ -311,15 +313,6 @@ package struct ArchiveLayout {
             for index in sorted.dropFirst() { entries[index].kind = .hardlink(target: entries[sorted[0]].path) }
         }
         return try layerManifest(ExplicitWhiteouts.of(entries, over: lower))
-    }
-
-    private func enter(
-        _ node: Node, _ path: [UInt8], _ isBelowOpaque: Bool,
-        _ pending: inout [(node: Node, path: [UInt8], isBelowOpaque: Bool)]
-    ) {
-        for (name, child) in node.children {
-            pending.append((child, path.isEmpty ? name : path + [UInt8(ascii: "/")] + name, isBelowOpaque))
-        }
     }
 }
 
