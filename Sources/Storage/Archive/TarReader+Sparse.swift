@@ -18,70 +18,63 @@ extension TarReader {
     }
 
     /// Reads the old GNU sparse format, with extents in the header and in the blocks after it.
-    mutating func readOldSparse(_ header: [UInt8], _ entry: inout TarEntry, at start: Int64) throws {
-        entry.size = try Self.number(header[483..<495], at: start)
+    mutating func readOldSparse(_ header: [UInt8], _ entry: inout TarEntry) throws {
+        entry.size = try number(header[483..<495])
         var numbers: [Int64] = []
         func collect(_ block: [UInt8], from first: Int, _ count: Int) throws {
             for index in 0..<count {
                 let base = first + index * 24
                 guard block[base] != 0 else { return }
-                numbers.append(try Self.number(block[base..<base + 12], at: start))
-                numbers.append(try Self.number(block[base + 12..<base + 24], at: start))
+                numbers.append(try number(block[base..<base + 12]))
+                numbers.append(try number(block[base + 12..<base + 24]))
             }
         }
         try collect(header, from: 386, 4)
         var continues = header[482] != 0
         while continues {
-            guard numbers.count < Self.extentsMax * 2 else {
-                throw ArchiveError.malformedHeader(atByte: start, "it has too many extents")
-            }
+            guard numbers.count < Self.extentsMax * 2 else { throw malformed("it has too many extents") }
             let block = try stream.bytes(Self.blockBytes)
             try collect(block, from: 0, 21)
             continues = block[504] != 0
         }
-        entry.extents = try Self.extents(numbers, at: start)
+        entry.extents = try extents(numbers)
     }
 
     /// Reads PAX sparse format 1.0, whose first content blocks list the extents as decimal lines.
-    mutating func readSparseMap(_ entry: inout TarEntry, at start: Int64) throws {
+    mutating func readSparseMap(_ entry: inout TarEntry) throws {
         var numbers: [Int64] = []
         var digits: [UInt8] = []
         var wanted = 1
         while numbers.count < wanted {
-            guard unread >= Int64(Self.blockBytes) else {
-                throw ArchiveError.malformedHeader(atByte: start, "its list of extents is truncated")
-            }
+            guard unread >= Int64(Self.blockBytes) else { throw malformed("its list of extents is truncated") }
             let block = try stream.bytes(Self.blockBytes)
             unread -= Int64(Self.blockBytes)
             entry.storedSize -= Int64(Self.blockBytes)
             for byte in block where numbers.count < wanted {
                 guard byte == UInt8(ascii: "\n") else {
                     guard digits.count < Self.digitsMax else {
-                        throw ArchiveError.malformedHeader(
-                            atByte: start, "its list of extents has a number of more than \(Self.digitsMax) digits")
+                        throw malformed("its list of extents has a number of more than \(Self.digitsMax) digits")
                     }
                     digits.append(byte)
                     continue
                 }
                 guard let number = Int64(String(decoding: digits, as: UTF8.self)), number >= 0 else {
-                    throw ArchiveError.malformedHeader(atByte: start, "its list of extents is malformed")
+                    throw malformed("its list of extents is malformed")
                 }
                 digits = []
                 numbers.append(number)
                 if numbers.count == 1 {
-                    guard number <= Self.extentsMax else {
-                        throw ArchiveError.malformedHeader(atByte: start, "it has too many extents")
-                    }
+                    guard number <= Self.extentsMax else { throw malformed("it has too many extents") }
                     wanted = 1 + Int(number) * 2
                 }
             }
         }
-        entry.extents = try Self.extents(Array(numbers.dropFirst()), at: start)
+        entry.extents = try extents(Array(numbers.dropFirst()))
     }
 
-    static func extents(_ numbers: [Int64], at start: Int64) throws -> [TarEntry.Extent] {
-        guard numbers.count.isMultiple(of: 2), numbers.count <= extentsMax * 2 else {
-            throw ArchiveError.malformedHeader(atByte: start, "its list of extents is malformed")
+    func extents(_ numbers: [Int64]) throws -> [TarEntry.Extent] {
+        guard numbers.count.isMultiple(of: 2), numbers.count <= Self.extentsMax * 2 else {
+            throw malformed("its list of extents is malformed")
         }
         return stride(from: 0, to: numbers.count, by: 2).map {
             TarEntry.Extent(offset: numbers[$0], count: numbers[$0 + 1])

@@ -11,6 +11,8 @@ package struct TarReader {
     /// The unread content bytes of the current entry.
     var unread: Int64 = 0
     private var padding: Int64 = 0
+    /// The position of the header that is being parsed.
+    private var headerStart: Int64 = 0
 
     /// Reads from the current position of `stream`, which must have no other reader.
     package init(_ stream: ArchiveStream) { self.stream = stream }
@@ -18,7 +20,7 @@ package struct TarReader {
     /// Whether `block` is a tar header with a name and a valid checksum.
     package static func isHeader(_ block: [UInt8]) -> Bool {
         guard block.count == blockBytes, block[0] != 0 else { return false }
-        return (try? number(block[148..<156], at: 0)) == checksum(of: block)
+        return (try? parse(block[148..<156], at: 0)) == checksum(of: block)
     }
 
     /// Returns the next entry, or nil at the end of the archive.
@@ -29,30 +31,28 @@ package struct TarReader {
         var longLink: [UInt8]?
         var remainingBytes = Self.metadataBytesMax
         while true {
-            let start = stream.position
+            headerStart = stream.position
             guard let header = try nextHeader() else { return nil }
-            let size = try Self.number(header[124..<136], at: start)
+            let size = try number(header[124..<136])
             let type = header[156]
             switch type {
             case UInt8(ascii: "x"):
-                for (key, value) in try records(size, at: start, &remainingBytes) { Self.keep(key, value, in: &pax) }
-            case UInt8(ascii: "g"): _ = try extended(size, at: start, &remainingBytes)
-            case UInt8(ascii: "L"): longName = Array(try extended(size, at: start, &remainingBytes).prefix { $0 != 0 })
-            case UInt8(ascii: "K"): longLink = Array(try extended(size, at: start, &remainingBytes).prefix { $0 != 0 })
+                for (key, value) in try records(size, &remainingBytes) { Self.keep(key, value, in: &pax) }
+            case UInt8(ascii: "g"): _ = try extended(size, &remainingBytes)
+            case UInt8(ascii: "L"): longName = Array(try extended(size, &remainingBytes).prefix { $0 != 0 })
+            case UInt8(ascii: "K"): longLink = Array(try extended(size, &remainingBytes).prefix { $0 != 0 })
             default:
-                var entry = try entry(header, type, size: size, at: start)
+                var entry = try entry(header, type, size: size)
                 if let longName { entry.name = longName }
                 if let longLink { entry.linkName = longLink }
-                try apply(pax, to: &entry, at: start)
+                try apply(pax, to: &entry)
                 // Archives from before type flags mark directories with a trailing slash.
                 if entry.kind == .file, entry.name.last == UInt8(ascii: "/") { entry.kind = .directory }
                 if entry.kind != .file { entry.size = 0 }
-                unread = entry.kind == .file ? entry.storedSize : 0
-                let stored = entry.kind == .file || entry.kind == .directory ? entry.storedSize : 0
-                if entry.kind == .directory { unread = stored }
-                padding = Self.padding(stored)
-                if type == UInt8(ascii: "S") { try readOldSparse(header, &entry, at: start) }
-                if pax[Array("GNU.sparse.major".utf8)] == [UInt8(ascii: "1")] { try readSparseMap(&entry, at: start) }
+                unread = entry.kind == .file || entry.kind == .directory ? entry.storedSize : 0
+                padding = Self.padding(unread)
+                if type == UInt8(ascii: "S") { try readOldSparse(header, &entry) }
+                if pax[Array("GNU.sparse.major".utf8)] == [UInt8(ascii: "1")] { try readSparseMap(&entry) }
                 try checkExtents(entry)
                 return entry
             }
@@ -98,15 +98,11 @@ package struct TarReader {
             }
         }
         if block.allSatisfy({ $0 == 0 }) { return nil }
-        let at = stream.position - Int64(Self.blockBytes)
-        let expected = try Self.number(block[148..<156], at: at)
-        guard Self.checksum(of: block) == expected else {
-            throw ArchiveError.malformedHeader(atByte: at, "its checksum is wrong")
-        }
+        guard try Self.checksum(of: block) == number(block[148..<156]) else { throw malformed("its checksum is wrong") }
         return block
     }
 
-    private func entry(_ header: [UInt8], _ type: UInt8, size: Int64, at start: Int64) throws -> TarEntry {
+    private func entry(_ header: [UInt8], _ type: UInt8, size: Int64) throws -> TarEntry {
         var name = Self.text(header[0..<100])
         // Any version is accepted, as in Go. GNU tar has a space instead of the 0, and timestamps in the prefix field.
         let isPOSIX = header[257..<263].elementsEqual(Array("ustar".utf8) + [0])
@@ -124,29 +120,25 @@ package struct TarReader {
             kind = known
         }
         var entry = TarEntry(name: name, kind: kind)
-        entry.mode = UInt16(truncatingIfNeeded: try Self.number(header[100..<108], at: start) & 0o7777)
-        entry.uid = try Self.id(try Self.number(header[108..<116], at: start), at: start)
-        entry.gid = try Self.id(try Self.number(header[116..<124], at: start), at: start)
-        entry.modified.seconds = try Self.number(header[136..<148], at: start)
+        entry.mode = UInt16(truncatingIfNeeded: try number(header[100..<108]) & 0o7777)
+        entry.uid = try id(number(header[108..<116]))
+        entry.gid = try id(number(header[116..<124]))
+        entry.modified.seconds = try number(header[136..<148])
         entry.linkName = Self.text(header[157..<257])
         if kind == .characterDevice || kind == .blockDevice {
-            entry.major = try Self.id(try Self.number(header[329..<337], at: start), at: start)
-            entry.minor = try Self.id(try Self.number(header[337..<345], at: start), at: start)
+            entry.major = try id(number(header[329..<337]))
+            entry.minor = try id(number(header[337..<345]))
         }
         entry.storedSize = size
         entry.size = size
-        guard size >= 0, size <= LayerManifest.contentBytesMax else {
-            throw ArchiveError.malformedHeader(atByte: start, "its size is \(size)")
-        }
+        guard size >= 0, size <= LayerManifest.contentBytesMax else { throw malformed("its size is \(size)") }
         return entry
     }
 
     /// Reads the data of an extended header, and subtracts its size from the entry's `remainingBytes`.
-    private func extended(_ size: Int64, at start: Int64, _ remainingBytes: inout Int64) throws -> [UInt8] {
+    private func extended(_ size: Int64, _ remainingBytes: inout Int64) throws -> [UInt8] {
         guard (0...remainingBytes).contains(size) else {
-            throw ArchiveError.malformedHeader(
-                atByte: start,
-                "an extended header of \(size) bytes; a member has at most \(Self.metadataBytesMax) of them together")
+            throw malformed("an extended header of \(size) bytes; a member has at most \(Self.metadataBytesMax) of them together")
         }
         remainingBytes -= size
         let bytes = try stream.bytes(Int(size))
@@ -155,8 +147,8 @@ package struct TarReader {
     }
 
     /// Parses PAX records: "length key=value\n", where the length includes itself.
-    private func records(_ size: Int64, at start: Int64, _ remainingBytes: inout Int64) throws -> [([UInt8], [UInt8])] {
-        let bytes = try extended(size, at: start, &remainingBytes)
+    private func records(_ size: Int64, _ remainingBytes: inout Int64) throws -> [([UInt8], [UInt8])] {
+        let bytes = try extended(size, &remainingBytes)
         var records: [([UInt8], [UInt8])] = []
         var position = 0
         while position < bytes.count {
@@ -165,14 +157,14 @@ package struct TarReader {
                 length > space - position + 1,
                 length <= bytes.count - position, bytes[position + length - 1] == UInt8(ascii: "\n"),
                 let equals = bytes[(space + 1)..<(position + length)].firstIndex(of: UInt8(ascii: "="))
-            else { throw ArchiveError.malformedHeader(atByte: start, "a PAX record is malformed") }
+            else { throw malformed("a PAX record is malformed") }
             records.append((Array(bytes[(space + 1)..<equals]), Array(bytes[(equals + 1)..<(position + length - 1)])))
             position += length
         }
         return records
     }
 
-    private func apply(_ pax: [[UInt8]: [UInt8]], to entry: inout TarEntry, at start: Int64) throws {
+    private func apply(_ pax: [[UInt8]: [UInt8]], to entry: inout TarEntry) throws {
         let attributePrefix = Array("SCHILY.xattr.".utf8)
         for (key, value) in pax.sorted(by: { $0.key.lexicographicallyPrecedes($1.key) }) {
             if key.starts(with: attributePrefix) {
@@ -183,8 +175,7 @@ package struct TarReader {
             let text = String(decoding: value, as: UTF8.self)
             func number() throws -> Int64 {
                 guard let number = Int64(text) else {
-                    throw ArchiveError.malformedHeader(
-                        atByte: start, "PAX \(String(decoding: key, as: UTF8.self)) is \"\(text)\"")
+                    throw malformed("PAX \(String(decoding: key, as: UTF8.self)) is \"\(text)\"")
                 }
                 return number
             }
@@ -192,12 +183,10 @@ package struct TarReader {
             case "path": if pax[Array("GNU.sparse.name".utf8)] == nil { entry.name = value }
             case "GNU.sparse.name": entry.name = value
             case "linkpath": entry.linkName = value
-            case "uid": entry.uid = try Self.id(try number(), at: start)
-            case "gid": entry.gid = try Self.id(try number(), at: start)
+            case "uid": entry.uid = try id(number())
+            case "gid": entry.gid = try id(number())
             case "mtime":
-                guard let time = Self.time(text) else {
-                    throw ArchiveError.malformedHeader(atByte: start, "PAX mtime is \"\(text)\"")
-                }
+                guard let time = Self.time(text) else { throw malformed("PAX mtime is \"\(text)\"") }
                 entry.modified = time
             case "size":
                 entry.storedSize = try number()
@@ -207,12 +196,12 @@ package struct TarReader {
             case "GNU.sparse.realsize", "GNU.sparse.size": entry.size = try number()
             case "GNU.sparse.map":
                 let numbers = text.split(separator: ",").compactMap { Int64($0) }
-                entry.extents = try Self.extents(numbers, at: start)
+                entry.extents = try extents(numbers)
             default: break
             }
         }
         guard entry.storedSize >= 0, entry.storedSize <= LayerManifest.contentBytesMax else {
-            throw ArchiveError.malformedHeader(atByte: start, "its size is \(entry.storedSize)")
+            throw malformed("its size is \(entry.storedSize)")
         }
     }
 }
@@ -230,8 +219,12 @@ extension TarReader {
 
     static func text(_ field: ArraySlice<UInt8>) -> [UInt8] { Array(field.prefix { $0 != 0 }) }
 
+    func malformed(_ why: String) -> ArchiveError { .malformedHeader(atByte: headerStart, why) }
+
+    func number(_ field: ArraySlice<UInt8>) throws -> Int64 { try Self.parse(field, at: headerStart) }
+
     /// Parses an octal number, or GNU's base 256 if the top bit of the first byte is set.
-    static func number(_ field: ArraySlice<UInt8>, at start: Int64) throws -> Int64 {
+    private static func parse(_ field: ArraySlice<UInt8>, at start: Int64) throws -> Int64 {
         guard let first = field.first else { return 0 }
         if first & 0x80 != 0 {
             var value: Int64 = first & 0x40 != 0 ? -1 : 0
@@ -258,12 +251,10 @@ extension TarReader {
     /// Converts an owner id.
     ///
     /// Some archivers write -1 for "no owner", which becomes root, and negative numbers for ids from 2^31.
-    static func id(_ number: Int64, at start: Int64) throws -> UInt32 {
+    func id(_ number: Int64) throws -> UInt32 {
         if number == -1 { return 0 }
         if let negative = Int32(exactly: number), negative < 0 { return UInt32(bitPattern: negative) }
-        guard let id = UInt32(exactly: number) else {
-            throw ArchiveError.malformedHeader(atByte: start, "id \(number) is out of range")
-        }
+        guard let id = UInt32(exactly: number) else { throw malformed("id \(number) is out of range") }
         return id
     }
 
@@ -282,19 +273,6 @@ extension TarReader {
 
     /// Decodes GNU tar's escapes for `=` and `%` in attribute names.
     static func unescaped(_ name: ArraySlice<UInt8>) -> [UInt8] {
-        var result: [UInt8] = []
-        var rest = name
-        while let byte = rest.popFirst() {
-            if byte == UInt8(ascii: "%"), rest.starts(with: Array("3D".utf8)) {
-                result.append(UInt8(ascii: "="))
-                rest = rest.dropFirst(2)
-            } else if byte == UInt8(ascii: "%"), rest.starts(with: Array("25".utf8)) {
-                result.append(UInt8(ascii: "%"))
-                rest = rest.dropFirst(2)
-            } else {
-                result.append(byte)
-            }
-        }
-        return result
+        Array(name.replacing("%3D".utf8, with: "=".utf8).replacing("%25".utf8, with: "%".utf8))
     }
 }

@@ -14,12 +14,8 @@ package enum TarWriter {
     ///
     /// Names are written as given, so directories need a trailing `/`. With `marksUTF8`, a PAX record repeats each
     /// non-ASCII name, which tells readers on Windows that it is UTF-8. Layers do not use this.
-    package static func header(_ entry: TarEntry, marksUTF8: Bool = false) -> [UInt8] {
-        header(entry, type: entry.kind.rawValue, marksUTF8: marksUTF8)
-    }
-
-    /// Returns a header with any type flag, including those without a `TarEntry.Kind`.
-    package static func header(_ entry: TarEntry, type: UInt8, marksUTF8: Bool = false) -> [UInt8] {
+    /// `type` replaces the entry's type flag, also with one that has no `TarEntry.Kind`.
+    package static func header(_ entry: TarEntry, type: UInt8? = nil, marksUTF8: Bool = false) -> [UInt8] {
         var records: [(key: [UInt8], value: [UInt8])] = []
         func record(_ key: String, _ value: some Collection<UInt8>) { records.append((Array(key.utf8), Array(value))) }
         func needsRecord(_ name: [UInt8]) -> Bool {
@@ -47,13 +43,11 @@ package enum TarWriter {
             bytes += data
             bytes += padding(pax.size)
         }
-        return bytes + block(entry, type: type)
+        return bytes + block(entry, type: type ?? entry.kind.rawValue)
     }
 
     /// Returns the zeros that pad `size` bytes to a whole block.
-    package static func padding(_ size: Int64) -> [UInt8] {
-        [UInt8](repeating: 0, count: Int((Int64(blockBytes) - size % Int64(blockBytes)) % Int64(blockBytes)))
-    }
+    package static func padding(_ size: Int64) -> [UInt8] { [UInt8](repeating: 0, count: Int(TarReader.padding(size))) }
 
     private static func block(_ entry: TarEntry, type: UInt8) -> [UInt8] {
         var block = [UInt8](repeating: 0, count: blockBytes)
@@ -111,12 +105,6 @@ package enum TarWriter {
 
     /// Escapes an attribute name like GNU tar: `=`, which ends a PAX key, as %3D, and `%` as %25.
     private static func escaped(_ name: [UInt8]) -> [UInt8] {
-        name.flatMap { byte -> [UInt8] in
-            switch byte {
-            case UInt8(ascii: "="): Array("%3D".utf8)
-            case UInt8(ascii: "%"): Array("%25".utf8)
-            default: [byte]
-            }
-        }
+        name.replacing("%".utf8, with: "%25".utf8).replacing("=".utf8, with: "%3D".utf8)
     }
 }
