@@ -32,18 +32,12 @@ struct BackendClient: Sendable {
 
     /// Reads the whole body of a response, up to `bytesMax`.
     func body(of response: HTTPResponse, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
-        var bytes: [UInt8] = []
         do {
-            for try await piece in response.body {
-                bytes += piece
-                guard bytes.count <= bytesMax else {
-                    throw RemoteCacheError.malformed("a response is larger than \(bytesMax) bytes", backend: backend)
-                }
-            }
+            if let bytes = try await response.bytes(upTo: bytesMax) { return bytes }
         } catch let failure as HTTPError {
             throw RemoteCacheError.unreachable(failure.description, backend: backend)
         }
-        return bytes
+        throw RemoteCacheError.malformed("a response is larger than \(bytesMax) bytes", backend: backend)
     }
 
     /// Converts an unsuccessful response to an error.

@@ -5,67 +5,40 @@ struct AuthChallenge: Sendable, Hashable {
     /// The parameters, by lower-case name.
     var parameters: [String: String]
 
-    /// Parses all challenges of a header value, and ignores malformed parts.
+    /// Parses all challenges of a header value, `scheme name=value, name="quoted value", scheme …`.
+    ///
+    /// Malformed parts are ignored.
     static func parse(_ header: String) -> [AuthChallenge] {
-        var scanner = ChallengeScanner(bytes: Array(header.utf8))
-        return scanner.challenges()
-    }
-}
-
-/// Parses challenges: `scheme name=value, name="quoted value", scheme …`.
-private struct ChallengeScanner {
-    let bytes: [UInt8]
-    var position = 0
-
-    mutating func challenges() -> [AuthChallenge] {
+        var rest = Array(header.utf8)[...]
         var result: [AuthChallenge] = []
         while true {
-            skip(while: { $0 == UInt8(ascii: ",") || Self.isSpace($0) })
-            let word = token()
+            rest = rest.drop(while: ", \t".utf8.contains)
+            let word = token(&rest).lowercased()
             guard !word.isEmpty else { return result }
-            let beforeSpace = position
-            skip(while: Self.isSpace)
-            if peek == UInt8(ascii: "="), !result.isEmpty {
-                position += 1
-                skip(while: Self.isSpace)
-                result[result.count - 1].parameters[word.lowercased()] = value()
+            rest = rest.drop(while: " \t".utf8.contains)
+            if rest.first == UInt8(ascii: "="), !result.isEmpty {
+                rest = rest.dropFirst().drop(while: " \t".utf8.contains)
+                result[result.count - 1].parameters[word] = value(&rest)
             } else {
-                position = beforeSpace
-                result.append(AuthChallenge(scheme: word.lowercased(), parameters: [:]))
+                result.append(AuthChallenge(scheme: word, parameters: [:]))
             }
         }
     }
 
-    private var peek: UInt8? { position < bytes.count ? bytes[position] : nil }
-
-    private mutating func skip(while condition: (UInt8) -> Bool) {
-        while let byte = peek, condition(byte) { position += 1 }
+    private static func token(_ rest: inout ArraySlice<UInt8>) -> String {
+        let token = rest.prefix { !" \t=,\"".utf8.contains($0) }
+        rest = rest.dropFirst(token.count)
+        return String(decoding: token, as: UTF8.self)
     }
 
-    private mutating func token() -> String {
-        let start = position
-        skip(while: {
-            !Self.isSpace($0) && $0 != UInt8(ascii: "=") && $0 != UInt8(ascii: ",") && $0 != UInt8(ascii: "\"")
-        })
-        return String(decoding: bytes[start..<position], as: UTF8.self)
-    }
-
-    private mutating func value() -> String {
-        guard peek == UInt8(ascii: "\"") else { return token() }
-        position += 1
+    /// Consumes a token or a quoted string.
+    private static func value(_ rest: inout ArraySlice<UInt8>) -> String {
+        guard rest.first == UInt8(ascii: "\"") else { return token(&rest) }
+        rest.removeFirst()
         var text: [UInt8] = []
-        while let byte = peek {
-            position += 1
-            if byte == UInt8(ascii: "\"") { break }
-            if byte == UInt8(ascii: "\\"), let escaped = peek {
-                text.append(escaped)
-                position += 1
-            } else {
-                text.append(byte)
-            }
+        while let byte = rest.popFirst(), byte != UInt8(ascii: "\"") {
+            text.append(byte == UInt8(ascii: "\\") ? rest.popFirst() ?? byte : byte)
         }
         return String(decoding: text, as: UTF8.self)
     }
-
-    private static func isSpace(_ byte: UInt8) -> Bool { byte == UInt8(ascii: " ") || byte == UInt8(ascii: "\t") }
 }

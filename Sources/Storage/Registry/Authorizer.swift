@@ -7,15 +7,6 @@ internal import Interfaces
 /// rejects the token, it asks the client's session (docs/dev/decisions/006-registry-tokens.md). Tokens live only as
 /// long as the repository access, so they never outlive or cross sessions.
 actor Authorizer {
-    /// The host and scopes that a request needs access to.
-    struct Target: Sendable {
-        /// The host that receives the request; after a redirect it differs from the reference's registry.
-        var endpoint: RegistryEndpoint
-        var scopes: [String]
-        /// The image or blob, for messages.
-        var subject: String
-    }
-
     /// One way to obtain an `Authorization` header.
     enum Method: Sendable, Hashable {
         case basic
@@ -56,7 +47,7 @@ actor Authorizer {
     }
 
     /// The header for the first attempt of a request; nil until the host has sent a challenge.
-    func grant(for target: Target) async throws -> Grant? {
+    func grant(for target: RequestTarget) async throws -> Grant? {
         let known = grants[Self.key(target)]
         if let known, known.expires.map({ $0 > .now }) ?? true { return known }
         guard let method = known?.method ?? methods[target.endpoint.host] else { return nil }
@@ -67,7 +58,7 @@ actor Authorizer {
 
     /// The header for the next attempt after a 401 or 403; nil when no method is left that is not in `tried`.
     func grant(
-        for target: Target, after response: HTTPResponse, to rejected: Grant?, tried: inout Set<Method>
+        for target: RequestTarget, after response: HTTPResponse, to rejected: Grant?, tried: inout Set<Method>
     ) async throws -> Grant? {
         let challenges = response.values(of: "WWW-Authenticate").flatMap(AuthChallenge.parse)
         var candidates: [Method] = []
@@ -90,7 +81,7 @@ actor Authorizer {
         return grant
     }
 
-    private static func key(_ target: Target) -> [String] { [target.endpoint.host] + target.scopes }
+    private static func key(_ target: RequestTarget) -> [String] { [target.endpoint.host] + target.scopes }
 
     /// Returns both token sources, starting with the one that issued the previous token.
     private static func methods(for request: RegistryTokenRequest, after previous: Method?) -> [Method] {
@@ -111,7 +102,7 @@ actor Authorizer {
     /// The header of the first method that produces one.
     ///
     /// - Throws: the token server's error, with the client's if it failed too.
-    private func obtain(_ candidates: [Method], for target: Target) async throws -> Grant? {
+    private func obtain(_ candidates: [Method], for target: RequestTarget) async throws -> Grant? {
         var nodeFailure: RegistryError?
         var clientFailure = ""
         for method in candidates {
@@ -133,7 +124,7 @@ actor Authorizer {
         throw nodeFailure
     }
 
-    private func obtain(_ method: Method, for target: Target) async throws -> Grant? {
+    private func obtain(_ method: Method, for target: RequestTarget) async throws -> Grant? {
         let token: RegistryToken?
         switch method {
         case .basic:

@@ -12,28 +12,17 @@ extension HTTPResponse {
     var contentLength: Int64? { header("Content-Length").flatMap { Int64($0) } }
 
     /// Reads the whole body; throws if it exceeds `bytesMax`.
-    func body(bytesMax: Int, subject: String, host: String) async throws -> [UInt8] {
+    func body(bytesMax: Int, _ target: RequestTarget) async throws -> [UInt8] {
         do {
             if let bytes = try await bytes(upTo: bytesMax) { return bytes }
         } catch {
-            throw HTTPTransport.mapped(error, subject: subject, host: host)
+            throw HTTPTransport.mapped(error, subject: target.subject, host: target.endpoint.host)
         }
-        throw RegistryError(
-            .invalid, subject: subject, host: host, detail: "more than the \(bytesMax) bytes allowed")
-    }
-
-    /// Reads the whole body; returns nil if it exceeds `bytesMax`.
-    private func bytes(upTo bytesMax: Int) async throws -> [UInt8]? {
-        var bytes: [UInt8] = []
-        for try await piece in body {
-            guard bytes.count + piece.count <= bytesMax else { return nil }
-            bytes += piece
-        }
-        return bytes
+        throw target.invalid("more than the \(bytesMax) bytes allowed")
     }
 
     /// Converts an unsuccessful response to an error that includes the registry's message.
-    func error(subject: String, host: String) async -> RegistryError {
+    func error(_ target: RequestTarget) async -> RegistryError {
         let kind: RegistryError.Kind =
             switch status {
             case 401: .unauthorized
@@ -41,8 +30,8 @@ extension HTTPResponse {
             case 404: .notFound
             default: .refused
             }
-        var error = RegistryError(
-            kind, subject: subject, host: host, status: status, detail: await errorMessage() ?? reason)
+        var error = RegistryError(kind, subject: target.subject, host: target.endpoint.host, status: status)
+        error.detail = await errorMessage() ?? reason
         error.cause = retryReason
         return error
     }

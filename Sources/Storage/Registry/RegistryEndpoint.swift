@@ -10,11 +10,11 @@ struct RegistryEndpoint: Sendable, Hashable {
     /// The host and port to connect to.
     var host: String
     /// A mirror's path between `/v2/` and the repository; empty or `a/b`.
-    var pathPrefix: String
+    var pathPrefix = ""
     var scheme: Scheme
     /// The registry host that this endpoint mirrors; nil for the registry itself.
     var mirrors: String?
-    var settings: RegistryHostConfiguration
+    var settings = RegistryHostConfiguration()
 
     /// The host of Docker Hub's API, which differs from `docker.io` in references.
     private static let hubHost = "registry-1.docker.io"
@@ -31,8 +31,7 @@ struct RegistryEndpoint: Sendable, Hashable {
     func redirected(to other: String, in configuration: RegistryConfiguration) -> RegistryEndpoint {
         guard other != host.lowercased() else { return self }
         guard configuration.hosts[other] == nil else { return .registry(other, in: configuration) }
-        return RegistryEndpoint(
-            host: other, pathPrefix: "", scheme: scheme == .https ? .https : .http, mirrors: nil, settings: settings)
+        return RegistryEndpoint(host: other, scheme: scheme == .https ? .https : .http, settings: settings)
     }
 
     /// Returns the URL of a repository's `path`, such as `manifests/latest`.
@@ -52,8 +51,8 @@ struct RegistryEndpoint: Sendable, Hashable {
         let settings = configuration.hosts[host] ?? RegistryHostConfiguration()
         let allowsHTTP = settings.http ?? isLoopback(host)
         return RegistryEndpoint(
-            host: host == "docker.io" ? hubHost : host, pathPrefix: "",
-            scheme: !allowsHTTP ? .https : settings.insecure ? .httpsOrHTTP : .http, mirrors: nil, settings: settings)
+            host: host == "docker.io" ? hubHost : host,
+            scheme: !allowsHTTP ? .https : settings.insecure ? .httpsOrHTTP : .http, settings: settings)
     }
 
     /// The endpoints to pull from, in order: mirrors, then the registry itself.
@@ -99,5 +98,19 @@ extension RegistryClient {
     package static func isLoopback(_ address: String) -> Bool {
         let rest = address.firstRange(of: "://").map { address[$0.upperBound...] } ?? address[...]
         return RegistryEndpoint.isLoopback(String(rest.prefix { $0 != "/" }))
+    }
+}
+
+/// The host and scopes that a request needs access to.
+struct RequestTarget: Sendable {
+    /// The host that receives the request; after a redirect it differs from the reference's registry.
+    var endpoint: RegistryEndpoint
+    var scopes: [String]
+    /// The image or blob, for messages.
+    var subject: String
+
+    /// Creates the error for a response that violates the protocol.
+    func invalid(_ detail: String) -> RegistryError {
+        RegistryError(.invalid, subject: subject, host: endpoint.host, detail: detail)
     }
 }

@@ -10,8 +10,6 @@ package struct BlobRestart: Error, CustomStringConvertible {
     /// The source of the corrupt bytes, and the mismatch.
     package let cause: RegistryError
 
-    package init(cause: RegistryError) { self.cause = cause }
-
     package var description: String { cause.description }
 }
 
@@ -26,9 +24,10 @@ extension Repository {
         _ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
     ) async throws {
         let transfer = BlobTransfer(descriptor: descriptor, piece: piece)
+        let subject = subject(of: descriptor.digest)
         do {
-            try await withPullEndpoints(progress: { await transfer.received }) { [self] endpoint in
-                try await download(descriptor, from: endpoint, into: transfer)
+            try await withPullEndpoints(subject: subject, progress: { await transfer.received }) { [self] target in
+                try await download(descriptor, from: target, into: transfer)
             }
         } catch let error as RegistryError where error.kind == .notFound && descriptor.urls?.isEmpty == false {
             try await downloadFromURLs(descriptor, into: transfer, instead: error)
@@ -44,16 +43,16 @@ extension Repository {
         _ descriptor: Descriptor, into transfer: BlobTransfer, instead error: RegistryError
     ) async throws {
         var failure = error
+        let subject = subject(of: descriptor.digest)
         let urls = (descriptor.urls ?? []).prefix(Self.urlsMax)
         for url in urls {
             guard url.hasPrefix("http"), let host = HTTPAddress(url)?.authority else { continue }
-            let endpoint = RegistryEndpoint(
-                host: host, pathPrefix: "", scheme: url.hasPrefix("http://") ? .http : .https, mirrors: nil,
-                settings: RegistryHostConfiguration())
+            let endpoint = RegistryEndpoint(host: host, scheme: url.hasPrefix("http://") ? .http : .https)
+            let target = RequestTarget(endpoint: endpoint, scopes: [], subject: subject)
             do {
                 return try await retrying(progress: { await transfer.received }) { [self] in
                     let source = BlobTransfer.Source(url: url, host: host, isLast: url == urls.last)
-                    try await receive(descriptor, into: transfer, from: source) { subject, headers in
+                    try await receive(descriptor, into: transfer, from: source, target) { headers in
                         var request = HTTPRequest(url: url)
                         request.headers = headers
                         request.transfersBlob = true
@@ -68,17 +67,16 @@ extension Repository {
     }
 
     private func download(
-        _ descriptor: Descriptor, from endpoint: RegistryEndpoint, into transfer: BlobTransfer
+        _ descriptor: Descriptor, from target: RequestTarget, into transfer: BlobTransfer
     ) async throws {
+        let endpoint = target.endpoint
         let path = "blobs/" + descriptor.digest.description
         let source = BlobTransfer.Source(
             url: endpoint.url(repository: reference.repository, path: path), host: endpoint.host,
             isLast: endpoint.mirrors == nil)
         func get(usesBlobTimeout: Bool) async throws {
-            try await receive(descriptor, into: transfer, from: source) { subject, headers in
-                try await send(
-                    "GET", path, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject, headers: headers,
-                    transfersBlob: usesBlobTimeout)
+            try await receive(descriptor, into: transfer, from: source, target) { headers in
+                try await send("GET", path, to: target, headers: headers, transfersBlob: usesBlobTimeout)
             }
         }
         do {
@@ -93,28 +91,26 @@ extension Repository {
 
     /// Receives the rest of a blob from the response to `send`.
     private func receive(
-        _ descriptor: Descriptor, into transfer: BlobTransfer, from source: BlobTransfer.Source,
-        _ send: (_ subject: String, _ headers: [(String, String)]) async throws -> HTTPResponse
+        _ descriptor: Descriptor, into transfer: BlobTransfer, from source: BlobTransfer.Source, _ target: RequestTarget,
+        _ send: (_ headers: [(String, String)]) async throws -> HTTPResponse
     ) async throws {
         if let error = corruptBlobs.withLock({ $0[source.url] }) { throw error }
-        let subject = reference.name + "@" + descriptor.digest.description
+        let subject = target.subject
         let start = await transfer.received
         if start == 0 || start < descriptor.size {
             let range = start > 0 ? [("Range", "bytes=\(start)-")] : []  // RFC 9110 §14.2
-            let response = try await send(subject, range)
-            let skip: Int64
+            let response = try await send(range)
+            var skip: Int64
             switch response.status {
             case 200: skip = start
             case 206 where start > 0: skip = 0
-            default: throw await response.error(subject: subject, host: source.host)
+            default: throw await response.error(target)
             }
-            await transfer.begin(source)
             do {
-                var left = skip
                 for try await piece in response.body {
-                    let drop = min(left, Int64(piece.count))
-                    left -= drop
-                    try await transfer.append(drop == 0 ? piece : Array(piece.dropFirst(Int(drop))))
+                    let drop = min(skip, Int64(piece.count))
+                    skip -= drop
+                    try await transfer.append(drop == 0 ? piece : Array(piece.dropFirst(Int(drop))), from: source)
                 }
             } catch let failure as BlobTransfer.ReceiverFailure {
                 throw failure.cause
@@ -177,7 +173,6 @@ private actor BlobTransfer {
     private let piece: @Sendable ([UInt8]) async throws -> Void
     private var hasher = DigestHasher()
     private(set) var received: Int64 = 0
-    private var source: Source?
     private var sources: [Source] = []
 
     init(descriptor: Descriptor, piece: @escaping @Sendable ([UInt8]) async throws -> Void) {
@@ -185,12 +180,9 @@ private actor BlobTransfer {
         self.piece = piece
     }
 
-    /// Sets the source of the bytes that follow.
-    func begin(_ source: Source) { self.source = source }
-
-    func append(_ bytes: [UInt8]) async throws {
+    func append(_ bytes: [UInt8], from source: Source) async throws {
         guard !bytes.isEmpty else { return }
-        if let source, sources.last != source { sources.append(source) }
+        if sources.last != source { sources.append(source) }
         guard received + Int64(bytes.count) <= descriptor.size else {
             throw ContentMismatch(
                 what: "the blob is longer than the \(descriptor.size) bytes of its descriptor", sources: sources)

@@ -21,35 +21,30 @@ extension Repository {
         progress: @escaping @Sendable (_ bytes: Int64) -> Void = { _ in },
         from source: @escaping @Sendable () async throws -> BlobSource
     ) async throws -> UploadOutcome {
-        let subject = reference.name + "@" + descriptor.digest.description
+        let target = pushTarget(subject(of: descriptor.digest))
         return try await retrying { [self] in
-            if try await unlessDenied({ try await has(descriptor.digest, subject: subject) }) == true {
+            if try await unlessDenied({ try await has(descriptor.digest, at: target) }) == true {
                 return .alreadyExists
             }
             var started: HTTPResponse?
             for other in mountSources where other != reference.repository && started == nil {
                 let query = "?mount=" + descriptor.digest.description + "&from=" + PercentEncoding.encode(other)
-                let response = try await unlessDenied {
-                    try await startUpload(query, scopes: pushScopes + ["repository:\(other):pull"], subject: subject)
-                }
+                var both = target
+                both.scopes.append("repository:\(other):pull")
+                let response = try await unlessDenied { try await send("POST", "blobs/uploads/" + query, to: both) }
                 if response?.status == 201 { return .mounted }
                 if response?.status == 202, response?.header("Location") != nil { started = response }
             }
-            let response =
-                if let started { started } else { try await startUpload("", scopes: pushScopes, subject: subject) }
+            let response = if let started { started } else { try await send("POST", "blobs/uploads/", to: target) }
             if response.status == 201 { return .alreadyExists }
             guard (200..<300).contains(response.status), let location = response.header("Location") else {
-                throw await response.error(subject: subject, host: pushEndpoint.host)
+                throw await response.error(target)
             }
             await response.discard()
             let url = RegistryURL.absolute(location, origin: HTTPAddress(response.url)?.origin ?? pushEndpoint.origin)
-            try await put(descriptor, source(), at: url, subject: subject, progress: progress)
+            try await put(descriptor, source(), at: url, target, progress: progress)
             return .uploaded
         }
-    }
-
-    private func startUpload(_ query: String, scopes: [String], subject: String) async throws -> HTTPResponse {
-        try await send("POST", "blobs/uploads/" + query, endpoint: pushEndpoint, scopes: scopes, subject: subject)
     }
 
     /// Runs an optional request; returns nil if the account lacks permission, such as one that may push but not pull.
@@ -66,49 +61,41 @@ extension Repository {
     /// Nothing is written if the name already has this manifest, because a registry with immutable tags would reject
     /// that.
     package func putManifest(_ bytes: [UInt8], mediaType: String, as name: String) async throws {
-        let subject = name.hasPrefix("sha256:") ? reference.name + "@" + name : reference.name + ":" + name
-        let endpoint = pushEndpoint
+        let target = pushTarget(reference.name + (name.hasPrefix("sha256:") ? "@" : ":") + name)
         try await retrying { [self] in
-            let existing = try await send(
-                "HEAD", "manifests/" + name, endpoint: endpoint, scopes: pushScopes, subject: subject,
-                headers: [("Accept", Self.manifestTypes)])
-            if existing.retryReason != nil { throw await existing.error(subject: subject, host: endpoint.host) }
+            let accept = [("Accept", Self.manifestTypes)]
+            let existing = try await send("HEAD", "manifests/" + name, to: target, headers: accept)
+            if existing.retryReason != nil { throw await existing.error(target) }
             if existing.isOK, existing.header("Docker-Content-Digest") == Digest.of(bytes).description { return }
             let response = try await send(
-                "PUT", "manifests/" + name, endpoint: endpoint, scopes: pushScopes, subject: subject,
-                headers: [("Content-Type", mediaType)], body: HTTPBody(bytes), transfersBlob: true)
-            guard (200..<300).contains(response.status) else {
-                throw await response.error(subject: subject, host: endpoint.host)
-            }
+                "PUT", "manifests/" + name, to: target, headers: [("Content-Type", mediaType)], body: HTTPBody(bytes),
+                transfersBlob: true)
+            guard (200..<300).contains(response.status) else { throw await response.error(target) }
             let actual = response.header("Docker-Content-Digest").flatMap { Digest($0) }
             await response.discard()
-            guard actual == nil || actual == Digest.of(bytes) else {
-                throw digestMismatch(
-                    actual ?? Digest.of([]), wanted: Digest.of(bytes), endpoint: endpoint, subject: subject)
-            }
+            if let actual { try Self.check(actual, expecting: Digest.of(bytes), target) }
         }
     }
 
     /// Whether the registry itself has the blob; mirrors are not queried.
     package func has(_ digest: Digest) async throws -> Bool {
-        try await retrying { [self] in try await has(digest, subject: reference.name + "@" + digest.description) }
+        try await retrying { [self] in try await has(digest, at: pushTarget(subject(of: digest))) }
     }
 
-    private var pushScopes: [String] { ["repository:\(reference.repository):pull,push"] }
+    private func pushTarget(_ subject: String) -> RequestTarget {
+        let scope = "repository:\(reference.repository):pull,push"
+        return RequestTarget(endpoint: pushEndpoint, scopes: [scope], subject: subject)
+    }
 
-    private func has(_ digest: Digest, subject: String) async throws -> Bool {
-        let response = try await send(
-            "HEAD", "blobs/" + digest.description, endpoint: pushEndpoint, scopes: pushScopes, subject: subject)
-        switch response.status {
-        case 200: return true
-        case 404: return false
-        default: throw await response.error(subject: subject, host: pushEndpoint.host)
-        }
+    private func has(_ digest: Digest, at target: RequestTarget) async throws -> Bool {
+        let response = try await send("HEAD", "blobs/" + digest.description, to: target)
+        guard response.isOK || response.status == 404 else { throw await response.error(target) }
+        return response.isOK
     }
 
     /// Sends the blob in one request (distribution-spec, "Pushing a blob monolithically", POST then PUT).
     private func put(
-        _ descriptor: Descriptor, _ source: BlobSource, at location: String, subject: String,
+        _ descriptor: Descriptor, _ source: BlobSource, at location: String, _ target: RequestTarget,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
         let url = RegistryURL.adding(
@@ -121,10 +108,8 @@ extension Repository {
         var request = HTTPRequest("PUT", url: url, body: body)
         request.set("Content-Type", "application/octet-stream")
         request.transfersBlob = true
-        let response = try await send(request, endpoint: pushEndpoint, scopes: pushScopes, subject: subject)
-        guard (200..<300).contains(response.status) else {
-            throw await response.error(subject: subject, host: pushEndpoint.host)
-        }
+        let response = try await send(request, to: target)
+        guard (200..<300).contains(response.status) else { throw await response.error(target) }
         await response.discard()
     }
 }

@@ -36,81 +36,82 @@ package final class Repository: Sendable {
 
     /// Resolves the reference's tag or digest, normally with a single HEAD request.
     package func resolve() async throws -> Descriptor {
-        let subject = reference.description
-        return try await withPullEndpoints { [self] endpoint in
-            let response = try await send(
-                "HEAD", "manifests/" + manifestName, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject,
-                headers: [("Accept", Self.manifestTypes)])
+        try await withPullEndpoints(subject: reference.description) { [self] target in
+            let accept = [("Accept", Self.manifestTypes)]
+            let response = try await send("HEAD", "manifests/" + manifestName, to: target, headers: accept)
             if response.isOK, let digest = response.header("Docker-Content-Digest").flatMap({ Digest($0) }),
                 let size = response.contentLength, let type = response.header("Content-Type")
             {
-                guard reference.digest == nil || reference.digest == digest else {
-                    throw digestMismatch(digest, wanted: reference.digest, endpoint: endpoint, subject: subject)
-                }
+                try Self.check(digest, expecting: reference.digest, target)
                 return Descriptor(mediaType: Self.withoutParameters(type), digest: digest, size: size)
             }
             // Only the response to a GET has a body that explains a 403.
-            if !response.isOK, response.status != 405, response.status != 403 {
-                throw await response.error(subject: subject, host: endpoint.host)
-            }
-            return try await manifest(manifestName, expecting: reference.digest, at: endpoint).descriptor
+            if !response.isOK, response.status != 405, response.status != 403 { throw await response.error(target) }
+            var named = target
+            named.subject = reference.digest.map(subject(of:)) ?? target.subject
+            return try await manifest(manifestName, expecting: reference.digest, from: named).descriptor
         }
     }
 
     /// Fetches and verifies the manifest or index with this digest.
     package func manifest(_ digest: Digest) async throws -> (descriptor: Descriptor, bytes: [UInt8]) {
-        try await withPullEndpoints { [self] endpoint in
-            try await manifest(digest.description, expecting: digest, at: endpoint)
+        try await withPullEndpoints(subject: subject(of: digest)) { [self] target in
+            try await manifest(digest.description, expecting: digest, from: target)
         }
     }
 
     private func manifest(
-        _ name: String, expecting digest: Digest?, at endpoint: RegistryEndpoint
+        _ name: String, expecting digest: Digest?, from target: RequestTarget
     ) async throws -> (descriptor: Descriptor, bytes: [UInt8]) {
-        let subject = digest.map { reference.name + "@" + $0.description } ?? reference.description
-        let response = try await send(
-            "GET", "manifests/" + name, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject,
-            headers: [("Accept", Self.manifestTypes)])
-        guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
-        let bytes = try await response.body(bytesMax: Self.manifestBytesMax, subject: subject, host: endpoint.host)
+        let response = try await send("GET", "manifests/" + name, to: target, headers: [("Accept", Self.manifestTypes)])
+        guard response.isOK else { throw await response.error(target) }
+        let bytes = try await response.body(bytesMax: Self.manifestBytesMax, target)
         let actual = Digest.of(bytes)
-        guard digest == nil || digest == actual else {
-            throw digestMismatch(actual, wanted: digest, endpoint: endpoint, subject: subject)
-        }
+        try Self.check(actual, expecting: digest, target)
         let type = response.header("Content-Type").map(Self.withoutParameters) ?? MediaType.ociManifest
         return (Descriptor(mediaType: type, digest: actual, size: Int64(bytes.count)), bytes)
     }
 
     /// Returns a blob's descriptor from a HEAD request.
     package func blob(_ digest: Digest) async throws -> Descriptor {
-        let subject = reference.name + "@" + digest.description
-        return try await withPullEndpoints { [self] endpoint in
-            let response = try await send(
-                "HEAD", "blobs/" + digest.description, endpoint: endpoint, scopes: pullScopes(endpoint),
-                subject: subject)
-            guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
-            guard let size = response.contentLength else {
-                throw RegistryError(
-                    .invalid, subject: subject, host: endpoint.host, detail: "the blob has no Content-Length")
-            }
+        try await withPullEndpoints(subject: subject(of: digest)) { [self] target in
+            let response = try await send("HEAD", "blobs/" + digest.description, to: target)
+            guard response.isOK else { throw await response.error(target) }
+            guard let size = response.contentLength else { throw target.invalid("the blob has no Content-Length") }
             return Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
         }
     }
 
     /// Fetches and verifies a small blob; throws if it exceeds `bytesMax`.
     package func readBlob(_ descriptor: Descriptor, bytesMax: Int = configBytesMax) async throws -> [UInt8] {
-        let subject = reference.name + "@" + descriptor.digest.description
-        return try await withPullEndpoints { [self] endpoint in
-            let response = try await send(
-                "GET", "blobs/" + descriptor.digest.description, endpoint: endpoint, scopes: pullScopes(endpoint),
-                subject: subject)
-            guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
-            let bytes = try await response.body(bytesMax: bytesMax, subject: subject, host: endpoint.host)
-            let actual = Digest.of(bytes)
-            guard actual == descriptor.digest else {
-                throw digestMismatch(actual, wanted: descriptor.digest, endpoint: endpoint, subject: subject)
-            }
+        try await withPullEndpoints(subject: subject(of: descriptor.digest)) { [self] target in
+            let response = try await send("GET", "blobs/" + descriptor.digest.description, to: target)
+            guard response.isOK else { throw await response.error(target) }
+            let bytes = try await response.body(bytesMax: bytesMax, target)
+            try Self.check(Digest.of(bytes), expecting: descriptor.digest, target)
             return bytes
+        }
+    }
+
+    /// Lists the manifests that refer to a digest, such as signatures (distribution-spec, "Listing Referrers").
+    ///
+    /// For registries without the referrers API, it reads the index under the fallback tag.
+    package func referrers(of digest: Digest) async throws -> [Descriptor] {
+        try await withPullEndpoints(subject: subject(of: digest)) { [self] target in
+            for path in ["referrers/" + digest.description, "manifests/sha256-" + digest.hex] {
+                let response = try await send("GET", path, to: target, headers: [("Accept", MediaType.ociIndex)])
+                guard response.isOK else {
+                    guard [400, 404, 405].contains(response.status) else { throw await response.error(target) }
+                    await response.discard()
+                    continue
+                }
+                let bytes = try await response.body(bytesMax: Self.manifestBytesMax, target)
+                guard let index = try? JSONDecoder().decode(ImageIndex.self, from: Data(bytes)) else {
+                    throw target.invalid("the list of referrers is malformed")
+                }
+                return index.manifests
+            }
+            return []
         }
     }
 
@@ -126,27 +127,31 @@ package final class Repository: Sendable {
 
     private var manifestName: String { reference.digest?.description ?? reference.tag ?? "latest" }
 
-    func pullScopes(_ endpoint: RegistryEndpoint) -> [String] {
-        ["repository:" + endpoint.scopeName(repository: reference.repository) + ":pull"]
-    }
+    /// Names a blob or manifest in messages.
+    func subject(of digest: Digest) -> String { reference.name + "@" + digest.description }
 
     /// Runs `body` with each endpoint in turn until one succeeds.
     ///
     /// - Throws: the registry's error, with the mirrors' errors other than "not found".
     func withPullEndpoints<Result: Sendable>(
-        progress: @Sendable () async -> Int64 = { 0 }, _ body: @Sendable (RegistryEndpoint) async throws -> Result
+        subject: String, progress: @Sendable () async -> Int64 = { 0 },
+        _ body: @Sendable (RequestTarget) async throws -> Result
     ) async throws -> Result {
+        @Sendable func target(_ endpoint: RegistryEndpoint) -> RequestTarget {
+            let scope = "repository:" + endpoint.scopeName(repository: reference.repository) + ":pull"
+            return RequestTarget(endpoint: endpoint, scopes: [scope], subject: subject)
+        }
         var mirrorErrors: [RegistryError] = []
         for endpoint in pullEndpoints.dropLast() {
             do {
-                return try await body(endpoint)
+                return try await body(target(endpoint))
             } catch let error as RegistryError {
                 logger.debug("mirror skipped", metadata: ["mirror": "\(endpoint.host)", "error": "\(error)"])
                 if error.kind != .notFound { mirrorErrors.append(error) }
             }
         }
         do {
-            return try await retrying(progress: progress) { [self] in try await body(pushEndpoint) }
+            return try await retrying(progress: progress) { [self] in try await body(target(pushEndpoint)) }
         } catch var error as RegistryError {
             error.mirrorErrors = mirrorErrors.map(\.reason)
             throw error
@@ -176,43 +181,40 @@ package final class Repository: Sendable {
     }
 
     func send(
-        _ method: String, _ path: String, endpoint: RegistryEndpoint, scopes: [String], subject: String,
-        headers: [(String, String)] = [], body: HTTPBody? = nil, transfersBlob: Bool = false
+        _ method: String, _ path: String, to target: RequestTarget, headers: [(String, String)] = [],
+        body: HTTPBody? = nil, transfersBlob: Bool = false
     ) async throws -> HTTPResponse {
-        var request = HTTPRequest(method, url: endpoint.url(repository: reference.repository, path: path), body: body)
+        let url = target.endpoint.url(repository: reference.repository, path: path)
+        var request = HTTPRequest(method, url: url, body: body)
         request.headers = headers
         request.transfersBlob = transfersBlob
-        return try await send(request, endpoint: endpoint, scopes: scopes, subject: subject)
+        return try await send(request, to: target)
     }
 
     /// Sends a request and follows redirects; each host on the way gets only the credentials for that host.
-    func send(
-        _ request: HTTPRequest, endpoint: RegistryEndpoint, scopes: [String], subject: String
-    ) async throws -> HTTPResponse {
-        var request = request
+    func send(_ request: HTTPRequest, to target: RequestTarget) async throws -> HTTPResponse {
+        var (request, current) = (request, target)
         request.followsRedirects = false
         for _ in 0...HTTPLimits.redirectsMax {
-            let host = HTTPAddress(request.url)?.authority ?? endpoint.host
-            let target = Authorizer.Target(
-                endpoint: endpoint.redirected(to: host, in: configuration), scopes: scopes, subject: subject)
-            let response = try await authenticating(request, for: target)
+            let host = HTTPAddress(request.url)?.authority ?? target.endpoint.host
+            current.endpoint = target.endpoint.redirected(to: host, in: configuration)
+            let response = try await authenticating(request, for: current)
             do {
                 guard let next = try request.redirected(by: response) else { return response }
                 request = next
             } catch {
-                throw HTTPTransport.mapped(error, subject: subject, host: host)
+                throw HTTPTransport.mapped(error, subject: target.subject, host: host)
             }
             await response.discard()
         }
-        throw RegistryError(
-            .invalid, subject: subject, host: endpoint.host, detail: "more than \(HTTPLimits.redirectsMax) redirects")
+        throw target.invalid("more than \(HTTPLimits.redirectsMax) redirects")
     }
 
     /// The maximum number of challenges per request: the node's token and the client's, before and after new scopes.
     private static let challengesMax = 5
 
     /// Sends a request to one host, and retries with other credentials while it is rejected.
-    private func authenticating(_ request: HTTPRequest, for target: Authorizer.Target) async throws -> HTTPResponse {
+    private func authenticating(_ request: HTTPRequest, for target: RequestTarget) async throws -> HTTPResponse {
         let endpoint = target.endpoint
         let mayAuthenticate = endpoint.maySendCredentials(to: request.url)
         var grant = mayAuthenticate ? try await authorizer.grant(for: target) : nil
@@ -230,46 +232,12 @@ package final class Repository: Sendable {
         }
     }
 
-    func digestMismatch(
-        _ actual: Digest, wanted: Digest?, endpoint: RegistryEndpoint, subject: String
-    ) -> RegistryError {
-        RegistryError(
-            .invalid, subject: subject, host: endpoint.host,
-            detail: "content has digest \(actual), not \(wanted.map(\.description) ?? "the one asked for")")
+    /// Throws if a digest is expected and differs from the actual one.
+    static func check(_ actual: Digest, expecting wanted: Digest?, _ target: RequestTarget) throws {
+        if let wanted, wanted != actual { throw target.invalid("content has digest \(actual), not \(wanted)") }
     }
 
     private static func withoutParameters(_ type: String) -> String {
         type.prefix { $0 != ";" }.trimmingCharacters(in: .whitespaces)
-    }
-}
-
-extension Repository {
-    /// Lists the manifests that refer to a digest, such as signatures (distribution-spec, "Listing Referrers").
-    ///
-    /// For registries without the referrers API, it reads the index under the fallback tag.
-    package func referrers(of digest: Digest) async throws -> [Descriptor] {
-        let subject = reference.name + "@" + digest.description
-        return try await withPullEndpoints { [self] endpoint in
-            for path in ["referrers/" + digest.description, "manifests/sha256-" + digest.hex] {
-                let response = try await send(
-                    "GET", path, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject,
-                    headers: [("Accept", MediaType.ociIndex)])
-                guard response.isOK else {
-                    guard [400, 404, 405].contains(response.status) else {
-                        throw await response.error(subject: subject, host: endpoint.host)
-                    }
-                    await response.discard()
-                    continue
-                }
-                let bytes = try await response.body(
-                    bytesMax: Self.manifestBytesMax, subject: subject, host: endpoint.host)
-                guard let index = try? JSONDecoder().decode(ImageIndex.self, from: Data(bytes)) else {
-                    throw RegistryError(
-                        .invalid, subject: subject, host: endpoint.host, detail: "the list of referrers is malformed")
-                }
-                return index.manifests
-            }
-            return []
-        }
     }
 }

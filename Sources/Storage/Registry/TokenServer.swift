@@ -17,7 +17,7 @@ struct TokenServer {
     }
 
     let request: RegistryTokenRequest
-    let target: Authorizer.Target
+    let target: RequestTarget
     let transport: HTTPTransport
 
     private var host: String { HTTPAddress(request.realm)?.authority ?? request.realm }
@@ -26,9 +26,7 @@ struct TokenServer {
     func token(for credentials: RegistryCredentials?) async throws -> RegistryToken {
         guard let credentials, !credentials.secret.isEmpty else { return try await send(get(nil)) }
         guard target.endpoint.maySendCredentials(to: request.realm) else {
-            throw RegistryError(
-                .invalid, subject: target.subject, host: target.endpoint.host,
-                detail: "its token server \(request.realm) has no TLS, so credentials are not sent to it")
+            throw target.invalid("its token server \(request.realm) has no TLS, so credentials are not sent to it")
         }
         let (first, second) =
             credentials.username.isEmpty ? (post(credentials), get(credentials)) : (get(credentials), post(credentials))
@@ -44,16 +42,16 @@ struct TokenServer {
     }
 
     private func send(_ request: HTTPRequest) async throws -> RegistryToken {
-        let (subject, host) = (target.subject, host)
-        let response = try await transport.exchange(request, endpoint: target.endpoint, host: host, subject: subject)
-        guard (200..<300).contains(response.status) else { throw await response.error(subject: subject, host: host) }
-        let body = try await response.body(bytesMax: Self.responseBytesMax, subject: subject, host: host)
+        // The token server is reached with the registry's TLS settings, but messages name its own host.
+        let response = try await transport.exchange(
+            request, endpoint: target.endpoint, host: host, subject: target.subject)
+        var server = target
+        server.endpoint.host = host
+        guard (200..<300).contains(response.status) else { throw await response.error(server) }
+        let body = try await response.body(bytesMax: Self.responseBytesMax, server)
         guard let decoded = try? JSONDecoder().decode(Response.self, from: Data(body)),
             let text = [decoded.access_token, decoded.token].compactMap(\.self).first(where: { !$0.isEmpty })
-        else {
-            throw RegistryError(
-                .invalid, subject: subject, host: host, detail: "the token server's response contains no token")
-        }
+        else { throw server.invalid("the token server's response contains no token") }
         return RegistryToken(text: text, lifetimeSeconds: decoded.expires_in ?? 0)
     }
 

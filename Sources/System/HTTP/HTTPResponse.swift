@@ -30,6 +30,16 @@ package struct HTTPResponse: Sendable {
         return .serverError(retryAfter: seconds > 0 ? .seconds(seconds) : nil)
     }
 
+    /// Reads the whole body; returns nil if it exceeds `bytesMax`.
+    package func bytes(upTo bytesMax: Int) async throws -> [UInt8]? {
+        var bytes: [UInt8] = []
+        for try await piece in body {
+            guard bytes.count + piece.count <= bytesMax else { return nil }
+            bytes += piece
+        }
+        return bytes
+    }
+
     /// Reads a short body to its end, so that the connection can be reused.
     package func discard() async {
         var remaining = 64 << 10
