@@ -86,8 +86,8 @@ final class ImageFixture: Sendable {
             try encoder.encode(ImageManifest(config: configBlob, layers: [lower.blob, upper.blob])))
         let reference = try Reference(parsing: name)
         let repository = registry.repository(of: reference, credentials: AnonymousCredentials())
-        for layer in [lower, upper] { try await repository.upload(layer.blob) { BlobSource(layer.bytes) } }
-        try await repository.upload(configBlob) { BlobSource(configBytes) }
+        for layer in [lower, upper] { try await repository.upload(layer.blob) { HTTPBody(layer.bytes) } }
+        try await repository.upload(configBlob) { HTTPBody(configBytes) }
         try await repository.putManifest(manifest, mediaType: MediaType.ociManifest, as: reference.tag ?? "latest")
         return BaseImage(
             reference: reference, manifest: manifest, config: configBytes, layers: [lower.blob, upper.blob],

@@ -1,4 +1,5 @@
 import Foundation
+import HTTP
 import Interfaces
 import OCI
 import Registry
@@ -106,7 +107,7 @@ import Testing
             let credentials = ClosureCredentials { _ in RegistryCredentials(username: "me", secret: secret) }
             let repository = client.repository(of: reference, credentials: credentials)
             if isRight {
-                try await repository.upload(RegistryFixture.blob(bytes)) { BlobSource(bytes) }
+                try await repository.upload(RegistryFixture.blob(bytes)) { HTTPBody(bytes) }
             } else {
                 await #expect(throws: RegistryError.self) { try await repository.readBlob(RegistryFixture.blob(bytes)) }
             }

@@ -1,4 +1,5 @@
 import Foundation
+import HTTP
 import OCI
 import Registry
 import RegistryFixtures
@@ -58,7 +59,7 @@ import Testing
         let client = RegistryFixture.client(
             [committing.host: RegistryHostConfiguration(mirrors: [fetching.host])], answerTimeout: .milliseconds(400),
             blobTimeout: .seconds(30))
-        try await Self.repository(committing, client).upload(Self.blob) { BlobSource(Self.bytes) }
+        try await Self.repository(committing, client).upload(Self.blob) { HTTPBody(Self.bytes) }
         try await Self.repository(fetching, client).download(Self.blob) { _ in }
         // The same holds for a mirror: the registry behind it is not queried.
         try await Self.repository(committing, client).download(Self.blob) { _ in }

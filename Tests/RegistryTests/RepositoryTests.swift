@@ -1,4 +1,5 @@
 import Foundation
+import HTTP
 import Interfaces
 import OCI
 import Registry
@@ -14,9 +15,9 @@ import Testing
             let repository = client.repository(of: reference, credentials: AnonymousCredentials())
             let layerBlob = RegistryFixture.blob(layer)
             let configBlob = RegistryFixture.blob(config)
-            #expect(try await repository.upload(layerBlob) { BlobSource(layer) } == .uploaded)
-            #expect(try await repository.upload(layerBlob) { BlobSource(layer) } == .alreadyExists)
-            #expect(try await repository.upload(configBlob) { BlobSource(config) } == .uploaded)
+            #expect(try await repository.upload(layerBlob) { HTTPBody(layer) } == .uploaded)
+            #expect(try await repository.upload(layerBlob) { HTTPBody(layer) } == .alreadyExists)
+            #expect(try await repository.upload(configBlob) { HTTPBody(config) } == .uploaded)
             let manifest = RegistryFixture.manifest(config: configBlob, layer: layerBlob)
             try await repository.putManifest(manifest, mediaType: MediaType.ociManifest, as: "1")
 
@@ -39,12 +40,12 @@ import Testing
             let blob = RegistryFixture.blob(bytes)
             let first = client.repository(
                 of: try Reference(parsing: "\(registry.host)/base:1"), credentials: AnonymousCredentials())
-            try await first.upload(blob) { BlobSource(bytes) }
+            try await first.upload(blob) { HTTPBody(bytes) }
             let second = client.repository(
                 of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousCredentials())
             let outcome = try await second.upload(blob, mountSources: ["base"]) {
                 Issue.record("the bytes were asked for")
-                return BlobSource(bytes)
+                return HTTPBody(bytes)
             }
             #expect(outcome == .mounted)
             #expect(try await second.readBlob(blob) == bytes)
@@ -92,7 +93,7 @@ import Testing
             let bytes = Array("x".utf8)
             let reference = try Reference(parsing: "\(registry.host)/app:1")
             let repository = client.repository(of: reference, credentials: AnonymousCredentials(), isInsecure: true)
-            #expect(try await repository.upload(RegistryFixture.blob(bytes)) { BlobSource(bytes) } == .uploaded)
+            #expect(try await repository.upload(RegistryFixture.blob(bytes)) { HTTPBody(bytes) } == .uploaded)
             client.shutdown()
         }
     }
@@ -111,7 +112,7 @@ import Testing
             defer { client.shutdown() }
             let repository = client.repository(
                 of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousCredentials())
-            try await repository.upload(RegistryFixture.blob([1])) { BlobSource([1]) }
+            try await repository.upload(RegistryFixture.blob([1])) { HTTPBody([1]) }
             #expect(try await repository.readBlob(RegistryFixture.blob([1])) == [1])
         }
     }
@@ -122,7 +123,7 @@ import Testing
             let blob = RegistryFixture.blob(bytes)
             let upstream = plain.repository(
                 of: try Reference(parsing: "\(registry.host)/proxy/library/app:1"), credentials: AnonymousCredentials())
-            try await upstream.upload(blob) { BlobSource(bytes) }
+            try await upstream.upload(blob) { HTTPBody(bytes) }
             let mirror = try await LoopbackHTTPServer.start { _ in LoopbackHTTPServer.Response(404) }
             let client = RegistryFixture.client([
                 "docker.io": RegistryHostConfiguration(mirrors: [mirror.host, "http://\(registry.host)/proxy"])
@@ -252,7 +253,7 @@ import Testing
                 #expect(error?.kind == .tls || error?.kind == .unreachable)
                 continue
             }
-            try await repository.upload(RegistryFixture.blob(bytes)) { BlobSource(bytes) }
+            try await repository.upload(RegistryFixture.blob(bytes)) { HTTPBody(bytes) }
             #expect(try await repository.readBlob(RegistryFixture.blob(bytes)) == bytes)
         }
     }

@@ -1,3 +1,4 @@
+import HTTP
 import Interfaces
 import OCI
 import Registry
@@ -143,7 +144,7 @@ import Testing
             return Response(status, headers: [("Location", "/upload")])
         }
         let outcome = try await Self.repository(server, client).upload(blob, mountSources: ["base"]) {
-            BlobSource(Self.body)
+            HTTPBody(Self.body)
         }
         #expect(outcome == .uploaded && server.requests.last?.body == Self.body)
         try await server.stop()

@@ -1,4 +1,5 @@
 import Foundation
+import HTTP
 import ImageSource
 import OCI
 import Registry
@@ -43,7 +44,7 @@ struct ExchangedCache {
             for _ in 0..<2 {
                 try await writer.write(blob) {
                     reads.withLock { $0 += 1 }
-                    return BlobSource(bytes)
+                    return HTTPBody(bytes)
                 }
             }
             #expect(try await writer.has(blob))

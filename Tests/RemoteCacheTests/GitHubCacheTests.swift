@@ -1,4 +1,5 @@
 import Foundation
+import HTTP
 import OCI
 import Registry
 import RegistryFixtures
@@ -45,8 +46,8 @@ import Testing
         var service = GitHubService(try options(http.host))
         service.partBytes = 10
         let bytes = Array("a blob of more than two blocks".utf8)
-        #expect(try await service.save("key") { BlobSource(bytes + [0]) })
-        #expect(try await !service.save("key") { BlobSource(bytes) })
+        #expect(try await service.save("key") { HTTPBody(bytes + [0]) })
+        #expect(try await !service.save("key") { HTTPBody(bytes) })
         #expect(server.stored.map(\.bytes) == [bytes + [0]])
         #expect(http.requests.filter { $0.target.contains("comp=block&") }.map(\.body.count) == [10, 10, 10, 1])
         try await http.stop()

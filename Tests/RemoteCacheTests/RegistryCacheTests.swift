@@ -1,4 +1,5 @@
 import Foundation
+import HTTP
 import ImageSource
 import Interfaces
 import Logging
@@ -87,7 +88,7 @@ import Testing
                     let blob = Descriptor(
                         mediaType: blobs.isEmpty ? MediaType.ociConfig : MediaType.ociLayerGzip,
                         digest: Digest.of(bytes), size: Int64(bytes.count))
-                    try await repository.upload(blob) { BlobSource(bytes) }
+                    try await repository.upload(blob) { HTTPBody(bytes) }
                     blobs.append(blob)
                 }
                 let manifest = [UInt8](try JSONEncoder().encode(ImageManifest(config: blobs[0], layers: [blobs[1]])))

@@ -1,6 +1,6 @@
+package import HTTP
 package import ImageSource
 package import OCI
-package import Registry
 
 /// A backend that imports caches, for `--cache-from`.
 ///
@@ -22,7 +22,7 @@ package protocol CacheWriter: Sendable {
     /// Uploads a blob unless the backend has it.
     ///
     /// `source` is called only if data must be sent.
-    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> BlobSource) async throws
+    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> HTTPBody) async throws
 
     /// Writes the config, which publishes the cache, and returns the entries of the client's exporter response.
     ///

@@ -1,5 +1,5 @@
 internal import GoFormats
-internal import HTTP
+package import HTTP
 package import OCI
 
 extension Repository {
@@ -19,7 +19,7 @@ extension Repository {
     package func upload(
         _ descriptor: Descriptor, mountSources: [String] = [],
         progress: @escaping @Sendable (_ bytes: Int64) -> Void = { _ in },
-        from source: @escaping @Sendable () async throws -> BlobSource
+        from source: @escaping @Sendable () async throws -> HTTPBody
     ) async throws -> UploadOutcome {
         let target = pushTarget(subject(of: descriptor.digest))
         return try await retrying { [self] in
@@ -95,7 +95,7 @@ extension Repository {
 
     /// Sends the blob in one request (distribution-spec, "Pushing a blob monolithically", POST then PUT).
     private func put(
-        _ descriptor: Descriptor, _ source: BlobSource, at location: String, _ target: RequestTarget,
+        _ descriptor: Descriptor, _ source: HTTPBody, at location: String, _ target: RequestTarget,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
         let url = RegistryURL.adding(
@@ -111,25 +111,5 @@ extension Repository {
         let response = try await send(request, to: target)
         guard (200..<300).contains(response.status) else { throw await response.error(target) }
         await response.discard()
-    }
-}
-
-/// A blob with random access, so that an upload can be retried.
-package struct BlobSource: Sendable {
-    /// Length in bytes.
-    package var size: Int64
-    /// Reads up to `count` bytes at `offset`; the result is empty only at the end.
-    package var read: @Sendable (_ offset: Int64, _ count: Int) throws -> [UInt8]
-
-    package init(size: Int64, read: @escaping @Sendable (_ offset: Int64, _ count: Int) throws -> [UInt8]) {
-        self.size = size
-        self.read = read
-    }
-
-    /// A blob in memory.
-    package init(_ bytes: [UInt8]) {
-        self.init(size: Int64(bytes.count)) { offset, count in
-            Array(bytes[min(Int(offset), bytes.count)..<min(Int(offset) + count, bytes.count)])
-        }
     }
 }

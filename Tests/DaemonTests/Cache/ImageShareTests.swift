@@ -1,5 +1,6 @@
 import ClusterModel
 import Foundation
+import HTTP
 import Interfaces
 import Logging
 import OCI
@@ -133,7 +134,7 @@ import Testing
             let bytes = [UInt8](try Data(contentsOf: URL(fileURLWithPath: root + ".tar")))
             let blob = Descriptor(
                 mediaType: "application/vnd.oci.image.layer.v1.tar", digest: Digest.of(bytes), size: Int64(bytes.count))
-            try await repository.upload(blob) { BlobSource(bytes) }
+            try await repository.upload(blob) { HTTPBody(bytes) }
             descriptors.append(blob)
             diffIDs.append(blob.digest)
         }
@@ -141,7 +142,7 @@ import Testing
         let configBytes = [UInt8](try JSONEncoder().encode(config))
         let configBlob = Descriptor(
             mediaType: MediaType.ociConfig, digest: Digest.of(configBytes), size: Int64(configBytes.count))
-        try await repository.upload(configBlob) { BlobSource(configBytes) }
+        try await repository.upload(configBlob) { HTTPBody(configBytes) }
         let manifest = [UInt8](try JSONEncoder().encode(ImageManifest(config: configBlob, layers: descriptors)))
         try await repository.putManifest(manifest, mediaType: MediaType.ociManifest, as: "1")
         client.shutdown()

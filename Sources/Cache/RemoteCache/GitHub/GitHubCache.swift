@@ -1,6 +1,5 @@
 internal import HTTP
 internal import OCI
-internal import Registry
 
 /// The `gha` backend: one entry per blob, and a numbered entry per version of the config.
 struct GitHubCache: CacheReader, CacheWriter {
@@ -65,7 +64,7 @@ struct GitHubCache: CacheReader, CacheWriter {
 
     func has(_ blob: Descriptor) async throws -> Bool { try await service.entry(Self.key(of: blob)) != nil }
 
-    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> BlobSource) async throws {
+    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> HTTPBody) async throws {
         guard try await !has(blob) else { return }
         // Open the source first: a key that is reserved without an upload stays reserved.
         let bytes = try await source()
@@ -82,7 +81,7 @@ struct GitHubCache: CacheReader, CacheWriter {
             if let newest = try await service.entry(key) {
                 number = max(number, Int(newest.key.dropFirst(key.count)) ?? 0)
             }
-            if try await service.save("\(key)\(number + 1)", { BlobSource(text) }) { return [:] }
+            if try await service.save("\(key)\(number + 1)", { HTTPBody(text) }) { return [:] }
             if ContinuousClock.now < deadline {
                 try await Task.sleep(for: Self.writerPollInterval)
             } else {

@@ -2,7 +2,6 @@ internal import Foundation
 internal import GoFormats
 internal import HTTP
 internal import OCI
-internal import Registry
 
 /// A client of GitHub's cache service, whose write-once entries are stored at signed URLs of Azure Blob Storage.
 struct GitHubService: Sendable {
@@ -52,7 +51,7 @@ struct GitHubService: Sendable {
     /// Writes an entry.
     ///
     /// Returns false if the key exists or another job has reserved it.
-    func save(_ key: String, _ source: () async throws -> BlobSource) async throws -> Bool {
+    func save(_ key: String, _ source: () async throws -> HTTPBody) async throws -> Bool {
         guard let reserved = try await call("CreateCacheEntry", Request(key: key)) else { return false }
         guard reserved.ok == true, let url = reserved.signedUploadUrl else {
             throw RemoteCacheError.malformed("failed to reserve cache", backend: requests.backend)
@@ -104,9 +103,9 @@ struct GitHubService: Sendable {
     /// Uploads an entry's data.
     ///
     /// The signed URL authorizes the requests, so they carry no token.
-    func upload(_ source: BlobSource, to url: String) async throws {
+    func upload(_ source: HTTPBody, to url: String) async throws {
         guard source.size > partBytes else {
-            return try await put(url, HTTPBody(size: source.size) { try source.read($0, $1) }, isBlob: true)
+            return try await put(url, source, isBlob: true)
         }
         let query = url + (url.contains("?") ? "&" : "?")
         var list = "<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>"

@@ -1,3 +1,4 @@
+internal import HTTP
 internal import ImageSource
 internal import Interfaces
 internal import OCI
@@ -10,7 +11,7 @@ struct RegistryCacheWriter: CacheWriter {
 
     func has(_ blob: Descriptor) async throws -> Bool { try await repository.has(blob.digest) }
 
-    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> BlobSource) async throws {
+    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> HTTPBody) async throws {
         let origins = BlobOrigin.all(of: blob).filter { $0.host == repository.reference.host }
         try await repository.upload(blob, mountSources: origins.map(\.repository), from: source)
     }
@@ -18,7 +19,7 @@ struct RegistryCacheWriter: CacheWriter {
     func finish(_ config: CacheConfig, blobs: [Digest: Descriptor]) async throws -> [String: String] {
         guard !config.layers.isEmpty else { return [:] }
         let (config, manifest) = try CacheManifest.documents(config, blobs: blobs, layout: layout)
-        try await repository.upload(config.descriptor) { BlobSource(config.bytes) }
+        try await repository.upload(config.descriptor) { HTTPBody(config.bytes) }
         try await repository.putManifest(
             manifest.bytes, mediaType: manifest.descriptor.mediaType, as: repository.reference.tag ?? "latest")
         return try manifest.response
@@ -34,7 +35,7 @@ struct DirectoryCacheWriter: CacheWriter {
 
     func has(_ blob: Descriptor) async throws -> Bool { try await store.size(of: blob.digest) != nil }
 
-    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> BlobSource) async throws {
+    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> HTTPBody) async throws {
         guard try await !has(blob) else { return }
         let source = try await source()
         try await store.write(blob.digest, size: blob.size, name: "cache-\(blob.digest)") { sink in
@@ -52,7 +53,7 @@ struct DirectoryCacheWriter: CacheWriter {
         guard !config.layers.isEmpty else { return [:] }
         let (config, manifest) = try CacheManifest.documents(config, blobs: blobs, layout: layout)
         for document in [config, manifest] {
-            try await write(document.descriptor) { BlobSource(document.bytes) }
+            try await write(document.descriptor) { HTTPBody(document.bytes) }
         }
         return try manifest.response
     }

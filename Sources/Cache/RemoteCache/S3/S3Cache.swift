@@ -4,7 +4,6 @@ internal import GoFormats
 internal import HTTP
 internal import ImageSource
 internal import OCI
-internal import Registry
 
 /// The `s3` backend: blobs are stored by digest, configs by name.
 struct S3Cache: CacheReader, CacheWriter {
@@ -81,15 +80,13 @@ struct S3Cache: CacheReader, CacheWriter {
         guard response.status == 200 else { throw await requests.responseError(response) }
     }
 
-    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> BlobSource) async throws {
+    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> HTTPBody) async throws {
         guard try await !has(blob) else { return }
         guard blob.size <= Self.objectBytesMax else {
             throw RemoteCacheError.missingDescriptor(
                 blob.digest, "the layer exceeds S3's limit of \(Self.objectBytesMax) bytes")
         }
-        let source = try await source()
-        try await put(
-            key(of: blob), HTTPBody(size: source.size) { try source.read($0, $1) }, digest: blob.digest)
+        try await put(key(of: blob), source(), digest: blob.digest)
     }
 
     func finish(_ config: CacheConfig, blobs: [Digest: Descriptor]) async throws -> [String: String] {

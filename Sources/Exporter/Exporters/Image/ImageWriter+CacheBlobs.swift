@@ -1,5 +1,6 @@
 package import ClusterModel
 package import ContentStore
+package import HTTP
 package import ImageSource
 package import OCI
 package import Registry
@@ -32,21 +33,21 @@ extension ImageWriter {
     }
 
     /// Opens a blob, and fetches it first if it is missing.
-    package func source(of blob: Blob) async throws -> BlobSource {
+    package func source(of blob: Blob) async throws -> HTTPBody {
         try await require(blob.descriptor, origins: blob.origins)
         return try storedSource(of: blob.descriptor.digest)
     }
 
     /// Opens a blob of `provider`, and downloads it to the content store first if it is missing.
-    package func source(of blob: Descriptor, from provider: any BlobProvider) async throws -> BlobSource {
+    package func source(of blob: Descriptor, from provider: any BlobProvider) async throws -> HTTPBody {
         if try await !content.hasIntact(blob.digest) {
             try await loader.fetch(blob, from: provider, blobFetcher: blobFetcher, progress: progress)
         }
         return try storedSource(of: blob.digest)
     }
 
-    func storedSource(of digest: Digest) throws -> BlobSource {
+    func storedSource(of digest: Digest) throws -> HTTPBody {
         let reader = try content.reader(of: digest)
-        return BlobSource(size: reader.size) { offset, count in try reader.bytes(at: offset, count: count) }
+        return HTTPBody(size: reader.size) { offset, count in try reader.bytes(at: offset, count: count) }
     }
 }

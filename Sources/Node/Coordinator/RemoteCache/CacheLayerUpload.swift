@@ -1,6 +1,7 @@
 internal import Cluster
 internal import ClusterModel
 internal import Execution
+internal import HTTP
 internal import Interfaces
 internal import Logging
 internal import OCI
@@ -112,7 +113,7 @@ struct ForwardedBlob: Sendable {
 
     /// Annotated with its diff id and time; see `ImportedCache`.
     let descriptor: Descriptor
-    let source: @Sendable () async throws -> BlobSource
+    let source: @Sendable () async throws -> HTTPBody
 
     private struct Lost: Error {}
 
