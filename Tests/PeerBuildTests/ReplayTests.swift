@@ -1,11 +1,11 @@
 internal import ArgumentParser
 internal import Client
 internal import Foundation
-internal import ImageDiff
 internal import OCI
 internal import Provenance
 internal import Testing
 
+@testable internal import ImageDiff
 @testable internal import PeerBuild
 
 /// The translation of a provenance to solve options, and of a comparison to a report.

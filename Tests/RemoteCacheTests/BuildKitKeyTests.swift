@@ -1,4 +1,5 @@
 import Foundation
+import GitSource
 import LLB
 import OCI
 import RemoteCache
@@ -143,16 +144,16 @@ import Testing
         #expect(file.digest != directory.digest)
     }
 
-    @Test func `a Git source's key covers the commit and the checkout options`() {
+    @Test func `a Git source's key covers the commit and the checkout options`() throws {
         let commit = "0123456789012345678901234567890123456789"
-        var checkout = BuildKitKey.Checkout(ref: "refs/heads/main", object: commit)
+        func key(_ identifier: String, _ attributes: [String: String]) throws -> String {
+            let request = try GitRequest(identifier: identifier, attributes: attributes)
+            return BuildKitKey.git(request, ref: "refs/heads/main", object: commit).digest.hex
+        }
+        #expect(try key("git://h/r#main", [:]) == "c4ae8367fc693f30d70019550761a166013e45cf641434cf058fe59105ca006c")
         #expect(
-            BuildKitKey.git(checkout).digest.hex == "c4ae8367fc693f30d70019550761a166013e45cf641434cf058fe59105ca006c")
-        checkout.keepsGitDirectory = true
-        checkout.directory = "part"
-        checkout.skipsSubmodules = true
-        #expect(
-            BuildKitKey.git(checkout).digest.hex == "dbebb97073efe5bd0aa65b5fecdf94f68653c40301ffb41e802295fd3df8ec46")
+            try key("git://h/r#main:part", ["git.keepgitdir": "true", "git.skipsubmodules": "true"])
+                == "dbebb97073efe5bd0aa65b5fecdf94f68653c40301ffb41e802295fd3df8ec46")
     }
 
     private static func mount(_ path: String, _ input: Int64, output: Int64) -> Pb_Mount {

@@ -1,6 +1,7 @@
 import OCI
-import RemoteCache
 import Testing
+
+@testable import RemoteCache
 
 /// Tests encoding and validation of BuildKit's cache config.
 @Suite struct CacheConfigTests {

@@ -55,7 +55,8 @@ import Testing
 
     @Test func `the branch scopes are read from the token`() throws {
         let token = try GitHubToken(GitHubCacheServer.token)
-        #expect(token.scopes == [GitHubToken.Scope(name: "refs/heads/main", isWritable: true)])
+        #expect(token.scopes.map(\.name) == ["refs/heads/main"])
+        #expect(token.scopes.map(\.isWritable) == [true])
         #expect(token.writableScope == "refs/heads/main")
         for wrong in ["", "a.b.c", "e30.e30.e30"] {
             #expect(throws: CacheOptionError.self) { try GitHubToken(wrong) }

@@ -100,11 +100,9 @@ import Testing
     @Test func `the request signature matches the example in the AWS documentation`() {
         let keys = S3Options.Keys(
             id: "AKIAIOSFODNN7EXAMPLE", secret: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", sessionToken: nil)
-        let headers = AWSSignature(keys: keys, region: "us-east-1").headers(
-            for: AWSSignature.Request(
-                method: "GET", path: "/test.txt",
-                headers: ["host": "examplebucket.s3.amazonaws.com", "range": "bytes=0-9"], payload: Digest.of([]),
-                time: "20130524T000000Z"))
+        let headers = AWSSignature(keys: keys, region: "us-east-1").sign(
+            "GET", path: "/test.txt", headers: ["host": "examplebucket.s3.amazonaws.com", "range": "bytes=0-9"],
+            payload: Digest.of([]), time: "20130524T000000Z")
         #expect(
             headers["authorization"]?.hasSuffix(
                 "Signature=f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41") == true)

@@ -40,6 +40,12 @@ struct BackendClient: Sendable {
         throw RemoteCacheError.malformed("a response is larger than \(bytesMax) bytes", backend: backend)
     }
 
+    /// Like `body`, but throws unless the status is 200.
+    func document(_ response: HTTPResponse, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
+        guard response.status == 200 else { throw await responseError(response) }
+        return try await body(of: response, bytesMax: bytesMax)
+    }
+
     /// Converts an unsuccessful response to an error.
     func responseError(_ response: HTTPResponse) async -> RemoteCacheError {
         let body = (try? await body(of: response)) ?? []

@@ -11,11 +11,6 @@ package struct ImportedCache: Sendable, Hashable {
     /// The blobs by digest, annotated with diff ID and creation time where known.
     package var blobs: [Digest: Descriptor]
 
-    package init(config: CacheConfig, blobs: [Digest: Descriptor]) {
-        self.config = config
-        self.blobs = blobs
-    }
-
     /// Returns a record's results, newest first, each with its layers (lowest first) and creation time.
     ///
     /// Results with a blob that the backend lacks are omitted.

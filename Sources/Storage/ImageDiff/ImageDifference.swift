@@ -12,30 +12,20 @@ package struct ImageDifference: Sendable {
         package var files: [LayerFiles.Path: LayerFiles.Change]
 
         package var differsBeyondTimestamps: Bool { files.values.contains { $0 != .time } }
-
-        package init(index: Int, step: String, files: [LayerFiles.Path: LayerFiles.Change]) {
-            self.index = index
-            self.step = step
-            self.files = files
-        }
     }
 
-    package var layers: [Layer] = []
     package var layerCounts: (first: Int, now: Int)
     /// The config fields that differ, such as `config.Env`; timestamps, history and layer digests are ignored.
-    package var settings: [String]
+    package var settings: [String] = []
+    package var layers: [Layer] = []
 
     /// Whether both images have the same files and config, apart from timestamps.
     package var isReproduced: Bool {
         layerCounts.first == layerCounts.now && settings.isEmpty && !layers.contains(where: \.differsBeyondTimestamps)
     }
+}
 
-    package init(layerCounts: (first: Int, now: Int), settings: [String] = [], layers: [Layer] = []) {
-        self.layerCounts = layerCounts
-        self.settings = settings
-        self.layers = layers
-    }
-
+extension ImageDifference {
     /// Compares two images layer by layer; only layers that differ are downloaded and read.
     package init(of first: StoredImage, and now: StoredImage) async throws {
         self.init(

@@ -1,9 +1,9 @@
 import OCI
-import RemoteCache
 import Solver
 import Testing
 
 @testable import Coordinator
+@testable import RemoteCache
 
 /// Remote cache records that are built from a graph and matched against it.
 @Suite struct CacheMatchTests {

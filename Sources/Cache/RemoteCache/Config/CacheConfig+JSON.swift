@@ -81,21 +81,23 @@ enum CacheTime {
     }
 }
 
-extension CacheConfig: Decodable {
-    private enum CodingKeys: String, CodingKey { case layers, records }
+/// The member names of all objects in a config.
+private enum ConfigKey: CodingKey {
+    case annotations, blob, chains, createdAt, diffID, digest, inputs, layer, layers, link, mediaType, parent, records
+    case selector, size
+}
 
+extension CacheConfig: Decodable {
     package init(from decoder: any Decoder) throws {
-        let values = try decoder.container(keyedBy: CodingKeys.self)
+        let values = try decoder.container(keyedBy: ConfigKey.self)
         layers = try values.decodeIfPresent([Layer].self, forKey: .layers) ?? []
         records = try values.decodeIfPresent([Record].self, forKey: .records) ?? []
     }
 }
 
 extension CacheConfig.Layer: Decodable {
-    private enum CodingKeys: String, CodingKey { case blob, parent, annotations }
-
     package init(from decoder: any Decoder) throws {
-        let values = try decoder.container(keyedBy: CodingKeys.self)
+        let values = try decoder.container(keyedBy: ConfigKey.self)
         blob = try values.decode(Digest.self, forKey: .blob)
         let index = try values.decodeIfPresent(Int.self, forKey: .parent) ?? 0
         parent = index == -1 ? nil : index
@@ -104,10 +106,8 @@ extension CacheConfig.Layer: Decodable {
 }
 
 extension CacheConfig.Annotations: Decodable {
-    private enum CodingKeys: String, CodingKey { case mediaType, diffID, size, createdAt }
-
     package init(from decoder: any Decoder) throws {
-        let values = try decoder.container(keyedBy: CodingKeys.self)
+        let values = try decoder.container(keyedBy: ConfigKey.self)
         mediaType = try values.decodeIfPresent(String.self, forKey: .mediaType) ?? ""
         diffID = try values.decode(Digest.self, forKey: .diffID)
         size = try values.decodeIfPresent(Int64.self, forKey: .size) ?? 0
@@ -116,10 +116,8 @@ extension CacheConfig.Annotations: Decodable {
 }
 
 extension CacheConfig.Record: Decodable {
-    private enum CodingKeys: String, CodingKey { case layers, chains, digest, inputs }
-
     package init(from decoder: any Decoder) throws {
-        let values = try decoder.container(keyedBy: CodingKeys.self)
+        let values = try decoder.container(keyedBy: ConfigKey.self)
         digest = try values.decode(Digest.self, forKey: .digest)
         results = try values.decodeIfPresent([CacheConfig.Result].self, forKey: .layers) ?? []
         chains = try values.decodeIfPresent([CacheConfig.Chain].self, forKey: .chains) ?? []
@@ -128,30 +126,24 @@ extension CacheConfig.Record: Decodable {
 }
 
 extension CacheConfig.Input: Decodable {
-    private enum CodingKeys: String, CodingKey { case selector, link }
-
     package init(from decoder: any Decoder) throws {
-        let values = try decoder.container(keyedBy: CodingKeys.self)
+        let values = try decoder.container(keyedBy: ConfigKey.self)
         selector = try values.decodeIfPresent(String.self, forKey: .selector) ?? ""
         link = try values.decodeIfPresent(Int.self, forKey: .link) ?? 0
     }
 }
 
 extension CacheConfig.Result: Decodable {
-    private enum CodingKeys: String, CodingKey { case layer, createdAt }
-
     package init(from decoder: any Decoder) throws {
-        let values = try decoder.container(keyedBy: CodingKeys.self)
+        let values = try decoder.container(keyedBy: ConfigKey.self)
         layer = try values.decodeIfPresent(Int.self, forKey: .layer) ?? 0
         created = CacheTime.nanoseconds(try values.decodeIfPresent(String.self, forKey: .createdAt))
     }
 }
 
 extension CacheConfig.Chain: Decodable {
-    private enum CodingKeys: String, CodingKey { case layers, createdAt }
-
     package init(from decoder: any Decoder) throws {
-        let values = try decoder.container(keyedBy: CodingKeys.self)
+        let values = try decoder.container(keyedBy: ConfigKey.self)
         layers = try values.decodeIfPresent([Int].self, forKey: .layers) ?? []
         created = CacheTime.nanoseconds(try values.decodeIfPresent(String.self, forKey: .createdAt))
     }

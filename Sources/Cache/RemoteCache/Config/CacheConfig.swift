@@ -38,13 +38,6 @@ package struct CacheConfig: Sendable, Hashable {
         package var size: Int64
         /// Nanoseconds since 1970; nil if unknown.
         package var created: Int64?
-
-        package init(mediaType: String, diffID: Digest, size: Int64, created: Int64?) {
-            self.mediaType = mediaType
-            self.diffID = diffID
-            self.size = size
-            self.created = created
-        }
     }
 
     /// One cache key and its results.
@@ -94,11 +87,6 @@ package struct CacheConfig: Sendable, Hashable {
         package var layers: [Int]
         /// Nanoseconds since 1970; nil if unknown.
         package var created: Int64?
-
-        package init(layers: [Int], created: Int64?) {
-            self.layers = layers
-            self.created = created
-        }
     }
 
     package var layers: [Layer]

@@ -30,8 +30,7 @@ struct GitHubCache: CacheReader, CacheWriter {
                 continue
             }
             let response = try await service.requests.send { HTTPRequest(url: entry.url) }
-            guard response.status == 200 else { throw await service.requests.responseError(response) }
-            let json = try await service.requests.body(of: response, bytesMax: CacheConfig.bytesMax)
+            let json = try await service.requests.document(response, bytesMax: CacheConfig.bytesMax)
             found.append(try AnnotatedCache.read(json, backend: "\(name), \(entry.key),"))
         }
         return found
@@ -40,8 +39,7 @@ struct GitHubCache: CacheReader, CacheWriter {
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
         let url = try await address(of: descriptor)
         let response = try await service.requests.send { HTTPRequest(url: url) }
-        guard response.status == 200 else { throw await service.requests.responseError(response) }
-        return try await service.requests.body(of: response, bytesMax: bytesMax)
+        return try await service.requests.document(response, bytesMax: bytesMax)
     }
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {

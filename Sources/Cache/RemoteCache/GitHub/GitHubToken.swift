@@ -9,24 +9,15 @@ struct GitHubToken: Sendable, Hashable {
         private static let writing = 2
 
         var name: String
-        var isWritable: Bool
+        /// A bit mask.
+        var permission: Int?
 
         private enum CodingKeys: String, CodingKey {
             case name = "Scope"
             case permission = "Permission"
         }
 
-        init(name: String, isWritable: Bool) {
-            self.name = name
-            self.isWritable = isWritable
-        }
-
-        init(from decoder: any Decoder) throws {
-            let values = try decoder.container(keyedBy: CodingKeys.self)
-            name = try values.decode(String.self, forKey: .name)
-            let permission = try values.decodeIfPresent(Int.self, forKey: .permission) ?? 0
-            isWritable = permission & Self.writing != 0
-        }
+        var isWritable: Bool { (permission ?? 0) & Self.writing != 0 }
     }
 
     private struct Claims: Decodable {

@@ -1,3 +1,4 @@
+package import GitSource
 internal import GoFormats
 package import LLB
 package import OCI
@@ -14,11 +15,6 @@ package struct BuildKitKey: Hashable, Sendable {
         package var selector: Digest?
         /// The content that is read, if it can serve as an alternative key.
         package var content: [ContentSelection]?
-
-        package init(selector: Digest? = nil, content: [ContentSelection]? = nil) {
-            self.selector = selector
-            self.content = content
-        }
     }
 
     package var digest: Digest
@@ -70,6 +66,20 @@ package struct BuildKitKey: Hashable, Sendable {
     /// Returns the key of a source from BuildKit's name for its content.
     static func source(_ name: String) -> BuildKitKey {
         BuildKitKey(digest: Digest.of("buildkit.source.v0:\(name)".utf8))
+    }
+
+    /// Returns the key of a Git source; its content cannot serve as a key, because `.git` differs in every clone.
+    ///
+    /// `ref` is the full ref name, or the commit if it was requested by its hash. `object` identifies the result: a
+    /// commit, or an annotated tag that is part of the result.
+    package static func git(_ request: GitRequest, ref: String, object: String) -> BuildKitKey {
+        var name = object
+        if request.keepsGitDirectory { name += ".git" + (ref.isEmpty ? "" : "#" + ref) }
+        if !request.directory.isEmpty { name += ":" + request.directory }
+        if request.skipsSubmodules { name += "(skip-submodules)" }
+        if request.fileTimes == .commit { name += "(mtime=commit)" }
+        if request.makesBundle { name += "(bundle)" }
+        return source(name)
     }
 
     /// Returns the keys of an image: one from its manifest or index, and one from its layers.

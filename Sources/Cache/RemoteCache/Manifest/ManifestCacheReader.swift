@@ -66,24 +66,8 @@ struct ManifestCacheReader: CacheReader {
 /// The cache stored in an image config under `moby.buildkit.cache.v0`.
 package enum InlineCache {
     private struct Config: Decodable {
-        struct RootFilesystem: Decodable {
-            var diffIDs: [Digest]?
-
-            enum CodingKeys: String, CodingKey { case diffIDs = "diff_ids" }
-        }
-
-        struct Step: Decodable {
-            var created: String?
-            var isEmpty: Bool?
-
-            enum CodingKeys: String, CodingKey {
-                case created
-                case isEmpty = "empty_layer"
-            }
-        }
-
-        var rootfs: RootFilesystem?
-        var history: [Step]?
+        var rootfs: ImageConfig.RootFilesystem?
+        var history: [ImageConfig.History]?
         /// Encoded as base64.
         var records: Data?
 
@@ -101,7 +85,7 @@ package enum InlineCache {
         guard let image = try? JSONDecoder().decode(Config.self, from: Data(config)), let records = image.records,
             let diffIDs = image.rootfs?.diffIDs, diffIDs.count == layers.count
         else { return nil }
-        let times = (image.history ?? []).filter { $0.isEmpty != true }.map(\.created)
+        let times = (image.history ?? []).filter { $0.emptyLayer != true }.map(\.created)
         var blobs: [Digest: Descriptor] = [:]
         for (index, layer) in layers.enumerated() {
             var layer = layer

@@ -98,8 +98,7 @@ actor AWSCredentials {
                 request.followsRedirects = false
                 return request
             }
-            guard response.status == 200 else { throw await service.responseError(response) }
-            return String(decoding: try await service.body(of: response), as: UTF8.self)
+            return String(decoding: try await service.document(response), as: UTF8.self)
         } catch let error as RemoteCacheError {
             throw AWSCredentialError(error.description)
         }

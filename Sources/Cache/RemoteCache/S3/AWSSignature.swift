@@ -6,34 +6,24 @@ struct AWSSignature: Sendable {
     let keys: S3Options.Keys
     let region: String
 
-    /// The part of a request that is signed.
-    struct Request: Sendable {
-        var method: String
-        /// The escaped path, starting with `/`.
-        var path: String
-        /// Headers with lower-case names, including `host`.
-        var headers: [String: String]
-        /// Digest of the body.
-        var payload: Digest
-        /// UTC, such as `20130524T000000Z`.
-        var time: String
-    }
-
     /// Returns all headers to send, including the signature.
-    func headers(for request: Request) -> [String: String] {
-        var headers = request.headers
-        headers["x-amz-date"] = request.time
-        headers["x-amz-content-sha256"] = request.payload.hex
+    ///
+    /// `path` is escaped and starts with `/`. `headers` have lower-case names and include `host`. `payload` is the
+    /// digest of the body. `time` is UTC, such as `20130524T000000Z`.
+    func sign(
+        _ method: String, path: String, headers: [String: String], payload: Digest, time: String
+    ) -> [String: String] {
+        var headers = headers
+        headers["x-amz-date"] = time
+        headers["x-amz-content-sha256"] = payload.hex
         if let token = keys.sessionToken { headers["x-amz-security-token"] = token }
         let sorted = headers.sorted { $0.key < $1.key }
         let names = sorted.map(\.key).joined(separator: ";")
-        let canonical = [
-            request.method, request.path, "", sorted.map { "\($0.key):\($0.value)\n" }.joined(), names,
-            request.payload.hex,
-        ].joined(separator: "\n")
-        let day = String(request.time.prefix(8))
+        let lines = sorted.map { "\($0.key):\($0.value)\n" }.joined()
+        let canonical = [method, path, "", lines, names, payload.hex].joined(separator: "\n")
+        let day = String(time.prefix(8))
         let scope = "\(day)/\(region)/s3/aws4_request"
-        let text = ["AWS4-HMAC-SHA256", request.time, scope, Digest.of(canonical.utf8).hex].joined(separator: "\n")
+        let text = ["AWS4-HMAC-SHA256", time, scope, Digest.of(canonical.utf8).hex].joined(separator: "\n")
         var key = Array("AWS4\(keys.secret)".utf8)
         for part in [day, region, "s3", "aws4_request"] { key = Self.code(of: part, key: key).bytes }
         headers["authorization"] =

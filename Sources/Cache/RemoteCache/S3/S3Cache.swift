@@ -35,17 +35,12 @@ struct S3Cache: CacheReader, CacheWriter {
         let key = backend.manifestsPrefix + (backend.names.first ?? "")
         let response = try await send("GET", key)
         guard response.status != 404 else { return [] }
-        guard response.status == 200 else { throw await requests.responseError(response) }
-        return [
-            try AnnotatedCache.read(
-                try await requests.body(of: response, bytesMax: CacheConfig.bytesMax), backend: "\(name), \(key),")
-        ]
+        let json = try await requests.document(response, bytesMax: CacheConfig.bytesMax)
+        return [try AnnotatedCache.read(json, backend: "\(name), \(key),")]
     }
 
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
-        let response = try await send("GET", key(of: descriptor))
-        guard response.status == 200 else { throw await requests.responseError(response) }
-        return try await requests.body(of: response, bytesMax: bytesMax)
+        try await requests.document(send("GET", key(of: descriptor)), bytesMax: bytesMax)
     }
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
@@ -76,8 +71,7 @@ struct S3Cache: CacheReader, CacheWriter {
             "x-amz-metadata-directive": "REPLACE",
             "x-amz-meta-updated-at": Self.now(),
         ]
-        let response = try await send("PUT", key, headers: headers, body: HTTPBody([]))
-        guard response.status == 200 else { throw await requests.responseError(response) }
+        try await put(key, HTTPBody([]), digest: Digest.of([]), headers: headers)
     }
 
     func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> HTTPBody) async throws {
@@ -97,8 +91,8 @@ struct S3Cache: CacheReader, CacheWriter {
         return [:]
     }
 
-    private func put(_ key: String, _ body: HTTPBody, digest: Digest) async throws {
-        let response = try await send("PUT", key, body: body, digest: digest)
+    private func put(_ key: String, _ body: HTTPBody, digest: Digest, headers: [String: String] = [:]) async throws {
+        let response = try await send("PUT", key, headers: headers, body: body, digest: digest)
         guard response.status == 200 else { throw await requests.responseError(response) }
     }
 
@@ -123,8 +117,7 @@ struct S3Cache: CacheReader, CacheWriter {
         let path = origin.path + "/" + AWSSignature.escaped(key)
         var signed = headers
         signed["host"] = origin.host
-        let all = signature.headers(
-            for: AWSSignature.Request(method: method, path: path, headers: signed, payload: digest, time: Self.now()))
+        let all = signature.sign(method, path: path, headers: signed, payload: digest, time: Self.now())
         var request = HTTPRequest(method, url: origin.scheme + origin.host + path, body: body)
         request.transfersBlob = method == "PUT"
         for (name, value) in all.sorted(by: { $0.key < $1.key }) { request.set(name, value) }

@@ -102,13 +102,7 @@ actor VertexKeys {
             ).commit
         else { return [] }
         let object = request.keepsGitDirectory ? commit.object : commit.commit ?? commit.object
-        var checkout = BuildKitKey.Checkout(ref: commit.ref, object: object)
-        checkout.directory = request.directory
-        checkout.keepsGitDirectory = request.keepsGitDirectory
-        checkout.skipsSubmodules = request.skipsSubmodules
-        checkout.hasCommitTimes = request.fileTimes == .commit
-        checkout.isBundle = request.makesBundle
-        return [BuildKitKey.git(checkout)]
+        return [BuildKitKey.git(request, ref: commit.ref, object: object)]
     }
 
     /// Nil if the selected files do not exist; the vertex then has only its other keys.
