@@ -67,6 +67,9 @@ struct GitCLI: Sendable {
             limits = .init(timeout: timeout, idleTimeout: idleTimeout, outputBytesMax: 8 << 20)
         }
 
+        /// Creates the error for work that cannot be completed.
+        func stopped(_ why: String) -> GitError { .stopped(action: action, remote: remote.shownURL, why: why) }
+
         /// Work in a local repository.
         static func local(_ action: String, _ remote: GitRemote) -> Work {
             Work(action, remote, timeout: .seconds(1800), idleTimeout: .seconds(1800))
@@ -121,15 +124,10 @@ struct GitCLI: Sendable {
         case .cancelled: throw CancellationError()
         case .timedOut, .idleTimedOut:
             let limit = end == .timedOut ? work.limits.timeout : work.limits.idleTimeout
-            throw GitError.stopped(
-                action: work.action, remote: work.remote.shownURL,
-                why:
-                    "git \(end == .timedOut ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
+            throw work.stopped(
+                "git \(end == .timedOut ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
                     + "check the repository's server and the network of the node")
-        case .outputTooLarge:
-            throw GitError.stopped(
-                action: work.action, remote: work.remote.shownURL,
-                why: "git printed more than \(work.limits.outputBytesMax >> 20) MiB")
+        case .outputTooLarge: throw work.stopped("git printed more than \(work.limits.outputBytesMax >> 20) MiB")
         }
     }
 

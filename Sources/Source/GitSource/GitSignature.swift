@@ -9,9 +9,6 @@ package struct GitSignature: Sendable, Hashable {
     /// Whether only the commit's own signature counts.
     package var ignoresTag = false
 
-    /// Requires a signature by one of the keys.
-    package init(keys: String) { self.keys = keys }
-
     /// Parses the attributes; returns nil if none is set.
     init?(attributes: [String: String]) throws(GitError) {
         guard attributes.keys.contains(where: { $0.hasPrefix("git.sig.") }) else { return nil }

@@ -70,7 +70,7 @@ package final class GitSource: Sendable {
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
         let query = RefQuery(
             url: request.remote.url, ref: request.pinned ?? request.ref, bundle: request.bundle)
-        let known = sessionCache.withLock { sessionCache in sessions.compactMap { sessionCache[$0, query] }.first }
+        let known = sessionCache.withLock { $0[anyOf: sessions, query] }
         var revision: GitRevision
         if let known, (try? known.check(request.checksum)) != nil {
             revision = known
@@ -78,9 +78,7 @@ package final class GitSource: Sendable {
             revision = try await lookUp(request, context)
             try revision.check(request.checksum)
         }
-        sessionCache.withLock { [revision] sessionCache in
-            for session in sessions { sessionCache[session, query] = revision }
-        }
+        sessionCache.withLock { [revision] in $0[anyOf: sessions, query] = revision }
         if request.fetchesByCommit, !GitRequest.isCommit(request.ref), !request.ref.isEmpty {
             revision.ref = request.ref.hasPrefix("refs/") ? request.ref : "refs/heads/" + request.ref
         }
@@ -123,9 +121,7 @@ package final class GitSource: Sendable {
             return revision
         }
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
-        if let known = submoduleScope.withLock({ submoduleScope in
-            sessions.compactMap { submoduleScope[$0, place] }.first
-        }) {
+        if let known = submoduleScope.withLock({ $0[anyOf: sessions, place] }) {
             revision.submoduleScope = known
             return revision
         }
@@ -134,9 +130,7 @@ package final class GitSource: Sendable {
         case .readable: revision.submoduleScope = "all who may read them"
         case .unknown: revision.submoduleScope = try await userInfo(request, context).credentialsHash()
         }
-        submoduleScope.withLock { [revision] submoduleScope in
-            for session in sessions { submoduleScope[session, place] = revision.submoduleScope }
-        }
+        submoduleScope.withLock { [revision] in $0[anyOf: sessions, place] = revision.submoduleScope }
         return revision
     }
 
@@ -224,21 +218,15 @@ package final class GitSource: Sendable {
         let kind = GitFetch.objectFormat(of: revision.object) + (request.bundle.map { " \($0.digest)" } ?? "")
         return try await store.withScratch { scratch in
             try await userInfo(request, context).use(in: scratch) { [store] program in
-                var program = program
-                let log = GitProgressLogger(context: context)
-                program.onOutput = { log.parse($0) }
-                let loggingProgram = program
-                var need = RepositoryStore.FetchRequest(
+                let program = program.logging(to: context)
+                let need = RepositoryStore.FetchRequest(
                     remote: request.remote, kind: kind, isPresent: { GitFetch.has(revision.object, in: $0) },
                     fetch: {
                         try await GitFetch(
-                            program: loggingProgram, remote: request.remote, object: revision.object, repository: $0
+                            program: program, remote: request.remote, object: revision.object, repository: $0
                         ).run()
-                    })
-                need.progress = context.progress
-                return try await store.withRepository(for: need, scratch: scratch) {
-                    try await body(loggingProgram, $0, scratch)
-                }
+                    }, progress: context.progress)
+                return try await store.withRepository(for: need, scratch: scratch) { try await body(program, $0, scratch) }
             }
         }
     }
@@ -250,21 +238,21 @@ package final class GitSource: Sendable {
     }
 }
 
-/// Forwards git's output to the build's log and progress.
-private final class GitProgressLogger: Sendable {
-    private let context: OperationContext
-    private let parser = Mutex(GitOutputParser())
-
-    init(context: OperationContext) { self.context = context }
-
-    func parse(_ piece: ArraySlice<UInt8>) {
-        for part in parser.withLock({ $0.parse(piece) }) {
-            switch part {
-            case .line(let line): context.log(2, Array((line + "\n").utf8))
-            case .progress(let name, let current, let total):
-                // Omit the counts: clients show them as bytes, but git counts objects.
-                context.progress(ProgressStatus(name, isDone: current == total))
+extension GitCLI {
+    /// Returns a git that forwards its output to the build's log and progress.
+    fileprivate func logging(to context: OperationContext) -> GitCLI {
+        let parser = Mutex(GitOutputParser())
+        var program = self
+        program.onOutput = { piece in
+            for part in parser.withLock({ $0.parse(piece) }) {
+                switch part {
+                case .line(let line): context.log(2, Array((line + "\n").utf8))
+                case .progress(let name, let current, let total):
+                    // Omit the counts: clients show them as bytes, but git counts objects.
+                    context.progress(ProgressStatus(name, isDone: current == total))
+                }
             }
         }
+        return program
     }
 }

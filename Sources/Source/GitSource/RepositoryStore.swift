@@ -2,6 +2,7 @@ package import Files
 internal import Foundation
 internal import Interfaces
 internal import OCI
+internal import Tasks
 
 /// The node's cache of bare repositories, one per remote, so that fetches are incremental.
 ///
@@ -25,27 +26,16 @@ package actor RepositoryStore {
         var progress: OperationContext.Progress = { _ in }
     }
 
-    private enum LockResult: Sendable {
-        case granted, cancelled, timedOut
-    }
-
-    private struct Waiter {
-        var number: UInt64
-        var answer: CheckedContinuation<LockResult, Never>
-    }
-
     /// The current users of a repository.
     private struct Use {
         var count = 0
-        var isFetching = false
-        /// The builds that wait to fetch, in order.
-        var waiters: [Waiter] = []
+        /// The lock of the running fetch, which is fulfilled when that ends.
+        var fetch: Promise<Void>?
     }
 
     private let root: String
     private let timeout: Duration
     private var uses: [String: Use] = [:]
-    private var lastNumber: UInt64 = 0
 
     /// Opens the store and removes the scratch directories of an earlier process.
     init(root: String, timeout: Duration = timeout) throws {
@@ -68,110 +58,60 @@ package actor RepositoryStore {
     }
 
     /// Runs `body` with a repository that has the object; `scratch` is the caller's temporary directory.
-    nonisolated func withRepository<Value: Sendable>(
+    func withRepository<Value: Sendable>(
         for need: FetchRequest, scratch: String, _ body: @Sendable (String) async throws -> Value
     ) async throws -> Value {
         let name = Self.namePrefix + Digest.of((need.remote.shownURL + "\n" + need.kind).utf8).hex
-        await begin(name)
-        do {
-            let value = try await body(try await repository(name, for: need, scratch: scratch))
-            await end(name, text: "shared git repo for \(need.remote.shownURL)")
-            return value
-        } catch {
-            await end(name, text: nil)
-            throw error
+        uses[name, default: Use()].count += 1
+        defer {
+            uses[name]?.count -= 1
+            if uses[name]?.count == 0 { uses[name] = nil }
         }
+        let value = try await body(try await repository(name, for: need, scratch: scratch))
+        directory(name).recordUse("shared git repo for \(need.remote.shownURL)", at: UnixTime.now() / 1_000_000_000)
+        return value
+    }
+
+    private func directory(_ name: String) -> PersistentDirectory {
+        PersistentDirectory(path: "\(root)/repositories/\(name)")
     }
 
     /// Returns the path of a repository that has the object, once this or another build has fetched it.
-    private nonisolated func repository(_ name: String, for need: FetchRequest, scratch: String) async throws -> String
-    {
-        let path = "\(root)/repositories/\(name)"
+    private func repository(_ name: String, for need: FetchRequest, scratch: String) async throws -> String {
+        let path = directory(name).path
         guard !need.isPresent(path) else { return path }
         let reason = "waiting for another build to fetch \(need.remote.shownURL)"
-        switch try await WaitNotice.during(reason, need.progress, { _ in await lock(name) }) {
-        case .cancelled: throw CancellationError()
-        case .timedOut:
+        guard try await WaitNotice.during(reason, need.progress, { @Sendable _ in try await self.lock(name) }) else {
             let own = scratch + "/fetched"
             try await need.fetch(own)
             return own
-        case .granted:
-            do {
-                try Task.checkCancellation()
-                if !need.isPresent(path) { try await need.fetch(path) }
-                await unlock(name)
-                return path
-            } catch {
-                await unlock(name)
-                throw error
-            }
         }
+        defer { uses[name]?.fetch.take()?.fulfil(()) }
+        try Task.checkCancellation()
+        if !need.isPresent(path) { try await need.fetch(path) }
+        return path
     }
 
-    private func begin(_ name: String) { uses[name, default: Use()].count += 1 }
-
-    /// Ends a use; `text` describes the repository if the use succeeded.
-    private func end(_ name: String, text: String?) {
-        let directory = PersistentDirectory(path: "\(root)/repositories/\(name)")
-        if let text { directory.recordUse(text, at: UnixTime.now() / 1_000_000_000) }
-        uses[name]?.count -= 1
-        if uses[name]?.count == 0 { uses[name] = nil }
-    }
-
-    // MARK: The fetch lock
-
-    /// Waits until no other build is fetching.
-    private func lock(_ name: String) async -> LockResult {
-        guard uses[name]?.isFetching == true else {
-            uses[name]?.isFetching = true
-            return .granted
+    /// Waits until no other build is fetching, and takes the lock; returns false if the timeout expires first.
+    private func lock(_ name: String) async throws -> Bool {
+        let deadline = ContinuousClock.now + timeout
+        while let running = uses[name]?.fetch {
+            guard try await withTimeout(deadline - .now, { try await running.value }) != nil else { return false }
         }
-        lastNumber += 1
-        let number = lastNumber
-        // The timer is cancelled at the end of this scope.
-        async let _: Void = expire(number, name)
-        return await withTaskCancellationHandler {
-            await withCheckedContinuation { answer in
-                guard !Task.isCancelled else { return answer.resume(returning: .cancelled) }
-                uses[name]?.waiters.append(Waiter(number: number, answer: answer))
-            }
-        } onCancel: {
-            Task { await self.removeWaiter(number, name, .cancelled) }
-        }
-    }
-
-    private func expire(_ number: UInt64, _ name: String) async {
-        guard (try? await Task.sleep(for: timeout)) != nil else { return }
-        removeWaiter(number, name, .timedOut)
-    }
-
-    /// Removes a waiter, unless it has acquired the lock meanwhile.
-    private func removeWaiter(_ number: UInt64, _ name: String, _ answer: LockResult) {
-        guard let index = uses[name]?.waiters.firstIndex(where: { $0.number == number }) else { return }
-        uses[name]?.waiters.remove(at: index).answer.resume(returning: answer)
-    }
-
-    /// Passes the lock to the next waiter.
-    private func unlock(_ name: String) {
-        guard uses[name]?.waiters.isEmpty == false else {
-            uses[name]?.isFetching = false
-            return
-        }
-        uses[name]?.waiters.removeFirst().answer.resume(returning: .granted)
+        uses[name]?.fetch = Promise()
+        return true
     }
 
     // MARK: Disk usage
 
     /// Lists the repositories and their directories for garbage collection.
     package func usage() -> [(name: String, directory: PersistentDirectory, isInUse: Bool)] {
-        (DirectoryListing.names(root + "/repositories") ?? []).map { name in
-            (name, PersistentDirectory(path: "\(root)/repositories/\(name)"), uses[name] != nil)
-        }
+        (DirectoryListing.names(root + "/repositories") ?? []).map { ($0, directory($0), uses[$0] != nil) }
     }
 
     /// Removes a repository unless it is in use; returns whether it was removed.
     package func remove(_ name: String) -> Bool {
         guard name.hasPrefix(Self.namePrefix), !name.contains("/"), uses[name] == nil else { return false }
-        return FileTree.remove("\(root)/repositories/\(name)") == nil
+        return FileTree.remove(directory(name).path) == nil
     }
 }

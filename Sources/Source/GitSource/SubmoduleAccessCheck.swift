@@ -103,25 +103,18 @@ struct SubmoduleAccessCheck: Sendable {
     ) async throws -> [CommitLocation] {
         var program = program
         program.environment.append("GIT_LITERAL_PATHSPECS=1")
-        let read = { @Sendable [program] (arguments: [String]) async throws -> String in
-            let output = try await program.run(
-                ["--git-dir=" + repository] + arguments, in: "/", .query("read the submodules of", place.remote))
+        let work = GitCLI.Work.query("read the submodules of", place.remote)
+        func read(_ arguments: [String]) async throws -> String {
+            let output = try await program.run(["--git-dir=" + repository] + arguments, in: "/", work)
             return String(decoding: output, as: UTF8.self)
         }
         let commit = place.object + "^{commit}"
         guard try await !read(["ls-tree", "-z", commit, "--", ".gitmodules"]).isEmpty else { return [] }
         guard SubmoduleList.isPlain(try await read(["cat-file", "blob", commit + ":.gitmodules"])) else {
-            throw GitError.stopped(
-                action: "read the submodules of", remote: place.remote.shownURL,
-                why: ".gitmodules contains unsupported characters"
-            )
+            throw work.stopped(".gitmodules contains unsupported characters")
         }
         let list = SubmoduleList(config: try await read(["config", "--blob", commit + ":.gitmodules", "-z", "--list"]))
-        guard list.addresses.count <= submodulesMax else {
-            throw GitError.stopped(
-                action: "read the submodules of", remote: place.remote.shownURL,
-                why: "it has more than \(submodulesMax)")
-        }
+        guard list.addresses.count <= submodulesMax else { throw work.stopped("it has more than \(submodulesMax)") }
         let tree = try await read(["ls-tree", "-r", "-z", commit])
         return try list.places(tree: tree, remote: place.remote)
     }
@@ -144,14 +137,15 @@ final class SubmoduleCache: Sendable {
     func load(
         _ place: CommitLocation, _ body: @Sendable () async throws -> [CommitLocation]
     ) async throws -> [CommitLocation] {
-        let mine = Promise<Void>()
         let other = state.withLock { state -> Promise<Void>? in
             if let other = state.loading[place] { return other }
-            state.loading[place] = mine
+            state.loading[place] = Promise()
             return nil
         }
         try await other?.value
-        defer { if other == nil { end(place, mine) } }
+        defer {
+            if other == nil { state.withLock { $0.loading.removeValue(forKey: place) }?.fulfil(()) }
+        }
         if let known = self[place] { return known }
         let found = try await body()
         state.withLock { state in
@@ -159,10 +153,5 @@ final class SubmoduleCache: Sendable {
             state.known[place] = found
         }
         return found
-    }
-
-    private func end(_ place: CommitLocation, _ promise: Promise<Void>) {
-        state.withLock { $0.loading[place] = nil }
-        promise.fulfil(())
     }
 }

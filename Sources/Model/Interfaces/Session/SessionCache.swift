@@ -30,4 +30,10 @@ package struct SessionCache<Key: Hashable & Sendable, Value: Sendable> {
             entries[id]?.values[key] = newValue
         }
     }
+
+    /// Reads the first value that one of the sessions has, or sets a value for all of them.
+    package subscript(anyOf sessions: [any StepSession], key: Key) -> Value? {
+        get { sessions.compactMap { self[$0, key] }.first }
+        set { for session in sessions { self[session, key] = newValue } }
+    }
 }

@@ -56,7 +56,7 @@ package final class HTTPSource: Sendable {
     ) async throws -> HTTPFile {
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
         let requestKey = HTTPSourceCache.requestKey(url, attributes)
-        let known = sessionCache.withLock { sessionCache in sessions.compactMap { sessionCache[$0, requestKey] }.first }
+        let known = sessionCache.withLock { $0[anyOf: sessions, requestKey] }
         let entry: HTTPSourceCache.Entry
         if let known, try await content.hasIntact(known.digest) {
             entry = known
@@ -65,9 +65,7 @@ package final class HTTPSource: Sendable {
         }
         // An authenticated download is only for its own client; other clients must query the server themselves.
         if entry.isPublic == true || sessions.count == 1 {
-            sessionCache.withLock { sessionCache in
-                for session in sessions { sessionCache[session, requestKey] = entry }
-            }
+            sessionCache.withLock { $0[anyOf: sessions, requestKey] = entry }
         }
         if let checksum = attributes.checksum, checksum != entry.digest {
             throw HTTPSourceError.checksum(url, wanted: checksum, actual: entry.digest)
