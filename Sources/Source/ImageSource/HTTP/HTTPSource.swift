@@ -1,6 +1,8 @@
 package import ClusterModel
 package import ContentStore
+internal import Files
 internal import Foundation
+internal import Glibc
 package import HTTP
 package import Interfaces
 package import OCI
@@ -12,6 +14,7 @@ internal import Tasks
 package final class HTTPSource: Sendable {
     /// Some servers allow or log builders by user agent, and BuildKit's clients look for its name.
     private static let userAgent = "peerbuild (like buildkit/v0)"
+    private static let pieceBytes = 1 << 20
 
     private let client: HTTPClient
     private let limits: HTTPLimits
@@ -89,9 +92,30 @@ package final class HTTPSource: Sendable {
         }
     }
 
-    /// Creates a layer that contains only the downloaded file.
+    /// Creates a layer that contains only the downloaded file; equal files produce equal layers on every node.
     package func tree(of file: HTTPFile) async throws -> LayerChain {
-        try await SingleFileLayer(content: content, snapshots: snapshots).make(file)
+        try await BlockingThread.run { [self] in
+            let work = try snapshots.prepare(over: .scratch)
+            defer { snapshots.discard(work) }
+            try write(file, below: work.path)
+            return LayerChain(try snapshots.commit(work).map { [$0] } ?? [])
+        }
+    }
+
+    private func write(_ file: HTTPFile, below root: String) throws {
+        let reader = try content.reader(of: file.digest)
+        let path = root + "/" + file.filename
+        let target = try FileDescriptor.open(path, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600)
+        for offset in stride(from: 0, to: reader.size, by: Self.pieceBytes) {
+            try target.writeAll(reader.bytes(at: offset, count: Self.pieceBytes), name: path)
+        }
+        // Set the owner first: chown clears the setuid bit.
+        guard fchown(target.number, file.uid, file.gid) == 0 else { throw SystemError("fchown", path, code: errno) }
+        guard fchmod(target.number, mode_t(file.mode)) == 0 else { throw SystemError("fchmod", path, code: errno) }
+        let time = timespec(tv_sec: Int(file.modified ?? 0), tv_nsec: 0)
+        guard futimens(target.number, [time, time]) == 0 else { throw SystemError("futimens", path, code: errno) }
+        guard chmod(root, 0o755) == 0 else { throw SystemError("chmod", root, code: errno) }
+        guard utimensat(AT_FDCWD, root, [time, time], 0) == 0 else { throw SystemError("utimensat", root, code: errno) }
     }
 
     private func current(

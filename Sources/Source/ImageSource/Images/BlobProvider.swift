@@ -30,7 +30,7 @@ package struct RegistryBlobs: BlobProvider {
     }
 
     package func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
-        if ImageLoader.isManifest(descriptor.mediaType) {
+        if ImageDocument.manifestTypes.contains(descriptor.mediaType) {
             return try await repository.manifest(descriptor.digest).bytes
         }
         return try await repository.readBlob(descriptor, bytesMax: bytesMax)

@@ -41,102 +41,30 @@ package struct ImageLoader: Sendable {
         Descriptor(mediaType: MediaType.ociIndex, digest: digest, size: Int64(documentBytesMax))
     }
 
-    static func isManifest(_ mediaType: String) -> Bool { isIndex(mediaType) || isSingleManifest(mediaType) }
-
-    private static func isIndex(_ type: String) -> Bool { type == MediaType.ociIndex || type == MediaType.dockerIndex }
-
-    private static func isSingleManifest(_ type: String) -> Bool {
-        type == MediaType.ociManifest || type == MediaType.dockerManifest
-    }
-
     /// Reads the manifest for `platform` and its config, from the content store or else from `provider`.
     func load(_ root: Descriptor, for platform: Platform, from provider: any BlobProvider) async throws -> Loaded {
-        var descriptor = root
-        var bytes = try await document(descriptor, from: provider)
-        if try Self.isIndex(bytes, descriptor, provider) {
-            let index = try await Self.decodeIndex(bytes, descriptor, provider).flattened(for: platform) { nested in
-                try Self.decodeIndex(await document(nested, from: provider), nested, provider)
-            }
+        func read(_ descriptor: Descriptor) async throws -> ImageDocument {
+            let bytes = try await document(descriptor, from: provider)
+            return ImageDocument(image: provider.name, digest: descriptor.digest, bytes: bytes)
+        }
+        var current = try await read(root)
+        if try current.isIndex() {
+            let index = try await current.index().flattened(for: platform) { try await read($0).index() }
             guard let chosen = index.manifest(for: platform) else {
                 throw ImageError.noPlatform(provider.name, platform, offered: index.platforms)
             }
-            descriptor = chosen
-            bytes = try await document(descriptor, from: provider)
-            guard try !Self.isIndex(bytes, descriptor, provider) else {
-                throw ImageError.malformed(
-                    provider.name, descriptor.digest, "an index is nested too deeply, or is listed as a manifest")
+            current = try await read(chosen)
+            guard try !current.isIndex() else {
+                throw current.malformed("an index is nested too deeply, or is listed as a manifest")
             }
         }
-        let manifest = try Self.decode(ImageManifest.self, bytes, descriptor, provider)
-        try Self.checkSizes([manifest.config] + manifest.layers, in: descriptor, provider)
+        let manifest = try current.decode(ImageManifest.self)
+        try current.checkSizes([manifest.config] + manifest.layers)
         guard manifest.layers.count <= Self.layersMax else {
-            throw ImageError.malformed(provider.name, descriptor.digest, "more than \(Self.layersMax) layers")
+            throw current.malformed("more than \(Self.layersMax) layers")
         }
         let config = try await document(manifest.config, from: provider)
-        return Loaded(manifestDigest: descriptor.digest, manifest: manifest, config: config)
-    }
-
-    private static func decodeIndex(
-        _ bytes: [UInt8], _ descriptor: Descriptor, _ provider: any BlobProvider
-    ) throws -> ImageIndex {
-        guard try isIndex(bytes, descriptor, provider) else {
-            throw ImageError.malformed(provider.name, descriptor.digest, "a manifest is listed as an index")
-        }
-        let index = try decode(ImageIndex.self, bytes, descriptor, provider)
-        try checkSizes(index.manifests, in: descriptor, provider)
-        return index
-    }
-
-    /// The fields that distinguish an index from a manifest.
-    private struct DocumentKind: Decodable {
-        var schemaVersion: Int?
-        var mediaType: String?
-        var manifests: [Element]?
-        var layers: [Element]?
-        var config: Element?
-        struct Element: Decodable {}
-    }
-
-    /// Returns whether a document is an index rather than a manifest.
-    ///
-    /// Ambiguous documents are rejected, because two tools could read them as different images.
-    private static func isIndex(
-        _ bytes: [UInt8], _ descriptor: Descriptor, _ provider: any BlobProvider
-    ) throws -> Bool {
-        let kind = try decode(DocumentKind.self, bytes, descriptor, provider)
-        let isIndex = kind.manifests != nil
-        let hasParts = kind.layers != nil || kind.config != nil
-        let problem: String? =
-            if let version = kind.schemaVersion, version != 2 {
-                "schema version \(version), which is not supported; push the image again with a current tool"
-            } else if isIndex == hasParts {
-                isIndex ? "both an index and a manifest" : "neither an index nor a manifest"
-            } else if let type = kind.mediaType, isManifest(type), Self.isIndex(type) != isIndex {
-                "its media type \(type) does not match its content"
-            } else {
-                nil
-            }
-        if let problem { throw ImageError.malformed(provider.name, descriptor.digest, problem) }
-        return isIndex
-    }
-
-    private static func checkSizes(
-        _ parts: [Descriptor], in document: Descriptor, _ provider: any BlobProvider
-    ) throws {
-        for part in parts where part.size < 0 {
-            throw ImageError.malformed(
-                provider.name, document.digest, "a size of \(part.size) bytes for \(part.digest)")
-        }
-    }
-
-    private static func decode<Value: Decodable>(
-        _ type: Value.Type, _ bytes: [UInt8], _ descriptor: Descriptor, _ provider: any BlobProvider
-    ) throws -> Value {
-        do {
-            return try JSONDecoder().decode(type, from: Data(bytes))
-        } catch {
-            throw ImageError.malformed(provider.name, descriptor.digest, "\(type) expected: \(error)")
-        }
+        return Loaded(manifestDigest: current.digest, manifest: manifest, config: config)
     }
 
     /// Reads a document from the content store, fetching it from `provider` first if necessary.
@@ -156,8 +84,8 @@ package struct ImageLoader: Sendable {
         of image: Loaded, limit: Int?, from provider: any BlobProvider, blobFetcher: BlobFetcher?,
         progress: @escaping OperationContext.Progress
     ) async throws -> LayerChain {
-        let config = try Self.decode(ImageConfig.self, image.config, image.manifest.config, provider)
-        let diffIDs = config.rootfs.diffIDs
+        let config = ImageDocument(image: provider.name, digest: image.manifest.config.digest, bytes: image.config)
+        let diffIDs = try config.decode(ImageConfig.self).rootfs.diffIDs
         guard diffIDs.count == image.manifest.layers.count else {
             throw ImageError.malformed(
                 provider.name, image.manifestDigest,
@@ -175,7 +103,10 @@ package struct ImageLoader: Sendable {
         _ wanted: [(Descriptor, Digest)], from provider: any BlobProvider, blobFetcher: BlobFetcher? = nil,
         progress: @escaping OperationContext.Progress
     ) async throws -> LayerChain {
-        try Self.check(wanted.map(\.0), provider)
+        for (blob, _) in wanted where LayerCompression.algorithm(ofMediaType: blob.mediaType) == nil {
+            throw ImageError.malformed(
+                provider.name, blob.digest, "a layer of type \(blob.mediaType); only tar layers are supported")
+        }
         let chainIDs = Self.chainIDs(wanted.map(\.1))
         // Pin the existing layers until the chain is complete: garbage collection may run at any time.
         let found = chainIDs.map(pinned)
@@ -223,13 +154,6 @@ package struct ImageLoader: Sendable {
             result.append(result.last.map { Digest.of("\($0) \(diffID)".utf8) } ?? diffID)
         }
         return result
-    }
-
-    private static func check(_ layers: [Descriptor], _ provider: any BlobProvider) throws {
-        for blob in layers where LayerCompression.algorithm(ofMediaType: blob.mediaType) == nil {
-            throw ImageError.malformed(
-                provider.name, blob.digest, "a layer of type \(blob.mediaType); only tar layers are supported")
-        }
     }
 
     /// Returns the layer that was unpacked for a chain id, if it still exists.
@@ -341,5 +265,65 @@ package struct ImageLoader: Sendable {
             }
             return results
         }
+    }
+}
+
+/// An index, manifest or config that is not yet decoded.
+struct ImageDocument {
+    /// The fields that distinguish an index from a manifest.
+    private struct DocumentKind: Decodable {
+        var schemaVersion: Int?
+        var mediaType: String?
+        var manifests: [Element]?
+        var layers: [Element]?
+        var config: Element?
+        struct Element: Decodable {}
+    }
+
+    static let indexTypes = [MediaType.ociIndex, MediaType.dockerIndex]
+    /// The media types of indexes and of single manifests.
+    static let manifestTypes = indexTypes + [MediaType.ociManifest, MediaType.dockerManifest]
+
+    /// The name of the image, for messages.
+    let image: String
+    let digest: Digest
+    let bytes: [UInt8]
+
+    func malformed(_ why: String) -> ImageError { .malformed(image, digest, why) }
+
+    func decode<Value: Decodable>(_ type: Value.Type) throws -> Value {
+        do { return try JSONDecoder().decode(type, from: Data(bytes)) } catch {
+            throw malformed("\(type) expected: \(error)")
+        }
+    }
+
+    /// Returns whether the document is an index rather than a manifest.
+    ///
+    /// Ambiguous documents are rejected, because two tools could read them as different images.
+    func isIndex() throws -> Bool {
+        let kind = try decode(DocumentKind.self)
+        let isIndex = kind.manifests != nil
+        if let version = kind.schemaVersion, version != 2 {
+            throw malformed(
+                "schema version \(version), which is not supported; push the image again with a current tool")
+        }
+        guard isIndex != (kind.layers != nil || kind.config != nil) else {
+            throw malformed(isIndex ? "both an index and a manifest" : "neither an index nor a manifest")
+        }
+        if let type = kind.mediaType, Self.manifestTypes.contains(type), Self.indexTypes.contains(type) != isIndex {
+            throw malformed("its media type \(type) does not match its content")
+        }
+        return isIndex
+    }
+
+    func index() throws -> ImageIndex {
+        guard try isIndex() else { throw malformed("a manifest is listed as an index") }
+        let index = try decode(ImageIndex.self)
+        try checkSizes(index.manifests)
+        return index
+    }
+
+    func checkSizes(_ parts: [Descriptor]) throws {
+        for part in parts where part.size < 0 { throw malformed("a size of \(part.size) bytes for \(part.digest)") }
     }
 }

@@ -52,13 +52,12 @@ package struct CachedResolution: Sendable, Hashable {
 
 /// A repository's blobs, fetched through the cluster.
 struct SharedBlobs: BlobProvider {
-    let base: RegistryBlobs
     let source: SharedSource
     let sharing: any ImageSharing
     let loader: ImageLoader
 
-    var name: String { base.name }
-    var layerAnnotations: [String: String] { base.layerAnnotations }
+    var name: String { source.provider.name }
+    var layerAnnotations: [String: String] { source.provider.layerAnnotations }
 
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
         // Documents are too small for progress reports.

@@ -34,13 +34,12 @@ package final class OCILayoutSource: Sendable {
     /// Unpacks the image with this digest and returns its layers.
     package func fetch(
         _ digest: Digest, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
-        in provider: any BlobProvider, blobFetcher: BlobFetcher? = nil,
-        progress: @escaping OperationContext.Progress = { _ in }
+        in provider: any BlobProvider, progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
         try attributes.check(digest, of: provider.name)
         let loaded = try await loader.load(ImageLoader.root(digest), for: platform, from: provider)
         return try await loader.layers(
-            of: loaded, limit: attributes.layerLimit, from: provider, blobFetcher: blobFetcher, progress: progress)
+            of: loaded, limit: attributes.layerLimit, from: provider, blobFetcher: nil, progress: progress)
     }
 
     /// Fetches the evicted blobs of a chain's layers again, if the provider has them.

@@ -23,7 +23,7 @@ extension RegistryImageSource {
         try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials) { _ in }
             let root = try await root(mode, access).0
-            guard [MediaType.ociIndex, MediaType.dockerIndex].contains(root.mediaType) else {
+            guard ImageDocument.indexTypes.contains(root.mediaType) else {
                 return AttestationChain(root: root.digest, image: root.digest)
             }
             var (size, count) = (0, 0)

@@ -151,7 +151,7 @@ package final class RegistryImageSource: Sendable {
         let blobs = RegistryBlobs(repository)
         let source = SharedSource(
             reference: reference, provider: blobs, credentials: credentials, progress: progress)
-        let shared = sharing.map { SharedBlobs(base: blobs, source: source, sharing: $0, loader: loader) }
+        let shared = sharing.map { SharedBlobs(source: source, sharing: $0, loader: loader) }
         return Access(repository: repository, provider: shared ?? blobs, source: source, credentials: credentials)
     }
 

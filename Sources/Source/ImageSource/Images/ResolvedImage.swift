@@ -30,10 +30,7 @@ package struct ImageAttributes: Sendable, Hashable {
     /// The required digest of the image.
     package var checksum: Digest?
 
-    package init(layerLimit: Int? = nil, checksum: Digest? = nil) {
-        self.layerLimit = layerLimit
-        self.checksum = checksum
-    }
+    package init() {}
 
     /// Parses `image.layerlimit` or `oci.layerlimit`, and `image.checksum`.
     package init(attributes: [String: String]) throws(ImageError) {
