@@ -226,7 +226,9 @@ package final class GitSource: Sendable {
                             program: program, remote: request.remote, object: revision.object, repository: $0
                         ).run()
                     }, progress: context.progress)
-                return try await store.withRepository(for: need, scratch: scratch) { try await body(program, $0, scratch) }
+                return try await store.withRepository(for: need, scratch: scratch) {
+                    try await body(program, $0, scratch)
+                }
             }
         }
     }

@@ -138,7 +138,8 @@ package struct TarReader {
     /// Reads the data of an extended header, and subtracts its size from the entry's `remainingBytes`.
     private func extended(_ size: Int64, _ remainingBytes: inout Int64) throws -> [UInt8] {
         guard (0...remainingBytes).contains(size) else {
-            throw malformed("an extended header of \(size) bytes; a member has at most \(Self.metadataBytesMax) of them together")
+            throw malformed(
+                "an extended header of \(size) bytes; a member has at most \(Self.metadataBytesMax) of them together")
         }
         remainingBytes -= size
         let bytes = try stream.bytes(Int(size))
@@ -273,6 +274,7 @@ extension TarReader {
 
     /// Decodes GNU tar's escapes for `=` and `%` in attribute names.
     static func unescaped(_ name: ArraySlice<UInt8>) -> [UInt8] {
-        Array(name.replacing("%3D".utf8, with: "=".utf8).replacing("%25".utf8, with: "%".utf8))
+        guard name.contains(UInt8(ascii: "%")) else { return Array(name) }
+        return Array(name.replacing("%3D".utf8, with: "=".utf8).replacing("%25".utf8, with: "%".utf8))
     }
 }

@@ -105,6 +105,7 @@ package enum TarWriter {
 
     /// Escapes an attribute name like GNU tar: `=`, which ends a PAX key, as %3D, and `%` as %25.
     private static func escaped(_ name: [UInt8]) -> [UInt8] {
-        name.replacing("%".utf8, with: "%25".utf8).replacing("=".utf8, with: "%3D".utf8)
+        guard name.contains(where: "%=".utf8.contains) else { return name }
+        return name.replacing("%".utf8, with: "%25".utf8).replacing("=".utf8, with: "%3D".utf8)
     }
 }

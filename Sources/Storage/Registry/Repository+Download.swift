@@ -91,8 +91,8 @@ extension Repository {
 
     /// Receives the rest of a blob from the response to `send`.
     private func receive(
-        _ descriptor: Descriptor, into transfer: BlobTransfer, from source: BlobTransfer.Source, _ target: RequestTarget,
-        _ send: (_ headers: [(String, String)]) async throws -> HTTPResponse
+        _ descriptor: Descriptor, into transfer: BlobTransfer, from source: BlobTransfer.Source,
+        _ target: RequestTarget, _ send: (_ headers: [(String, String)]) async throws -> HTTPResponse
     ) async throws {
         if let error = corruptBlobs.withLock({ $0[source.url] }) { throw error }
         let subject = target.subject
