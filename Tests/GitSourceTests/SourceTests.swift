@@ -176,22 +176,33 @@ import Testing
         }
     }
 
-    @Test func `a symbolic link cannot escape the repository, and a submodule's update command does not run`()
-        async throws
-    {
+    @Test func `a symbolic link cannot escape the repository, and a missing filter is ignored`() async throws {
         try await Self.with { node, repository in
             try FileManager.default.createSymbolicLink(
                 atPath: repository.directory + "/out", withDestinationPath: "/etc")
+            try repository.commit([".gitattributes": "* filter=x\n", "note": "text"])
+            let error = await #expect(throws: GitError.self) { try await node.files(repository, "#main:out") }
+            #expect(error?.description.hasPrefix("invalid subdir out") == true)
+            #expect(try await node.files(repository)["note"] == "text")
+        }
+    }
+
+    @Test func `a submodule's update command does not run`() async throws {
+        try await Self.with { node, repository in
+            let first = try repository.commit(["note": "text"])
+            try FileManager.default.createDirectory(
+                atPath: repository.directory + "/s", withIntermediateDirectories: false)
+            try repository.git("update-index", "--add", "--cacheinfo", "160000,\(first),s")
+            let submodule = "[submodule \"s\"]\n\tpath = s\n\turl = \(repository.url)\n"
+            try repository.commit([".gitmodules": submodule])
+            // The submodule can be fetched, so only the command differs below.
+            #expect(try await node.files(repository)["s/note"] == "text")
             let mark = node.directory + "/mark"
-            try repository.commit([
-                ".gitattributes": "* filter=x\n", "note": "text",
-                ".gitmodules": "[submodule \"s\"]\n\tpath = s\n\turl = /etc\n\tupdate = !touch \(mark)\n",
-            ])
-            await #expect(throws: GitError.self) { try await node.files(repository, "#main:out") }
-            let files = try await node.files(repository, "", ["git.skipsubmodules": "true"])
-            #expect(files["note"] == "text")
-            _ = try? await node.files(repository)
+            try repository.commit([".gitmodules": submodule + "\tupdate = !touch \(mark)\n"])
+            let error = await #expect(throws: GitError.self) { try await node.files(repository) }
+            #expect(error?.description.contains("submodule.s.update") == true)
             #expect(!FileManager.default.fileExists(atPath: mark))
+            #expect(try await node.files(repository, "", ["git.skipsubmodules": "true"])["note"] == "text")
         }
     }
 

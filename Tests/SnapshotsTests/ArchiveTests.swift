@@ -64,7 +64,10 @@ internal import Transfer
             "cd \(view.path); find . -mindepth 1 -printf '%P %y %m %U %G %Ts %l %n\\n' | sed 's/ [0-9]*$//' | sort; cat a s | sha256sum"
         )
         #expect(actual == expected)
-        #expect(output("stat -c '%h' \(view.path)/b; stat -c %b \(view.path)/s") < "2\n999")
+        #expect(output("stat -c %h \(view.path)/b") == "2\n")
+        // A dense copy has over 4,096 blocks. ustar stores the zeros, and those around each read's end are written.
+        let blocksMax = format == "ustar" ? 2_048 : 256
+        #expect(try allocatedBlocks(view.path + "/s") < blocksMax)
         if format == "pax" { #expect(output("getfattr --only-values -n user.k \(view.path)/b") == "v") }
     }
 

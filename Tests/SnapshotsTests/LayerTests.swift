@@ -52,7 +52,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
             #expect(moved.wire < 200_000)
         }
         expectSame(try puller.dump(chain), before)
-        #expect(output("stat -c %b \(puller.snapshots.contentPath(of: chain.layers[1].id))/sparse") < "512")
+        #expect(try allocatedBlocks(puller.snapshots.contentPath(of: chain.layers[1].id) + "/sparse") < 512)
         let third = try TestStore()
         for layer in chain.layers {
             let archive = try holder.exported(layer.id)

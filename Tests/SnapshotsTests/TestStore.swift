@@ -116,6 +116,9 @@ func output(_ script: String) -> String {
     return String(decoding: bytes, as: UTF8.self)
 }
 
+/// Returns the number of 512-byte blocks that a file occupies on disk.
+func allocatedBlocks(_ path: String) throws -> Int { try #require(stat.of(path)).st_blocks }
+
 /// Expects equal dumps, and shows only the lines that differ.
 func expectSame(_ left: String, _ right: String, sourceLocation: SourceLocation = #_sourceLocation) {
     let lines = (Set(left.split(separator: "\n")), Set(right.split(separator: "\n")))
