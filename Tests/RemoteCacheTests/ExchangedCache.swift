@@ -2,7 +2,6 @@ import Foundation
 import HTTP
 import ImageSource
 import OCI
-import Registry
 import RemoteCache
 import Synchronization
 import Testing

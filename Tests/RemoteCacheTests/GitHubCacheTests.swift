@@ -1,7 +1,6 @@
 import Foundation
 import HTTP
 import OCI
-import Registry
 import RegistryFixtures
 import Synchronization
 import Testing

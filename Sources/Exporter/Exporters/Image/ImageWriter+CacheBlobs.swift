@@ -3,7 +3,6 @@ package import ContentStore
 package import HTTP
 package import ImageSource
 package import OCI
-package import Registry
 
 /// Layer blobs without an image, for remote caches.
 extension ImageWriter {

@@ -5,7 +5,6 @@ internal import HTTP
 internal import Interfaces
 internal import Logging
 internal import OCI
-internal import Registry
 internal import RemoteCache
 internal import Scheduler
 internal import Snapshots
