@@ -99,7 +99,7 @@ struct DirectoryPatch {
     /// Returns the status of a path; nil if its parent exists but the path does not.
     private func status(of path: [UInt8]) throws(SnapshotError) -> stat? {
         let entry = try root.entry(beneath: path)
-        return try? entry.status()
+        return entry.directory.status(of: entry.name.cString)
     }
 
     private func ignoringConflicts(_ change: @autoclosure () throws(SnapshotError) -> Void) throws(SnapshotError) {
