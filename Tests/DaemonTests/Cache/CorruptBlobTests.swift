@@ -104,12 +104,13 @@ struct CorruptBlobTests {
             let blob = bench.blob(seed: 5)
             try blob.store(at: bench.first)
             let (near, far) = MemoryStream.pair()
-            let fetchRequest = ShareMessage.Fetch(
-                mode: .hold, blob: blob.descriptor, offset: offset, repository: bench.source.reference.name)
+            var fetchRequest = Peerbuild_Peer_V1_ImageMessage.Fetch()
+            fetchRequest.blob = Peerbuild_Peer_V1_Blob(blob.descriptor)
+            (fetchRequest.offset, fetchRequest.repository) = (offset, bench.source.reference.name)
             try await near.send(ShareMessage.fetch(fetchRequest).proto)
             try await bench.first.executing.sharing.serve(far)
             let answer = try await near.receive()
-            guard case .refused = try ShareMessage(decoding: try #require(answer)) else {
+            guard case .refused = try ShareMessage(decoding: answer) else {
                 Issue.record("it is served")
                 return
             }
@@ -226,6 +227,6 @@ private final class BreakingDialer: PeerDialer {
             case .fetch(let fetchRequest)? = try? ShareMessage(decoding: message)
         else { return }
         let some = [UInt8](content.dropFirst(Int(fetchRequest.offset)).prefix(bytesGiven))
-        try? await stream.send(ShareMessage.bytes(some).proto)
+        try? await stream.send(ShareMessage.data(Data(some)).proto)
     }
 }

@@ -1,6 +1,6 @@
 import Cluster
 import ClusterModel
-import Interfaces
+import Foundation
 import OCI
 import SwiftProtobuf
 import Testing
@@ -17,6 +17,14 @@ import Testing
         SharePlan(for: blob, own: own, peers: nodes.filter { $0 != own }, skipsOwners: skipsOwners)
     }
 
+    /// The nodes that are asked for the blob after the registry.
+    private static func lastResorts(of plan: SharePlan) -> [PeerID] {
+        plan.steps.drop { $0 != .registry }.compactMap { step -> PeerID? in
+            guard case .holder(let peer) = step else { return nil }
+            return peer
+        }
+    }
+
     @Test(arguments: UInt8(0)..<32) func `all nodes agree on one owner, and only it goes to the registry first`(
         _ seed: UInt8
     ) {
@@ -27,17 +35,13 @@ import Testing
             let others = Self.nodes.filter { $0 != node }
             #expect(plan.leadsToRegistry == (node == owner))
             if node == owner {
-                #expect(plan.steps.count == 3 && plan.steps[1] == .registry)
+                #expect(plan.steps.count == 2 * others.count + 1 && plan.steps[others.count] == .registry)
             } else {
                 #expect(plan.steps.first == owner.map(SharePlan.Step.owner))
                 #expect(plan.steps.contains(.registry))
             }
             // Every peer is tried in the end.
-            guard case .holders(let last)? = plan.steps.last else {
-                Issue.record("\(plan)")
-                return
-            }
-            #expect(Set(last) == Set(others))
+            #expect(Set(Self.lastResorts(of: plan)) == Set(others))
         }
     }
 
@@ -61,11 +65,8 @@ import Testing
             for liar in others {
                 let plan = SharePlan(for: blob, own: node, peers: others, distrusted: [liar], skipsOwners: false)
                 let without = Self.plan(blob, node, among: Self.nodes.filter { $0 != liar })
-                #expect(plan.steps.dropLast() == without.steps.dropLast())
-                guard case .holders(let last)? = plan.steps.last else {
-                    Issue.record("\(plan)")
-                    return
-                }
+                #expect(Array(plan.steps.dropLast()) == without.steps)
+                let last = Self.lastResorts(of: plan)
                 #expect(last.last == liar && Set(last) == Set(others))
             }
         }
@@ -88,22 +89,18 @@ import Testing
         #expect(SharePlan(for: Digest.of([1]), own: Self.nodes[0], peers: [], skipsOwners: false).steps == [.registry])
     }
 
+    private static let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1 << 40)
     private static let messages: [ShareMessage] = [
-        .fetch(
-            ShareMessage.Fetch(
-                mode: .get, blob: Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1 << 40),
-                offset: 77, repository: "registry.example:5000/team/image")),
-        .refused("no"), .credentialsRequest(host: "registry.example"), .registryCredentials(nil),
-        .registryCredentials(RegistryCredentials(username: "ann", secret: "s3cr3t\n")), .waiting, .bytes([]),
-        .bytes([1, 2, 3]), .end,
-        .tokenRequest(
-            RegistryTokenRequest(host: "h", realm: "https://h/token", service: "", scopes: ["a:b:c", "d:e:f"])),
-        .token(nil), .token(RegistryToken(text: "jwt", lifetimeSeconds: 300)),
-        .resolve("a/b:1", credentialsHashes: [Digest.of([1]), Digest.of([2])]),
-        .resolution(Descriptor(mediaType: "t", digest: Digest.of([2]), size: 3), ageSeconds: 9),
+        .fetch(.with { ($0.blob, $0.repository) = (Peerbuild_Peer_V1_Blob(blob), "registry.example:5000/team/image") }),
+        .refused("no"), .credentialsHost("registry.example"), .anonymous(true),
+        .credentials(.with { $0.secret = "s3cr3t\n" }), .waiting(true), .data(Data()), .data(Data([1, 2, 3])),
+        .end(true), .tokenRequest(.with { $0.scopes = ["a:b:c", "d:e:f"] }), .noToken(true),
+        .token(.with { $0.text = "jwt" }), .resolve(.with { $0.reference = "a/b:1" }),
+        .resolution(.with { $0.ageSeconds = 9 }),
     ]
 
     @Test func `an image sharing message survives a round trip, and is refused when truncated`() throws {
+        #expect(try Peerbuild_Peer_V1_Blob(Self.blob).descriptor() == Self.blob)
         for message in Self.messages {
             let bytes: [UInt8] = try message.proto.serializedBytes()
             #expect(try ShareMessage(decoding: bytes) == message)
@@ -115,9 +112,8 @@ import Testing
 
     @Test func `an image sharing message with a negative size or a control character is refused`() throws {
         let blob = Descriptor(mediaType: "t", digest: Digest.of([2]), size: -1)
-        for message: ShareMessage in [.resolution(blob, ageSeconds: 0), .credentialsRequest(host: "a\nb")] {
-            let bytes: [UInt8] = try message.proto.serializedBytes()
-            #expect(throws: PeerCallError.self) { try ShareMessage(decoding: bytes) }
-        }
+        #expect(throws: PeerCallError.self) { try Peerbuild_Peer_V1_Blob(blob).descriptor() }
+        let bytes: [UInt8] = try ShareMessage.credentialsHost("a\nb").proto.serializedBytes()
+        #expect(throws: PeerCallError.self) { try ShareMessage(decoding: bytes) }
     }
 }

@@ -107,16 +107,15 @@ private final class CredentialsProbingDialer: PeerDialer {
         Task {
             defer { far.reset() }
             guard let first = try await far.receive() else { return }
-            if case .resolve(_, let marks) = try ShareMessage(decoding: first) {
-                return messages.withLock { $0.append("\(marks.count) marks") }
+            if case .resolve(let query) = try ShareMessage(decoding: first) {
+                return messages.withLock { $0.append("\(query.credentialsHashes.count) marks") }
             }
-            try await far.send(ShareMessage.credentialsRequest(host: "registry.test").proto)
-            guard let bytes = try await far.receive(),
-                case .registryCredentials(let registryCredentials) = try ShareMessage(decoding: bytes)
-            else {
-                return
+            try await far.send(ShareMessage.credentialsHost("registry.test").proto)
+            switch try ShareMessage(decoding: await far.receive()) {
+            case .credentials(let found): messages.withLock { $0.append("login of \(found.username)") }
+            case .anonymous: messages.withLock { $0.append("no login") }
+            default: break
             }
-            messages.withLock { $0.append(registryCredentials.map { "login of \($0.username)" } ?? "no login") }
         }
         return near
     }

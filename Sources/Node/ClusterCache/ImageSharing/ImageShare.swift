@@ -1,12 +1,14 @@
 package import Cluster
 package import ClusterModel
 package import ContentStore
+internal import Foundation
 internal import Gossip
 package import ImageSource
 internal import Interfaces
 package import Logging
 package import OCI
 package import Registry
+internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 
@@ -86,7 +88,7 @@ package final class ImageShare: ImageSharing {
 
     /// Returns the blob's transfer, and whether the caller must lead it.
     private func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (transfer: InFlightBlob, isLeader: Bool) {
-        let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
+        let fresh = InFlightBlob(writer: try content.ingest(), blob: blob)
         if plan.leadsToRegistry { fresh.enter(.holders) }
         return transfers.withLock { transfers in
             if let known = transfers[blob.digest] { return (known, false) }
@@ -100,17 +102,19 @@ package final class ImageShare: ImageSharing {
     package func resolutionFromPeers(
         of reference: Reference, to credentialsHashes: Set<CredentialsHash>
     ) async -> CachedResolution? {
+        // A credentials hash allows guessing passwords offline.
+        let hashes = hasClusterKey ? credentialsHashes.map(\.digest).sorted() : []
+        var query = Peerbuild_Peer_V1_ImageMessage.Resolve()
+        query.reference = reference.description
+        query.credentialsHashes = hashes.prefix(ShareMessage.credentialsHashesMax).map { Data($0.bytes) }
         for member in dialer.livePeers {
-            // A credentials hash allows guessing passwords offline.
-            let request = ShareMessage.resolve(
-                reference.description, credentialsHashes: hasClusterKey ? credentialsHashes.map(\.digest).sorted() : [])
             let response = try? await dialer.withStream(.image, to: member.id) { stream in
-                try await stream.send(request.proto)
+                try await stream.send(ShareMessage.resolve(query).proto)
                 return try await next(on: stream, within: Self.holderTimeout)
             }
-            guard case .resolution(let descriptor, let age) = response else { continue }
+            guard case .resolution(let found) = response, let descriptor = try? found.blob.descriptor() else { continue }
             return CachedResolution(
-                descriptor: descriptor, age: .seconds(Int64(age)), node: "node " + member.metadata.name)
+                descriptor: descriptor, age: .seconds(Int64(found.ageSeconds)), node: "node " + member.metadata.name)
         }
         return nil
     }
@@ -132,7 +136,7 @@ package final class ImageShare: ImageSharing {
             transfer.writer.abort()
             transfer.end(isStored)
         }
-        var attempts = Attempt.all(of: plan)[...]
+        var attempts = plan.steps[...]
         var isSingleSource = false
         var corruptPeers: Set<PeerID> = []
         var failure: (any Error)?
@@ -142,7 +146,6 @@ package final class ImageShare: ImageSharing {
             do {
                 if isSingleSource, transfer.written > 0 { transfer = try restart(transfer, of: blob) }
                 isSoleSource = transfer.written == 0
-                transfer.enter(attempt.phase)
                 guard try await pull(blob, attempt, into: transfer, source) else { continue }
                 try transfer.writer.commit(expected: blob.digest)
                 isStored = true
@@ -167,7 +170,7 @@ package final class ImageShare: ImageSharing {
                     metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
                 guard !isSingleSource else { continue }
                 isSingleSource = true
-                attempts = Attempt.all(of: self.plan(for: blob.digest, skipsOwners: true))[...]
+                attempts = self.plan(for: blob.digest, skipsOwners: true).steps[...]
             } catch let error as ContentStoreError {
                 throw error
             } catch {
@@ -183,7 +186,7 @@ package final class ImageShare: ImageSharing {
     ///
     /// Followers of the old one see a failure.
     private func restart(_ transfer: InFlightBlob, of blob: Descriptor) throws -> InFlightBlob {
-        let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
+        let fresh = InFlightBlob(writer: try content.ingest(), blob: blob)
         fresh.enter(.holders)
         transfers.withLock { $0[blob.digest] = fresh }
         transfer.writer.abort()
@@ -201,15 +204,20 @@ package final class ImageShare: ImageSharing {
 
     /// Pulls the rest of the blob; returns false if the source does not have it.
     private func pull(
-        _ blob: Descriptor, _ attempt: Attempt, into transfer: InFlightBlob, _ source: SharedSource
+        _ blob: Descriptor, _ attempt: SharePlan.Step, into transfer: InFlightBlob, _ source: SharedSource
     ) async throws -> Bool {
         switch attempt {
-        case .owner(let peer): try await pull(blob, .get, from: peer, into: transfer, source)
-        case .registry: try await pullFromRegistry(blob, into: transfer, source)
+        case .owner(let peer):
+            transfer.enter(.owner)
+            try await pull(blob, from: peer, isOwner: true, into: transfer, source)
+        case .registry:
+            transfer.enter(.registry)
+            try await pullFromRegistry(blob, into: transfer, source)
         case .holder(let peer):
+            transfer.enter(.holders)
             guard dialer.isLive(peer) else { return false }
             do {
-                try await pull(blob, .hold, from: peer, into: transfer, source)
+                try await pull(blob, from: peer, isOwner: false, into: transfer, source)
             } catch let error as ContentStoreError {
                 throw error
             } catch {
@@ -238,9 +246,7 @@ package final class ImageShare: ImageSharing {
             }
             guard skip < bytes.count else { return }
             try transfer.write(skip == 0 ? bytes : Array(bytes[skip...]))
-            source.progress(
-                ProgressStatus(
-                    blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
+            source.progress(transfer.status)
         }
         if isDocument {
             try append(try await source.provider.document(blob, bytesMax: Int(clamping: blob.size)))
@@ -255,59 +261,59 @@ package final class ImageShare: ImageSharing {
 
     // MARK: From peers
 
+    /// Pulls the rest of the blob from a peer.
+    ///
+    /// An owner pulls it for the cluster if it is not stored. Another peer sends it only if it is stored or currently
+    /// being pulled from the registry.
     private func pull(
-        _ blob: Descriptor, _ mode: ShareMessage.Mode, from peer: PeerID, into transfer: InFlightBlob,
-        _ source: SharedSource
+        _ blob: Descriptor, from peer: PeerID, isOwner: Bool, into transfer: InFlightBlob, _ source: SharedSource
     ) async throws {
-        try await dialer.withStream(.image, to: peer) {
-            try await pull(blob, mode, on: $0, from: peer, into: transfer, source)
-        }
-    }
-
-    private func pull(
-        _ blob: Descriptor, _ mode: ShareMessage.Mode, on stream: any PeerStream, from peer: PeerID,
-        into transfer: InFlightBlob, _ source: SharedSource
-    ) async throws {
-        let fetch = ShareMessage.Fetch(
-            mode: mode, blob: blob, offset: UInt64(transfer.written), repository: source.reference.name)
-        try await stream.send(ShareMessage.fetch(fetch).proto)
-        let timeout = mode == .get ? Self.ownerIdleTimeout : Self.holderTimeout
-        var requests = 0
-        while true {
-            switch try await next(on: stream, within: timeout) {
-            case .bytes(let bytes):
-                try transfer.write(bytes)
-                counters.add(pulled: Int64(bytes.count), from: peer)
-                TransferStats.current?.add(pulled: Int64(bytes.count), from: peer)
-                source.progress(
-                    ProgressStatus(
-                        blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
-            case .waiting: continue
-            case .credentialsRequest(let host):
-                requests += 1
-                guard requests <= Self.credentialsRequestsMax else {
-                    throw ShareError.malformed("too many requests for credentials")
+        try await dialer.withStream(.image, to: peer) { stream in
+            var fetch = Peerbuild_Peer_V1_ImageMessage.Fetch()
+            (fetch.pull, fetch.blob) = (isOwner, Peerbuild_Peer_V1_Blob(blob))
+            (fetch.offset, fetch.repository) = (UInt64(transfer.written), source.reference.name)
+            try await stream.send(ShareMessage.fetch(fetch).proto)
+            var requests = 0
+            while true {
+                switch try await next(on: stream, within: isOwner ? Self.ownerIdleTimeout : Self.holderTimeout) {
+                case .data(let bytes):
+                    try transfer.write([UInt8](bytes))
+                    counters.add(pulled: Int64(bytes.count), from: peer)
+                    TransferStats.current?.add(pulled: Int64(bytes.count), from: peer)
+                    source.progress(transfer.status)
+                case .waiting: continue
+                case .credentialsHost(let host):
+                    requests += 1
+                    guard requests <= Self.credentialsRequestsMax else {
+                        throw ShareError.malformed("too many requests for credentials")
+                    }
+                    var reply = ShareMessage.anonymous(true).proto
+                    if hasClusterKey, let found = try await source.credentials.credentials(forHost: host) {
+                        reply.credentials = .with { ($0.username, $0.secret) = (found.username, found.secret) }
+                    }
+                    try await stream.send(reply)
+                case .tokenRequest(let request):
+                    requests += 1
+                    guard requests <= Self.credentialsRequestsMax else {
+                        throw ShareError.malformed("too many requests for tokens")
+                    }
+                    var reply = ShareMessage.noToken(true).proto
+                    let challenge = PeerMessage.tokenRequest(request)
+                    if hasClusterKey, let token = try await source.credentials.token(for: challenge) {
+                        reply.token.text = token.text
+                        reply.token.lifetimeSeconds = UInt32(clamping: token.lifetimeSeconds)
+                    }
+                    try await stream.send(reply)
+                case .end: return
+                case .refused(let reason): throw ShareError.refused(reason)
+                default: throw ShareError.malformed("an unexpected message")
                 }
-                let registryCredentials = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
-                try await stream.send(ShareMessage.registryCredentials(registryCredentials).proto)
-            case .tokenRequest(let request):
-                requests += 1
-                guard requests <= Self.credentialsRequestsMax else {
-                    throw ShareError.malformed("too many requests for tokens")
-                }
-                let token = hasClusterKey ? try await source.credentials.token(for: request) : nil
-                try await stream.send(ShareMessage.token(token).proto)
-            case .end: return
-            case .refused(let reason): throw ShareError.refused(reason)
-            case .fetch, .registryCredentials, .token, .resolve, .resolution:
-                throw ShareError.malformed("an unexpected message")
             }
         }
     }
 
     private func next(on stream: any PeerStream, within timeout: Duration) async throws -> ShareMessage {
         let bytes = try await withTimeout(timeout, orThrow: ShareError.stalled) { try await stream.receive() }
-        guard let bytes else { throw ShareError.ended }
         return try ShareMessage(decoding: bytes)
     }
 
@@ -318,26 +324,25 @@ package final class ImageShare: ImageSharing {
         guard let first = try await stream.receive() else { return }
         switch try ShareMessage(decoding: first) {
         case .fetch(let fetch): try await serve(fetch, stream)
-        case .resolve(let text, let credentialsHashes): try await resolution(of: text, to: credentialsHashes, stream)
+        case .resolve(let query): try await resolve(query, stream)
         default: throw PeerCallError.malformed("an unexpected message")
         }
         await stream.finish()
     }
 
-    private func serve(_ fetch: ShareMessage.Fetch, _ stream: any PeerStream) async throws {
-        let blob = fetch.blob
-        // `ShareMessage` validates the blob's size, but not the offset.
+    private func serve(_ fetch: Peerbuild_Peer_V1_ImageMessage.Fetch, _ stream: any PeerStream) async throws {
+        let blob = try fetch.blob.descriptor()
         guard let offset = Int64(exactly: fetch.offset), offset <= blob.size else {
             return try await refuse("offset \(fetch.offset) exceeds the blob's \(blob.size) bytes", stream)
         }
         if content.contains(blob.digest) { return try await send(blob.digest, from: offset, on: stream) }
         if let transfer = transfer(of: blob.digest) {
-            guard fetch.mode == .get ? await becomesFollowable(transfer) : transfer.isFromRegistry else {
+            guard fetch.pull ? await becomesFollowable(transfer) : transfer.isFromRegistry else {
                 return try await refuse("it is still waiting for the blob", stream)
             }
             return try await follow(transfer, blob.digest, from: offset, stream)
         }
-        guard fetch.mode == .get else { return try await refuse("it does not have the blob", stream) }
+        guard fetch.pull else { return try await refuse("it does not have the blob", stream) }
         guard !isBusy else { return try await refuse("it is busy", stream) }
         let plan = plan(for: blob.digest, skipsOwners: true)
         let (transfer, isLeader) = try begin(blob, plan)
@@ -357,14 +362,7 @@ package final class ImageShare: ImageSharing {
 
     /// Whether a transfer can be followed within `followTimeout`.
     private func becomesFollowable(_ transfer: InFlightBlob) async -> Bool {
-        do {
-            try await withTimeout(Self.followTimeout, orThrow: ShareError.stalled) {
-                try await transfer.waitUntilFollowable()
-            }
-            return true
-        } catch {
-            return false
-        }
+        (try? await withTimeout(Self.followTimeout) { try await transfer.waitUntilFollowable() }) != nil
     }
 
     private func refuse(_ reason: String, _ stream: any PeerStream) async throws {
@@ -380,11 +378,11 @@ package final class ImageShare: ImageSharing {
             position += Int64(bytes.count)
             try await send(bytes, on: stream)
         }
-        try await stream.send(ShareMessage.end.proto)
+        try await stream.send(ShareMessage.end(true).proto)
     }
 
     private func send(_ bytes: [UInt8], on stream: any PeerStream) async throws {
-        try await stream.send(ShareMessage.bytes(bytes).proto)
+        try await stream.send(ShareMessage.data(Data(bytes)).proto)
         counters.add(\.layerBytesServed, UInt64(bytes.count))
     }
 
@@ -395,7 +393,7 @@ package final class ImageShare: ImageSharing {
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
                 while true {
-                    try await stream.send(ShareMessage.waiting.proto)
+                    try await stream.send(ShareMessage.waiting(true).proto)
                     try await Task.sleep(for: Self.keepaliveInterval)
                 }
             }
@@ -415,49 +413,16 @@ package final class ImageShare: ImageSharing {
         }
     }
 
-    private func resolution(of text: String, to credentialsHashes: [Digest], _ stream: any PeerStream) async throws {
-        let reference = try Reference(parsing: text)
-        guard
-            let recent = await resolutions.recent(
-                reference, to: Set(credentialsHashes.map(CredentialsHash.init(digest:))))
-        else {
+    /// Sends a recent resolution of a reference that was public or used the requester's credentials.
+    private func resolve(_ query: Peerbuild_Peer_V1_ImageMessage.Resolve, _ stream: any PeerStream) async throws {
+        let hashes = try query.credentialsHashes.map { CredentialsHash(digest: try PeerMessage.digest($0)) }
+        guard let recent = await resolutions.recent(try Reference(parsing: query.reference), to: Set(hashes)) else {
             return try await refuse("it has not resolved the reference for these credentials", stream)
         }
-        let age = UInt32(clamping: recent.age.components.seconds)
-        try await stream.send(ShareMessage.resolution(recent.descriptor, ageSeconds: age).proto)
-    }
-}
-
-/// One source from which a blob is pulled.
-private enum Attempt {
-    case owner(PeerID)
-    case holder(PeerID)
-    case registry
-
-    static func all(of plan: SharePlan) -> [Attempt] {
-        plan.steps.flatMap { step -> [Attempt] in
-            switch step {
-            case .owner(let peer): [.owner(peer)]
-            case .holders(let peers): peers.map(Attempt.holder)
-            case .registry: [.registry]
-            }
-        }
-    }
-
-    /// The transfer's phase during this attempt.
-    var phase: InFlightBlob.Phase {
-        switch self {
-        case .owner: .owner
-        case .holder: .holders
-        case .registry: .registry
-        }
-    }
-
-    var peer: PeerID? {
-        switch self {
-        case .owner(let peer), .holder(let peer): peer
-        case .registry: nil
-        }
+        var reply = Peerbuild_Peer_V1_ImageMessage()
+        reply.resolution.blob = Peerbuild_Peer_V1_Blob(recent.descriptor)
+        reply.resolution.ageSeconds = UInt32(clamping: recent.age.components.seconds)
+        try await stream.send(reply)
     }
 }
 
@@ -470,23 +435,23 @@ private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
-        guard case .registryCredentials(let registryCredentials) = try await reply(to: .credentialsRequest(host: host))
-        else {
-            throw ShareError.malformed("an unexpected response to a request for credentials")
+        switch try await reply(to: .credentialsHost(host)) {
+        case .credentials(let found): RegistryCredentials(username: found.username, secret: found.secret)
+        case .anonymous: nil
+        default: throw ShareError.malformed("an unexpected response to a request for credentials")
         }
-        return registryCredentials
     }
 
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
-        guard case .token(let token) = try await reply(to: .tokenRequest(request)) else {
-            throw ShareError.malformed("an unexpected response to a request for a token")
+        switch try await reply(to: .tokenRequest(PeerMessage.tokenRequest(request))) {
+        case .token(let token): RegistryToken(text: token.text, lifetimeSeconds: Int64(token.lifetimeSeconds))
+        case .noToken: nil
+        default: throw ShareError.malformed("an unexpected response to a request for a token")
         }
-        return token
     }
 
     private func reply(to message: ShareMessage) async throws -> ShareMessage {
         try await stream.send(message.proto)
-        guard let bytes = try await stream.receive() else { throw ShareError.ended }
-        return try ShareMessage(decoding: bytes)
+        return try ShareMessage(decoding: await stream.receive())
     }
 }

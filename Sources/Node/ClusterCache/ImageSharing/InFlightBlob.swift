@@ -1,5 +1,6 @@
 internal import ContentStore
 internal import Interfaces
+internal import OCI
 internal import Synchronization
 
 /// A blob that is being downloaded to this node.
@@ -25,16 +26,17 @@ final class InFlightBlob: Sendable {
     }
 
     let writer: BlobWriter
-    /// The maximum size of the blob.
-    private let bytesMax: Int64
+    private let blob: Descriptor
     private let state = Mutex(State())
 
-    init(writer: BlobWriter, bytesMax: Int64) {
+    init(writer: BlobWriter, blob: Descriptor) {
         self.writer = writer
-        self.bytesMax = bytesMax
+        self.blob = blob
     }
 
     var written: Int64 { state.withLock { $0.written } }
+    /// The progress line of the transfer.
+    var status: ProgressStatus { ProgressStatus(blob.digest.description, current: written, total: blob.size) }
     /// Whether the blob is currently being pulled from the registry.
     var isFromRegistry: Bool { state.withLock { $0.phase == .registry } }
     /// Whether peers can wait for the transfer without a deadlock: it is not waiting for an owner, or data is arriving.
@@ -52,8 +54,8 @@ final class InFlightBlob: Sendable {
 
     /// Appends bytes and wakes the followers.
     func write(_ bytes: [UInt8]) throws {
-        guard written + Int64(bytes.count) <= bytesMax else {
-            throw ShareError.malformed("more than the \(bytesMax) bytes of the blob")
+        guard written + Int64(bytes.count) <= blob.size else {
+            throw ShareError.malformed("more than the \(blob.size) bytes of the blob")
         }
         try writer.write(bytes)
         update { $0.written += Int64(bytes.count) }

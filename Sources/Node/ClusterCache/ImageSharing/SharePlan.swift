@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Gossip
 internal import OCI
 
 /// The order in which a node tries the sources of a registry blob, so that the cluster pulls it from the registry once.
@@ -6,12 +7,20 @@ internal import OCI
 /// All nodes compute the same ranking of members for each blob. The first one is the blob's owner, which pulls it for
 /// all. A node that is asked to act as the owner never asks another owner, so waits cannot form a cycle.
 struct SharePlan: Equatable {
+    /// One source from which a blob is pulled.
     enum Step: Equatable {
         /// Ask this node to pull the blob for the cluster.
         case owner(PeerID)
-        /// Ask these nodes in turn whether they have the blob.
-        case holders([PeerID])
+        /// Ask this node whether it has the blob.
+        case holder(PeerID)
         case registry
+
+        var peer: PeerID? {
+            switch self {
+            case .owner(let peer), .holder(let peer): peer
+            case .registry: nil
+            }
+        }
     }
 
     /// The number of owners that are tried before the registry.
@@ -28,23 +37,13 @@ struct SharePlan: Equatable {
     /// `skipsOwners` is true if this node was asked to be the owner, or if the first attempt returned corrupt data.
     /// `peers` are the live peers without `own`. The `distrusted` ones are never owners and are tried last.
     init(for blob: Digest, own: PeerID, peers: [PeerID], distrusted: Set<PeerID> = [], skipsOwners: Bool) {
-        func ranked(_ nodes: [PeerID]) -> [PeerID] {
-            nodes.sorted {
-                (RendezvousHash.weight(of: $0, for: blob), $0) > (RendezvousHash.weight(of: $1, for: blob), $1)
-            }
-        }
-        let ranking = ranked([own] + peers.filter { !distrusted.contains($0) })
+        let ranking = RendezvousHash.ranked([own] + peers.filter { !distrusted.contains($0) }, for: blob)
         let others = ranking.filter { $0 != own }
         let owners = skipsOwners ? [] : Array(ranking.prefix(Self.ownersMax).prefix { $0 != own })
-        var steps = owners.map(Step.owner)
-        if owners.count < Self.ownersMax {
-            let holders = Array(others.prefix(Self.holdersBeforeRegistryMax))
-            if !holders.isEmpty { steps.append(.holders(holders)) }
-        }
-        steps.append(.registry)
-        let last = others + ranked(peers.filter(distrusted.contains))
-        if !last.isEmpty { steps.append(.holders(last)) }
-        self.steps = steps
+        let first = others.prefix(owners.count < Self.ownersMax ? Self.holdersBeforeRegistryMax : 0)
+        let last = others + RendezvousHash.ranked(peers.filter(distrusted.contains), for: blob)
+        let beforeRegistry: [Step] = owners.map(Step.owner) + first.map(Step.holder)
+        steps = beforeRegistry + [.registry] + last.map(Step.holder)
     }
 
     /// Whether other nodes may wait for this plan, because it leads to the registry rather than to another owner.
