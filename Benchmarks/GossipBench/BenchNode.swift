@@ -41,12 +41,9 @@ struct BenchNode {
                 name: "bench-\(number)", address: address, platforms: ["linux/amd64"], version: "bench", slots: 2),
             random: SplitMix64(seed: UInt64(number)), now: .zero)
         let shell = MembershipShell(
-            membership: membership, links: links,
-            dependencies: MembershipShell.Dependencies(
-                origin: setup.origin, wallClock: { MembershipShell.systemWallClock },
-                lookUpSeeds: { seeds }, advanceBootID: { BootID.make(unixSeconds: 1_000, after: $0) },
-                start: { work in Task { await work() } }),
-            logger: logger)
+            membership: membership, links: links, jobs: TaskRegistry(), logger: logger, origin: setup.origin,
+            wallClock: { MembershipShell.systemWallClock }, lookUpSeeds: { seeds },
+            nextBootID: { BootID.make(unixSeconds: 1_000, after: $0) })
         await links.setHandler { _, _, stream in
             do {
                 try await shell.serveExchange(stream)

@@ -10,42 +10,20 @@ package import Wire
 ///
 /// Like `MembershipShell`, it runs on the event loop of the peer links.
 package actor ClusterShell: ClusterMembership {
-    /// The callbacks through which the rest of the node receives cluster events.
-    package struct Listener: Sendable {
-        var changed: @Sendable (MemberChange) async -> Void
-        var delivered: @Sendable ([UInt8], PeerID) async -> Void
-        /// Receives a datagram that a member sent only to this node.
-        var deliveredDirect: @Sendable ([UInt8], PeerID) async -> Void
-        /// Receives a member whose cache maps differ from this node's.
-        var mapRootDiffers: @Sendable (PeerID) async -> Void
-        var persist: @Sendable ([MemberSnapshot]) -> Void
-
-        package init(
-            changed: @escaping @Sendable (MemberChange) async -> Void,
-            delivered: @escaping @Sendable ([UInt8], PeerID) async -> Void,
-            deliveredDirect: @escaping @Sendable ([UInt8], PeerID) async -> Void,
-            mapRootDiffers: @escaping @Sendable (PeerID) async -> Void,
-            persist: @escaping @Sendable ([MemberSnapshot]) -> Void
-        ) {
-            self.changed = changed
-            self.delivered = delivered
-            self.deliveredDirect = deliveredDirect
-            self.mapRootDiffers = mapRootDiffers
-            self.persist = persist
-        }
-    }
-
     /// The capacity of the event queue: a few minutes' worth in a cluster of hundreds.
     static let eventsMax = 65_536
 
     /// The time for which a departed member is still listed; an autoscaler replaces many nodes a day.
     private static let leftMemberTTL = Duration.seconds(300)
 
-    /// An event for the listener; events are delivered in order.
-    enum Event: Sendable {
+    /// An event for the rest of the node; events are delivered in order.
+    package enum Event: Sendable {
         case changed(MemberChange)
+        /// A record that a member published.
         case delivered([UInt8], PeerID)
+        /// A datagram that a member sent only to this node.
         case deliveredDirect([UInt8], PeerID)
+        /// This member's cache maps differ from this node's.
         case mapRootDiffers(PeerID)
     }
 
@@ -53,7 +31,7 @@ package actor ClusterShell: ClusterMembership {
     private let shell: MembershipShell
     private let links: PeerLinks
     private let logger: Logger
-    private var listener: Listener?
+    private let snapshotFile: MemberSnapshotFile
     private let (events, eventFeed) = AsyncStream.makeStream(
         of: Event.self, bufferingPolicy: .bufferingOldest(eventsMax))
     private var causes = RateLimitedLog<Cause>()
@@ -68,8 +46,9 @@ package actor ClusterShell: ClusterMembership {
     /// Whether a clone kept this node's identity, which makes the member table stale.
     private var hasRelinquishedIdentity = false
 
-    package init(selfID: PeerID, own: Member, shell: MembershipShell, links: PeerLinks, logger: Logger) {
-        self.selfID = selfID
+    package init(own: Member, shell: MembershipShell, links: PeerLinks, file: MemberSnapshotFile, logger: Logger) {
+        selfID = own.id
+        snapshotFile = file
         self.shell = shell
         self.links = links
         self.logger = logger
@@ -79,8 +58,7 @@ package actor ClusterShell: ClusterMembership {
     package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
 
     /// Runs the protocol until the task is cancelled.
-    package func run(seeds: [PeerAddress], listener: Listener) async {
-        self.listener = listener
+    package func run(seeds: [PeerAddress], listener: @escaping @Sendable (Event) async -> Void) async {
         do {
             try await shell.begin(seeds: seeds) { [weak self] output in self?.assumeIsolated { $0.receive(output) } }
         } catch {
@@ -90,14 +68,7 @@ package actor ClusterShell: ClusterMembership {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { [events] in
                 // Strictly in order: a reordered death and return would leave a member in the wrong state.
-                for await item in events {
-                    switch item {
-                    case .changed(let change): await listener.changed(change)
-                    case .delivered(let bytes, let peer): await listener.delivered(bytes, peer)
-                    case .deliveredDirect(let bytes, let peer): await listener.deliveredDirect(bytes, peer)
-                    case .mapRootDiffers(let peer): await listener.mapRootDiffers(peer)
-                    }
-                }
+                for await event in events { await listener(event) }
             }
             // Ends when the links stop or the task is cancelled; datagrams go to their handler instead.
             for await _ in links.datagrams {}
@@ -108,11 +79,8 @@ package actor ClusterShell: ClusterMembership {
     /// Announces that this node leaves and waits until that is broadcast; returns at once if it has already left.
     package func leave() async { await shell.leave() }
 
-    /// Gossips this node's load; a change of its class is pushed at once.
-    package func setLoad(_ load: LoadRecord) { handle(.loadChanged(load)) }
-
-    /// Gossips how many cache keys and bytes this node holds.
-    package func setCacheSummary(_ cacheSummary: CacheSummary) { handle(.cacheSummaryChanged(cacheSummary)) }
+    /// Passes an event to the protocol, such as a change of this node's load or a record to send.
+    package func handle(_ event: Membership.Event) { shell.assumeIsolated { $0.handle(event) } }
 
     /// The protocol's counters since the start.
     package var counters: GossipCounters { state.report }
@@ -142,8 +110,6 @@ package actor ClusterShell: ClusterMembership {
 
     package nonisolated var isDraining: Bool { draining.withLock { $0 } }
 
-    func publish(_ record: [UInt8], isUrgent: Bool = true) { handle(.publish(record, isUrgent: isUrgent)) }
-
     /// Applies `change` to this node's metadata, announces the result, and returns the closure's value.
     package func announce<Value: Sendable>(_ change: @Sendable (inout MemberMetadata) -> Value) -> Value {
         var metadata = state.own.metadata
@@ -152,17 +118,8 @@ package actor ClusterShell: ClusterMembership {
         return value
     }
 
-    /// Sends one datagram to one member, best effort.
-    package func sendDirect(_ record: [UInt8], to peer: PeerID) { handle(.sendDirect(record, to: peer)) }
-
-    /// The maximum size of a record for `sendDirect`.
+    /// The maximum size of a record for `Membership.Event.sendDirect`.
     package var directBytesMax: Int { state.directBytesMax }
-
-    /// Replaces the addresses of the seeds.
-    package func seedsResolved(_ addresses: [PeerAddress]) { handle(.seedsResolved(addresses)) }
-
-    /// Sets the root hash over the cache maps that this node knows.
-    func setMapRoot(_ root: UInt32) { handle(.mapRootChanged(root)) }
 
     /// All members in the table, including this node, sorted by ID.
     package var allMembers: [Member] { hasRelinquishedIdentity ? [state.own] : state.members }
@@ -178,16 +135,12 @@ package actor ClusterShell: ClusterMembership {
 
     private var state: Membership { shell.assumeIsolated { $0.state } }
 
-    private func handle(_ event: Membership.Event) { shell.assumeIsolated { $0.handle(event) } }
-
     private func receive(_ output: MembershipShell.Output) {
         switch output {
-        case .changed(let change): report(change)
+        case .event(.changed(let change)): report(change)
+        case .event(let event): enqueue(event)
         case .notice(let notice): log(notice)
-        case .delivered(let bytes, let peer): enqueue(.delivered(bytes, peer))
-        case .deliveredDirect(let bytes, let peer): enqueue(.deliveredDirect(bytes, peer))
-        case .mapRootDiffers(let peer): enqueue(.mapRootDiffers(peer))
-        case .persist(let members): listener?.persist(members)
+        case .persist(let members): snapshotFile.save(members)
         case .clockJumped(let step): logClockJump(step)
         }
     }
@@ -225,12 +178,7 @@ package actor ClusterShell: ClusterMembership {
         enqueue(.changed(MemberChange(kind: wasAllowed ? .suspected : .returned, member: member)))
     }
 
-    nonisolated func takeFailedDials() -> Set<PeerID> {
-        failedDials.withLock { peers in
-            defer { peers = [] }
-            return peers
-        }
-    }
+    nonisolated func takeFailedDials() -> Set<PeerID> { failedDials.withLock { exchange(&$0, with: []) } }
 
     func enqueue(_ item: Event) {
         guard case .dropped = eventFeed.yield(item) else { return }

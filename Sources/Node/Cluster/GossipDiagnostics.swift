@@ -8,34 +8,11 @@ package import Wire
 package struct GossipDiagnostics {
     package private(set) var counters: [String: UInt64] = [:]
 
-    /// The counters that the shells keep, as opposed to the protocols.
-    package struct Shells {
-        package var localHealth = 0
-        package var keyExchanges: (made: UInt64, failed: UInt64) = (0, 0)
-        package var clockJumps: UInt64 = 0
-        /// Cluster events that were dropped because their queue was full.
-        package var eventsDropped: UInt64 = 0
-        package var seedsUnresolved: UInt64 = 0
-        /// Malformed multicast DNS messages; 0 if discovery is off.
-        package var discoveriesMalformed: UInt64 = 0
-        /// Live peers whose digest is ahead of this node's copy.
-        package var digestsBehind = 0
-
-        package init() {}
-    }
-
     /// Gives each counter its name, such as `probes.failed`.
-    package init(gossip: GossipCounters, links: LinkCounters, map: MapCounters, shells: Shells) {
+    package init(gossip: GossipCounters, links: LinkCounters, map: MapCounters) {
         add(links)
-        add("keys", ["ringsExchanged": shells.keyExchanges.made, "ringsFailed": shells.keyExchanges.failed])
-        counters["localHealth"] = UInt64(max(0, shells.localHealth))
-        counters["clockJumps"] = shells.clockJumps
-        counters["newsDropped"] = shells.eventsDropped
-        counters["seedsUnresolved"] = shells.seedsUnresolved
-        counters["mdns.malformed"] = shells.discoveriesMalformed
         add(gossip)
         add(map)
-        counters["cacheMap.digestsBehind"] = UInt64(shells.digestsBehind)
     }
 
     private mutating func add(_ links: LinkCounters) {

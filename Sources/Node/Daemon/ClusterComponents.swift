@@ -21,8 +21,6 @@ struct ClusterComponents: Sendable {
     let stalls: StallMonitor
     let seeds: SeedResolver
     let discovery: MDNSDiscovery?
-    /// Persists the known members across restarts.
-    let snapshotFile: MemberSnapshotFile
     /// The address that peers use.
     let address: PeerAddress
     /// The port on which the node listens for peers.
@@ -51,7 +49,7 @@ struct ClusterComponents: Sendable {
         }
         (self.address, boundPort) = (address, bound.port)
         let origin = ContinuousClock.now
-        snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
+        let snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
         seeds = SeedResolver(seeds: settings.cluster.join, links: links, logger: logger)
         announcedAddresses = HostNetwork.routableAddresses()
         var gossip = GossipConfiguration()
@@ -67,9 +65,12 @@ struct ClusterComponents: Sendable {
             configuration: gossip, id: root.selfID, bootID: root.bootID, metadata: metadata,
             remembered: snapshotFile.load(), random: SplitMix64(seed: settings.process.randomSeed), now: .zero)
         let shell = MembershipShell(
-            membership: membership, links: links,
-            dependencies: Self.dependencies(settings, root.path, origin, seeds, jobs), logger: logger)
-        cluster = ClusterShell(selfID: root.selfID, own: membership.own, shell: shell, links: links, logger: logger)
+            membership: membership, links: links, jobs: jobs, logger: logger, origin: origin,
+            wallClock: settings.process.wallClock, lookUpSeeds: { [seeds] in await seeds.lookUp() },
+            nextBootID: { [file = root.path + "/boot"] in
+                try BootID.next(file: file, unixSeconds: UInt32(clamping: PeerLinks.unixSeconds), above: $0)
+            })
+        cluster = ClusterShell(own: membership.own, shell: shell, links: links, file: snapshotFile, logger: logger)
         stalls = StallMonitor(cluster: cluster, links: links, jobs: jobs, logger: logger)
 
         let loadChanged = { @Sendable [loadSignal] in await loadSignal.fire() }
@@ -127,19 +128,6 @@ struct ClusterComponents: Sendable {
         metadata.capabilities = settings.configuredCapabilities.union(
             LocalCapabilities.detect(CDIDeviceCache(settings.devices)))
         return metadata
-    }
-
-    private static func dependencies(
-        _ settings: NodeConfiguration, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedResolver,
-        _ jobs: TaskRegistry
-    ) -> MembershipShell.Dependencies {
-        MembershipShell.Dependencies(
-            origin: origin, wallClock: settings.process.wallClock,
-            lookUpSeeds: { await seeds.lookUp() },
-            advanceBootID: {
-                try BootID.next(file: root + "/boot", unixSeconds: UInt32(clamping: PeerLinks.unixSeconds), above: $0)
-            },
-            start: { jobs.start(nil, $0) })
     }
 
     /// Returns a factory that builds the cache map exchange from the local records, whenever the cluster's map key

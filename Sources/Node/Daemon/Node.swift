@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import CacheRecords
 internal import Cluster
 internal import ClusterCache
@@ -207,7 +208,7 @@ package final class Node: Sendable {
         await discover()
         let addresses = await peers.seeds.lookUp()
         await withTaskGroup(of: Void.self) { group in
-            group.addTask { await self.peers.cluster.run(seeds: addresses, listener: self.listener()) }
+            group.addTask { await self.peers.cluster.run(seeds: addresses) { await self.handle($0) } }
             group.addTask { await self.watchLoad() }
             group.addTask { await self.coordinator.rebalancer.run() }
             group.addTask { await self.maintainLayerMetadata() }
@@ -250,7 +251,7 @@ package final class Node: Sendable {
         jobs.start { [seeds = peers.seeds, cluster = peers.cluster] in
             await found.forEach { addresses in
                 await seeds.setDiscovered(addresses)
-                await cluster.seedsResolved(seeds.lookUp())
+                await cluster.handle(.seedsResolved(seeds.lookUp()))
             }
         }
         await discovery.start { found.put($0) }
@@ -258,16 +259,14 @@ package final class Node: Sendable {
 
     func finishLeaving() { leaving.withLock(\.self)?.finish() }
 
-    private func listener() -> ClusterShell.Listener {
-        let (digests, snapshotFile) = (peers.digests, peers.snapshotFile)
-        return ClusterShell.Listener(
-            changed: { [weak self] in await self?.memberChanged($0) },
-            delivered: { await digests.received($0, from: $1) },
-            deliveredDirect: { [doctor = server.doctor] in
-                if !doctor.receiveProbe($0, from: $1) { await digests.receivedDirect($0, from: $1) }
-            },
-            mapRootDiffers: { await digests.rootDiffers($0) },
-            persist: { snapshotFile.save($0) })
+    private func handle(_ event: ClusterShell.Event) async {
+        switch event {
+        case .changed(let change): await memberChanged(change)
+        case .delivered(let bytes, let peer): await peers.digests.handle(.delivered(bytes, from: peer))
+        case .deliveredDirect(let bytes, let peer):
+            if !server.doctor.receiveProbe(bytes, from: peer) { await peers.digests.handle(.direct(bytes, from: peer)) }
+        case .mapRootDiffers(let peer): await peers.digests.handle(.rootDiffers(peer))
+        }
     }
 
     private func memberChanged(_ change: MemberChange) async {

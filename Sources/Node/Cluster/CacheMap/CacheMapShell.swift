@@ -3,6 +3,7 @@ package import ClusterModel
 internal import Foundation
 package import Gossip
 package import Logging
+package import Solver
 internal import Tasks
 internal import Wire
 
@@ -14,13 +15,6 @@ package actor CacheMapShell {
 
     /// Creates this node's `MapExchange` from the map key, the epoch, the cluster size and the last run's position.
     package typealias ExchangeMaker = @Sendable ([UInt8], UInt32, Int, SavedPosition?) throws -> MapExchange
-
-    /// A message for the membership protocol; they are delivered in the order of the effects.
-    private enum Outgoing: Sendable {
-        case publish([UInt8], isUrgent: Bool)
-        case direct([UInt8], PeerID)
-        case root(UInt32)
-    }
 
     private static let fetchTimeout = Duration.seconds(60)
     private static let timer = "cache-map-timer"
@@ -41,8 +35,9 @@ package actor CacheMapShell {
     private let loadChanged: @Sendable () async -> Void
     private var queryHandler: QueryHandler?
     private var warnings = RateLimitedLog<String>()
+    /// The events for the membership protocol, which are delivered in the order of the effects.
     private let (outgoing, outgoingFeed) = AsyncStream.makeStream(
-        of: Outgoing.self, bufferingPolicy: .bufferingOldest(outgoingMax))
+        of: Membership.Event.self, bufferingPolicy: .bufferingOldest(outgoingMax))
 
     package init(
         exchange: MapExchange, makeExchange: @escaping ExchangeMaker, queries: KeyQueryBatcher, cluster: ClusterShell,
@@ -67,16 +62,8 @@ package actor CacheMapShell {
     /// `queryHandler` answers peers' queries.
     package func start(_ queryHandler: @escaping QueryHandler) {
         self.queryHandler = queryHandler
-        outgoingFeed.yield(.root(exchange.mapRoot))
-        jobs.start { [outgoing, cluster] in
-            for await item in outgoing {
-                switch item {
-                case .publish(let bytes, let isUrgent): await cluster.publish(bytes, isUrgent: isUrgent)
-                case .direct(let bytes, let peer): await cluster.sendDirect(bytes, to: peer)
-                case .root(let root): await cluster.setMapRoot(root)
-                }
-            }
-        }
+        outgoingFeed.yield(.mapRootChanged(exchange.mapRoot))
+        jobs.start { [outgoing, cluster] in for await event in outgoing { await cluster.handle(event) } }
     }
 
     // MARK: View
@@ -125,10 +112,8 @@ package actor CacheMapShell {
 
     /// Records that these local results were just used, without waiting.
     package nonisolated func used(_ entries: [MapEntry]) {
-        jobs.start { await self.recordUse(entries) }
+        jobs.start { await self.handle(.used(entries)) }
     }
-
-    private func recordUse(_ entries: [MapEntry]) { handle(.used(entries)) }
 
     /// Withdraws keys.
     ///
@@ -139,13 +124,6 @@ package actor CacheMapShell {
     }
 
     // MARK: Cluster
-
-    /// Handles an announcement that arrived by gossip.
-    package func received(_ record: [UInt8], from peer: PeerID) { handle(.delivered(record, from: peer)) }
-    /// Handles a datagram that a member sent only to this node.
-    package func receivedDirect(_ record: [UInt8], from peer: PeerID) { handle(.direct(record, from: peer)) }
-    /// Compares digests with a member whose map root differs.
-    package func rootDiffers(_ peer: PeerID) { handle(.rootDiffers(peer)) }
 
     /// Updates the live members, and drops the digest of one that is down.
     ///
@@ -173,7 +151,7 @@ package actor CacheMapShell {
         } catch {
             return logger.error("the cache map cannot use the new key", metadata: ["error": "\(error)"])
         }
-        outgoingFeed.yield(.root(exchange.mapRoot))
+        outgoingFeed.yield(.mapRootChanged(exchange.mapRoot))
         save(exchange.own.saved)
         for (peer, boot) in live.sorted(by: { $0.key < $1.key }) {
             handle(.member(peer, isLive: true, bootID: boot, clusterSize: clusterSize))
@@ -203,9 +181,7 @@ package actor CacheMapShell {
     // MARK: Exact queries
 
     /// Asks `peer` whether it holds a key, in a datagram that is shared with other queries.
-    ///
-    /// Returns nil on timeout.
-    package func sendQuery(_ key: CacheKey, at peer: PeerID) async -> KeyQueryBatcher.Answer? {
+    package func sendQuery(_ key: CacheKey, at peer: PeerID) async -> RecordSearch.Answer {
         await withCheckedContinuation { continuation in
             guard queries.add(key, peer, continuation) else { return }
             // The solver queries many keys at once; yielding lets them be batched.
@@ -224,7 +200,7 @@ package actor CacheMapShell {
         for effect in effects {
             switch effect {
             case .send(let request, let peer):
-                outgoingFeed.yield(.direct(DigestMessage.have(request).encoded(), peer))
+                outgoingFeed.yield(.sendDirect(DigestMessage.have(request).encoded(), to: peer))
                 wakeForAnswer()
             case .answered(let id, let answer, let peer):
                 let (confirmed, denied) = queries.finish(id, answer)
@@ -236,40 +212,33 @@ package actor CacheMapShell {
 
     private func wakeForAnswer() {
         jobs.start {
-            do {
-                try await Task.sleep(for: HaveExchange.responseTimeout)
-            } catch {
-                // The node is stopping; the waiters are still resumed.
-            }
+            // If the node is stopping, the waiters are still resumed.
+            try? await Task.sleep(for: HaveExchange.responseTimeout)
             await self.expireQueries()
         }
     }
 
-    private func expireQueries() { perform(queries.expire(at: now)) }
+    private func expireQueries() { perform(queries.exchange.expire(at: now)) }
 
     private func answer(_ request: HaveQuery, to peer: PeerID) {
         guard let queryHandler else { return }
-        jobs.start {
-            let answer = await queryHandler(request)
-            await self.send(answer, to: peer)
+        jobs.start { [outgoingFeed] in
+            outgoingFeed.yield(.sendDirect(DigestMessage.haveResponse(await queryHandler(request)).encoded(), to: peer))
         }
-    }
-
-    private func send(_ answer: HaveResponse, to peer: PeerID) {
-        outgoingFeed.yield(.direct(DigestMessage.haveResponse(answer).encoded(), peer))
     }
 
     // MARK: Effects
 
-    private func handle(_ event: MapExchange.Event) {
+    /// Passes an event to the protocol, such as a record that arrived by gossip or by datagram.
+    package func handle(_ event: MapExchange.Event) {
         for effect in exchange.handle(event, at: now) { perform(effect) }
     }
 
     private func perform(_ effect: MapExchange.Effect) {
         switch effect {
         case .publish(let bytes, let isUrgent): outgoingFeed.yield(.publish(bytes, isUrgent: isUrgent))
-        case .direct(let bytes, let peer): outgoingFeed.yield(.direct(bytes, peer))
-        case .rootChanged(let root): outgoingFeed.yield(.root(root))
+        case .direct(let bytes, let peer): outgoingFeed.yield(.sendDirect(bytes, to: peer))
+        case .rootChanged(let root): outgoingFeed.yield(.mapRootChanged(root))
         case .fetch(let id, let peer, let message):
             jobs.start(Self.name(id)) { await self.fetch(id, from: peer, message) }
         case .abandon(let id): jobs.cancel(Self.name(id))
@@ -277,7 +246,7 @@ package actor CacheMapShell {
         case .save(let position): save(position)
         case .wake(let instant): wake(at: instant)
         case .asked(let request, let peer): answer(request, to: peer)
-        case .answered(let answer, let peer): perform(queries.answered(answer, by: peer))
+        case .answered(let answer, let peer): perform(queries.exchange.answered(answer, by: peer))
         case .notice(let notice): log(notice)
         }
     }
@@ -305,7 +274,7 @@ package actor CacheMapShell {
             try await cluster.withStream(.digests, to: peer, timeout: Self.fetchTimeout) { stream in
                 try await stream.send(message)
                 await stream.finish()
-                while let part = try await stream.receive() { await self.fetched(id, part) }
+                while let part = try await stream.receive() { await self.handle(.fetched(id, part)) }
             }
         } catch {
             logger.debug("cannot fetch a cache digest", metadata: ["from": "\(peer)", "error": "\(error)"])
@@ -313,22 +282,14 @@ package actor CacheMapShell {
         handle(.fetchEnded(id))
     }
 
-    private func fetched(_ id: MapExchange.FetchID, _ part: [UInt8]) { handle(.fetched(id, part)) }
-
     private func wake(at instant: MonotonicInstant) {
         let deadline = origin + .nanoseconds(instant.nanoseconds)
         jobs.cancel(Self.timer)
         jobs.start(Self.timer) {
-            do {
-                try await Task.sleep(until: deadline, clock: .continuous)
-                await self.woke()
-            } catch {
-                // Another wake replaced this one.
-            }
+            // The sleep fails if another wake has replaced this one.
+            if (try? await Task.sleep(until: deadline, clock: .continuous)) != nil { await self.handle(.timer) }
         }
     }
-
-    private func woke() { handle(.timer) }
 
     private func save(_ position: SavedPosition) {
         do {

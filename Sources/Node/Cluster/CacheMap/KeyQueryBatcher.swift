@@ -1,19 +1,12 @@
 internal import CacheMap
 internal import ClusterModel
+internal import Solver
 
 /// Batches queries for single keys into datagrams, and routes the answers to their waiters.
 package struct KeyQueryBatcher: Sendable {
-    /// A peer's answer for one key.
-    package struct Answer: Sendable {
-        /// The size of the result's layers; nil if the peer does not hold the key.
-        package var bytes: UInt64?
-        /// The number of running and queued steps at the peer.
-        package var load: Int
-    }
+    typealias Waiter = CheckedContinuation<RecordSearch.Answer, Never>
 
-    typealias Waiter = CheckedContinuation<Answer?, Never>
-
-    private var exchange: HaveExchange
+    var exchange: HaveExchange
     private let datagramBytesMax: Int
     private var gathered: [PeerID: [(key: CacheKey, waiter: Waiter)]] = [:]
     private var waiting: [HaveExchange.QueryID: [Waiter]] = [:]
@@ -40,7 +33,7 @@ package struct KeyQueryBatcher: Sendable {
         while !rest.isEmpty {
             let some = rest.prefix(HaveQuery.keysPerDatagram(bytes: datagramBytesMax - DigestMessage.tagBytes))
             guard !some.isEmpty else {
-                for item in rest { item.waiter.resume(returning: nil) }
+                for item in rest { item.waiter.resume(returning: .timedOut) }
                 return effects
             }
             rest = rest.dropFirst(some.count)
@@ -52,23 +45,17 @@ package struct KeyQueryBatcher: Sendable {
         return effects
     }
 
-    mutating func answered(_ answer: HaveResponse, by peer: PeerID) -> [HaveExchange.Effect] {
-        exchange.answered(answer, by: peer)
-    }
-
-    mutating func expire(at now: MonotonicInstant) -> [HaveExchange.Effect] { exchange.expire(at: now) }
-
     /// Resumes the waiters, and returns the numbers of confirmed and denied keys.
     mutating func finish(_ id: HaveExchange.QueryID, _ answer: HaveResponse) -> (confirmed: Int, denied: Int) {
         let waiters = waiting.removeValue(forKey: id) ?? []
         for (waiter, bytes) in zip(waiters, answer.sizes) {
-            waiter.resume(returning: Answer(bytes: bytes, load: Int(answer.running) + Int(answer.queued)))
+            waiter.resume(returning: bytes == nil ? .denied : .held(load: Int(answer.running) + Int(answer.queued)))
         }
         let confirmed = answer.sizes.count { $0 != nil }
         return (confirmed, answer.sizes.count - confirmed)
     }
 
     mutating func giveUp(_ id: HaveExchange.QueryID) {
-        for waiter in waiting.removeValue(forKey: id) ?? [] { waiter.resume(returning: nil) }
+        for waiter in waiting.removeValue(forKey: id) ?? [] { waiter.resume(returning: .timedOut) }
     }
 }

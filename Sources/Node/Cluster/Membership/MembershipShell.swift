@@ -1,5 +1,4 @@
 package import ClusterModel
-internal import Glibc
 package import Gossip
 package import Logging
 internal import Tasks
@@ -12,44 +11,11 @@ package import Wire
 package actor MembershipShell {
     /// An output of the protocol for the rest of the node.
     package enum Output: Sendable {
-        case changed(MemberChange)
+        case event(ClusterShell.Event)
         case notice(GossipNotice)
-        /// A record that a member published.
-        case delivered([UInt8], from: PeerID)
-        /// A datagram that a member sent only to this node.
-        case deliveredDirect([UInt8], from: PeerID)
-        /// This member's cache maps differ from this node's.
-        case mapRootDiffers(PeerID)
         case persist([MemberSnapshot])
         /// The wall clock jumped by this amount, which is negative for a jump back.
         case clockJumped(Duration)
-    }
-
-    /// The clocks, resolver and task runner that the shell uses.
-    package struct Dependencies: Sendable {
-        /// The origin of the protocol's monotonic time.
-        package var origin: ContinuousClock.Instant
-        /// The time since 1970, which may jump.
-        package var wallClock: @Sendable () -> Duration
-        /// Resolves the seeds to their current addresses.
-        package var lookUpSeeds: @Sendable () async -> [PeerAddress]
-        /// Persists and returns a boot ID that is higher than the argument and than all earlier ones.
-        package var advanceBootID: @Sendable (UInt64) throws -> UInt64
-        /// Starts a task of the node.
-        package var start: @Sendable (@escaping @Sendable () async -> Void) -> Void
-
-        package init(
-            origin: ContinuousClock.Instant, wallClock: @escaping @Sendable () -> Duration,
-            lookUpSeeds: @escaping @Sendable () async -> [PeerAddress],
-            advanceBootID: @escaping @Sendable (UInt64) throws -> UInt64,
-            start: @escaping @Sendable (@escaping @Sendable () async -> Void) -> Void
-        ) {
-            self.origin = origin
-            self.wallClock = wallClock
-            self.lookUpSeeds = lookUpSeeds
-            self.advanceBootID = advanceBootID
-            self.start = start
-        }
     }
 
     /// The timeout of an exchange, so that a stalled member cannot hold it open.
@@ -59,12 +25,20 @@ package actor MembershipShell {
 
     private let links: PeerLinks
     private let logger: Logger
-    private let dependencies: Dependencies
+    private let jobs: TaskRegistry
+    /// The origin of the protocol's monotonic time.
+    private let origin: ContinuousClock.Instant
+    /// The time since 1970, which may jump.
+    private let wallClock: @Sendable () -> Duration
+    /// Resolves the seeds to their current addresses.
+    private let lookUpSeeds: @Sendable () async -> [PeerAddress]
+    /// Persists and returns a boot ID that is higher than the argument and than all earlier ones.
+    private let nextBootID: @Sendable (UInt64) throws -> UInt64
     private var membership: Membership
     private var output: (@Sendable (Output) -> Void)?
     /// The time of the protocol's outstanding wake.
     private var wakeAt: MonotonicInstant?
-    private var wallClock: ClockJumpDetector
+    private var jumpDetector = ClockJumpDetector()
     private var restore = SnapshotRestoreDetector()
     /// Counts while the machine runs, unlike `ContinuousClock`.
     private let awakeSince = SuspendingClock.now
@@ -75,31 +49,32 @@ package actor MembershipShell {
 
     package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
 
-    package init(membership: Membership, links: PeerLinks, dependencies: Dependencies, logger: Logger) {
+    package init(
+        membership: Membership, links: PeerLinks, jobs: TaskRegistry, logger: Logger, origin: ContinuousClock.Instant,
+        wallClock: @escaping @Sendable () -> Duration, lookUpSeeds: @escaping @Sendable () async -> [PeerAddress],
+        nextBootID: @escaping @Sendable (UInt64) throws -> UInt64
+    ) {
         self.membership = membership
         self.links = links
-        self.dependencies = dependencies
+        self.jobs = jobs
         self.logger = logger
-        wallClock = ClockJumpDetector()
+        self.origin = origin
+        self.wallClock = wallClock
+        self.lookUpSeeds = lookUpSeeds
+        self.nextBootID = nextBootID
     }
 
     /// The system's wall clock, as the time since 1970.
-    package static var systemWallClock: Duration {
-        var time = timespec()
-        clock_gettime(CLOCK_REALTIME, &time)
-        return .seconds(time.tv_sec) + .nanoseconds(time.tv_nsec)
-    }
+    package static var systemWallClock: Duration { .nanoseconds(SystemClock().unixNanoseconds) }
 
     /// The protocol's current time.
-    package var now: MonotonicInstant {
-        MonotonicInstant(nanoseconds: (ContinuousClock.now - dependencies.origin).nanoseconds)
-    }
+    package var now: MonotonicInstant { .zero + origin.duration(to: .now) }
 
     /// The current state of the protocol.
     package var state: Membership { membership }
 
     /// The number of wall-clock jumps since the start.
-    package var clockJumps: UInt64 { wallClock.jumps }
+    package var clockJumps: UInt64 { jumpDetector.jumps }
 
     // MARK: Lifecycle
 
@@ -133,20 +108,20 @@ package actor MembershipShell {
         switch effect {
         case .send(let bytes, let address): send(bytes, to: address)
         case .wake(let instant): wake(at: instant)
-        case .lookUpSeeds: dependencies.start { await self.lookUpSeeds() }
+        case .lookUpSeeds: jobs.start { await self.handle(.seedsResolved(self.lookUpSeeds())) }
         case .connect(let token, let address, let peer, let within):
-            dependencies.start { await self.connect(token, address, peer, within) }
+            jobs.start { await self.connect(token, address, peer, within) }
         case .exchange(let id, let address, let peer, let message):
-            dependencies.start { await self.exchange(id, address, peer, message) }
+            jobs.start { await self.exchange(id, address, peer, message) }
         case .answerExchange(let token, let answer): answers.removeValue(forKey: token)?.resume(returning: answer)
         case .report(let change): report(change)
         case .notice(let notice): forward(notice)
-        case .deliver(let bytes, let peer): output?(.delivered(bytes, from: peer))
-        case .deliverDirect(let bytes, let peer): output?(.deliveredDirect(bytes, from: peer))
-        case .mapRootDiffers(let peer): output?(.mapRootDiffers(peer))
+        case .deliver(let bytes, let peer): output?(.event(.delivered(bytes, peer)))
+        case .deliverDirect(let bytes, let peer): output?(.event(.deliveredDirect(bytes, peer)))
+        case .mapRootDiffers(let peer): output?(.event(.mapRootDiffers(peer)))
         case .persist(let members): output?(.persist(members))
         case .bootIDNeeded(let above):
-            dependencies.start {
+            jobs.start {
                 await self.advanceBootID(
                     above: above, "this node reclaims its identity from a copy of its root directory")
             }
@@ -169,7 +144,7 @@ package actor MembershipShell {
             logger.debug("cannot send a datagram", metadata: ["to": "\(address)", "error": "\(error)"])
         }
         // Deferred, because the effects of another event are being performed.
-        dependencies.start { await self.handle(.sendFailed(to: address)) }
+        jobs.start { await self.handle(.sendFailed(to: address)) }
     }
 
     private func report(_ change: MemberChange) {
@@ -182,7 +157,7 @@ package actor MembershipShell {
                 links.giveUp(member.id, at: member.address)
             }
         }
-        output?(.changed(change))
+        output?(.event(.changed(change)))
     }
 
     private func forward(_ notice: GossipNotice) {
@@ -191,7 +166,7 @@ package actor MembershipShell {
         // Peers treat the clone as this node, so this process must stop using them.
         for member in membership.members where member.isUp && member.id != links.peerID {
             links.assumeIsolated { $0.giveUp(member.id, at: member.address) }
-            output?(.changed(MemberChange(leaving: member)))
+            output?(.event(.changed(MemberChange(leaving: member))))
         }
     }
 
@@ -199,15 +174,11 @@ package actor MembershipShell {
     private func advanceBootID(above: UInt64, _ reason: String) async {
         while !Task.isCancelled {
             do {
-                return resume(under: try dependencies.advanceBootID(above), reason)
+                return resume(under: try nextBootID(above), reason)
             } catch {
                 logger.error("cannot store a higher boot ID; retrying", metadata: ["error": "\(error)"])
             }
-            do {
-                try await Task.sleep(for: Self.bootIDRetryDelay)
-            } catch {
-                return
-            }
+            try? await Task.sleep(for: Self.bootIDRetryDelay)
         }
     }
 
@@ -217,8 +188,6 @@ package actor MembershipShell {
         handle(.bootIDAdvanced(bootID))
         logger.notice("\(reason)", metadata: ["boot": "\(bootID)"])
     }
-
-    private func lookUpSeeds() async { handle(.seedsResolved(await dependencies.lookUpSeeds())) }
 
     /// Probes a member that does not answer datagrams over TCP.
     private func connect(_ token: UInt64, _ address: PeerAddress, _ peer: PeerID, _ within: Duration) async {
@@ -257,8 +226,8 @@ package actor MembershipShell {
     /// Passes wall-clock changes to the protocol, by which all nodes number the periods alike.
     private func readWallClock() {
         let awake = awakeSince.duration(to: SuspendingClock.now)
-        if let gap = restore.read(dependencies.wallClock(), awake: awake) { advanceBootIDAfterRestore(after: gap) }
-        guard let change = wallClock.read(dependencies.wallClock(), at: now) else { return }
+        if let gap = restore.read(wallClock(), awake: awake) { advanceBootIDAfterRestore(after: gap) }
+        guard let change = jumpDetector.read(wallClock(), at: now) else { return }
         handle(.wallClockRead(offset: change.offset))
         if let jump = change.jump { output?(.clockJumped(jump)) }
     }
@@ -267,7 +236,7 @@ package actor MembershipShell {
     private func advanceBootIDAfterRestore(after gap: Duration) {
         guard !hasLeft, leaving.isEmpty else { return }
         let (bootID, seconds) = (membership.own.bootID, gap.components.seconds)
-        dependencies.start {
+        jobs.start {
             await self.advanceBootID(
                 above: bootID,
                 "the wall clock is \(seconds) s ahead of this machine's running time, as after a restored snapshot: "

@@ -163,10 +163,7 @@ package final class RecordIndex: RecordProvider {
     /// Ends an eviction, whether or not it succeeded.
     package func finishEviction(of layers: [Digest]) { leases.withLock { $0.finish(layers) } }
 
-    private static let origin = ContinuousClock.now
-    private static var now: MonotonicInstant {
-        MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds)
-    }
+    private static var now: MonotonicInstant { .zero + SystemClock().elapsed }
 
     /// Looks up a record here or at a peer.
     ///
@@ -227,21 +224,14 @@ package final class RecordIndex: RecordProvider {
     private func query(
         _ peers: [PeerID], for key: CacheKey, areHinted: Bool = true
     ) async -> [PeerID: RecordSearch.Answer] {
-        let answers = await withTaskGroup(of: (peer: PeerID, answer: KeyQueryBatcher.Answer?).self) { group in
+        let answers = await withTaskGroup(of: (peer: PeerID, answer: RecordSearch.Answer).self) { group in
             for peer in peers { group.addTask { (peer, await self.digests.sendQuery(key, at: peer)) } }
-            return await group.reduce(into: [PeerID: RecordSearch.Answer]()) { answers, next in
-                answers[next.peer] = Self.answer(next.answer)
-            }
+            return await group.reduce(into: [PeerID: RecordSearch.Answer]()) { $0[$1.peer] = $1.answer }
         }
         let denied = areHinted ? answers.values.count { $0 == .denied } : 0
         counters.add(\.bloomHits, UInt64(denied))
         counters.add(\.bloomHitsDenied, UInt64(denied))
         return answers
-    }
-
-    private static func answer(_ answer: KeyQueryBatcher.Answer?) -> RecordSearch.Answer {
-        guard let answer else { return .timedOut }
-        return answer.bytes == nil ? .denied : .held(load: answer.load)
     }
 
     /// Fetches a peer's record of a key; returns nil if it has none or does not respond.

@@ -92,18 +92,17 @@ extension Node: ClusterView {
         var view = GossipView()
         view.seeds = await peers.seeds.views
         view.keys = await keys.view
-        var shells = GossipDiagnostics.Shells()
-        shells.localHealth = await cluster.localHealth
-        shells.keyExchanges = await (keys.exchanges, keys.exchangesFailed)
-        shells.clockJumps = await cluster.clockJumps
-        shells.eventsDropped = await cluster.eventsDropped
-        shells.seedsUnresolved = await peers.seeds.failures
-        shells.digestsBehind = await digests.digestsBehind(await cluster.membersNow.0)
-        shells.discoveriesMalformed = await peers.discovery?.malformed ?? 0
-        let gossip = GossipDiagnostics(
-            gossip: await cluster.counters, links: await peers.links.counters(), map: await digests.counters,
-            shells: shells)
-        view.counters = gossip.counters
+        view.counters =
+            await GossipDiagnostics(gossip: cluster.counters, links: peers.links.counters(), map: digests.counters)
+            .counters
+        view.counters["localHealth"] = UInt64(max(0, await cluster.localHealth))
+        view.counters["keys.ringsExchanged"] = await keys.exchanges
+        view.counters["keys.ringsFailed"] = await keys.exchangesFailed
+        view.counters["clockJumps"] = await cluster.clockJumps
+        view.counters["newsDropped"] = await cluster.eventsDropped
+        view.counters["seedsUnresolved"] = await peers.seeds.failures
+        view.counters["cacheMap.digestsBehind"] = UInt64(await digests.digestsBehind(cluster.membersNow.0))
+        view.counters["mdns.malformed"] = await peers.discovery?.malformed ?? 0
         view.warnings = await cluster.warnings
         for member in await cluster.allMembers where member.isUp {
             if cluster.stalls.blames(member) {

@@ -47,13 +47,13 @@ extension Node {
         record.fault = executing.health.missing?.fault
         if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }
         record.hasFoundCorruption = executing.integrity.recentDamage != nil
-        await peers.cluster.setLoad(record)
+        await peers.cluster.handle(.loadChanged(record))
         var cacheSummary = CacheSummary()
         cacheSummary.cacheKeys = UInt32(clamping: position.count)
         cacheSummary.cacheBytes = UInt64(clamping: root.stores.snapshots.totals.bytes)
         cacheSummary.mapEpoch = position.epoch
         cacheSummary.mapSequence = position.sequence
-        await peers.cluster.setCacheSummary(cacheSummary)
+        await peers.cluster.handle(.cacheSummaryChanged(cacheSummary))
     }
 }
 

@@ -134,8 +134,8 @@ extension Doctor {
         var arrived: Int?
         for _ in 0..<Self.probeRounds where arrived != large {
             for bytes in [2, large] {
-                await peers.cluster.sendDirect(
-                    [Self.probeTag] + [UInt8](repeating: id, count: bytes - 1), to: member.id)
+                await peers.cluster.handle(
+                    .sendDirect([Self.probeTag] + [UInt8](repeating: id, count: bytes - 1), to: member.id))
             }
             try? await Task.sleep(for: Self.probeInterval)
             guard let response = try? await call(member, Request(probe: id)) else { return nil }
