@@ -22,22 +22,26 @@ package struct ExportInput: Sendable {
         package var id: String
         package var platform: Platform
         package var chain: LayerChain
+        /// The nodes that hold the layers of `chain`.
+        package var holders: [PeerID]
         /// The frontend's image config JSON, if any.
         package var config: [UInt8]?
         /// Config JSON of the base image of the last stage.
         package var baseConfig: [UInt8]?
         /// The attestations of this platform.
-        package var statements: [StatementDraft] = []
+        package var statements: [StatementDraft]
 
         package init(
-            id: String? = nil, platform: Platform, chain: LayerChain, config: [UInt8]? = nil,
-            baseConfig: [UInt8]? = nil
+            id: String? = nil, platform: Platform, chain: LayerChain, holders: [PeerID] = [], config: [UInt8]? = nil,
+            baseConfig: [UInt8]? = nil, statements: [StatementDraft] = []
         ) {
             self.id = id ?? platform.description
             self.platform = platform
             self.chain = chain
+            self.holders = holders
             self.config = config
             self.baseConfig = baseConfig
+            self.statements = statements
         }
     }
 

@@ -90,7 +90,7 @@ struct PeerServer: Sendable {
         services.register(.claim) { try await executing.claimServer.serve($0, from: $1) }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.export) { stream, _ in try await exports.serve(stream) }
-        services.register(.cachePush) { stream, _ in try await CachePushService(exports).serve(stream) }
+        services.register(.cachePush) { stream, _ in try await CachePush(exports).serve(stream) }
         services.register(.session) { stream, _ in try await sessions.serve(stream) }
 
         services.register(.digests) { stream, _ in try await digests.serve(stream) }

@@ -188,14 +188,10 @@ struct LayerFetcherTests {
             let push = ExportRunner(
                 loader: puller.executing.loader, registry: puller.parts.exports.runner.registry,
                 fetcher: fetcher(of: puller, dialer, period: LeaseRenewal.defaultInterval), workDirectory: "/unused")
-            let item = ExportRunner.Item(
-                id: "host", platform: .host, tree: Assignment.Input(chain: chain, holders: [holder.selfID]),
-                config: nil,
-                baseConfig: nil)
+            let item = ExportInput.Item(id: "host", platform: .host, chain: chain, holders: [holder.selfID])
             let request = ExportRunner.Request(
                 build: BuildIdentity(id: "b"), exporter: try #require(ExporterRegistry.exporter(for: .image)), index: 0,
-                items: [item],
-                attributes: [:], metadata: [:], isMultiPlatform: false, session: nil)
+                input: ExportInput(items: [item]), session: nil)
             let response = try await push.run(request) { _ in }
             #expect(response["containerimage.digest"] != nil)
             #expect(dialer.count(of: .layer) >= 2)

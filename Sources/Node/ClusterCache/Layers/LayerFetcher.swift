@@ -271,7 +271,7 @@ extension LayerFetcher {
     }
 
     /// Fetches all layers of a chain and pins them.
-    func hold(_ chain: LayerChain, from holders: [PeerID], in held: LayerPins) async throws {
+    package func hold(_ chain: LayerChain, from holders: [PeerID], in held: LayerPins) async throws {
         _ = try await hold(SnapshotSelection(tree: .init(chain: chain, holders: holders), selections: nil), in: held)
     }
 

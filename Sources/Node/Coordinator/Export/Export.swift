@@ -76,10 +76,12 @@ struct Export: Sendable {
                 if isRetry { progress(.done("replacing corrupt data")) }
                 var trees = isRetry ? try await build.trees(of: result) : trees
                 trees = try await StatementReader(build: build, blobs: node.blobs).add(result, to: trees)
+                let input = ExportInput(
+                    items: try Self.items(trees, result), metadata: result.metadata, attributes: attributes,
+                    isMultiPlatform: result.isMultiPlatform)
                 let request = ExportRunner.Request(
-                    build: build.request.identity, exporter: exporter, index: index,
-                    items: try Self.items(trees, result), attributes: attributes, metadata: result.metadata,
-                    isMultiPlatform: result.isMultiPlatform, session: build.request.session)
+                    build: build.request.identity, exporter: exporter, index: index, input: input,
+                    session: build.request.session)
                 return try await place(request, trees, result, progress)
             }
         }
@@ -93,7 +95,7 @@ struct Export: Sendable {
         _ request: ExportRunner.Request, _ trees: [Build.Tree], _ result: BuildResult,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
-        let isPush = request.exporter.destination(request.attributes) == .registry
+        let isPush = request.exporter.destination(request.input.attributes) == .registry
         // Without a cluster key, other nodes may neither use the client's credentials nor reach its session.
         let canDelegate =
             try node.hasClusterKey && (isPush || request.session != nil)
@@ -119,7 +121,7 @@ struct Export: Sendable {
         let held = LayerPins(node.snapshots)
         defer { held.release() }
         var local = request
-        do { local.items = try Self.items(try await build.fetch(trees, in: held), result) } catch {
+        do { local.input.items = try Self.items(try await build.fetch(trees, in: held), result) } catch {
             guard !isPush, FailureCause(of: error) == .node(.privileges),
                 let response = try await export(request, of: trees, by: holders, progress)
             else { throw error }
@@ -173,7 +175,7 @@ struct Export: Sendable {
     }
 
     /// Orders the trees by the result's platform list.
-    private static func items(_ trees: [Build.Tree], _ result: BuildResult) throws -> [ExportRunner.Item] {
+    private static func items(_ trees: [Build.Tree], _ result: BuildResult) throws -> [ExportInput.Item] {
         let platforms = try ResultPlatforms(result.metadata).entries
         guard result.isMultiPlatform || platforms.count == 1 else {
             throw BuildError("cannot export multiple platforms without multi-platform enabled")
@@ -183,9 +185,10 @@ struct Export: Sendable {
                 throw BuildError("failed to find ref for ID \(entry.id)")
             }
             func metadata(_ key: String) -> [UInt8]? { result.metadata["\(key)/\(entry.id)"] ?? result.metadata[key] }
-            return ExportRunner.Item(
-                id: entry.id, platform: entry.platform, tree: tree.tree, config: metadata("containerimage.config"),
-                baseConfig: metadata("containerimage.base.config"), statements: tree.statements)
+            return ExportInput.Item(
+                id: entry.id, platform: entry.platform, chain: tree.tree.chain, holders: tree.tree.holders,
+                config: metadata("containerimage.config"), baseConfig: metadata("containerimage.base.config"),
+                statements: tree.statements)
         }
     }
 

@@ -18,7 +18,7 @@ struct CacheLayerUpload: Sendable {
     /// Whether only this node reaches the backend: a client directory, or a server on loopback.
     let isCoordinatorOnly: Bool
 
-    private var pushes: CachePushService { CachePushService(node.exports) }
+    private var pushes: CachePush { CachePush(node.exports) }
 
     /// Uploads the layers and returns their blobs.
     ///
@@ -64,7 +64,7 @@ struct CacheLayerUpload: Sendable {
         var blobs: [Digest: Descriptor] = [:]
         var rest = share[...]
         while !rest.isEmpty {
-            let part = rest.prefix(CachePushService.layersMax)
+            let part = rest.prefix(CachePush.layersMax)
             rest = rest.dropFirst(part.count)
             var holders: [PeerID] = []
             for holder in part.flatMap(\.holders) where !holders.contains(holder) { holders.append(holder) }
@@ -87,7 +87,7 @@ struct CacheLayerUpload: Sendable {
         if holder != node.dialer.selfID {
             do {
                 let written = try await pushes.push(request, at: holder, progress: progress)
-                let there = try await pushes.push.present(Array(written.values), in: request)
+                let there = try await pushes.present(Array(written.values), in: request)
                 blobs = written.filter { there.contains($0.value.digest) }
             } catch {
                 try Task.checkCancellation()
@@ -99,7 +99,7 @@ struct CacheLayerUpload: Sendable {
         var rest = request
         rest.layers.removeAll { blobs[$0.id] != nil }
         guard !rest.layers.isEmpty else { return blobs }
-        return blobs.merging(try await pushes.push.run(rest, progress: progress)) { first, _ in first }
+        return blobs.merging(try await pushes.run(rest, progress: progress)) { first, _ in first }
     }
 }
 

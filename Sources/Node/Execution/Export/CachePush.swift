@@ -8,10 +8,13 @@ package import OCI
 internal import RemoteCache
 internal import Solver
 internal import SwiftProtobuf
-internal import Telemetry
 
 /// Writes layers to a remote cache, on a node that holds them.
+///
+/// It is also the client and server of the `cachePush` service, by which a coordinator has a holder do so.
 package struct CachePush: Sendable {
+    /// The maximum number of layers per request, so that request and response each fit one stream message.
+    package static let layersMax = 256
     /// The number of layers that are packed and written concurrently.
     private static let concurrentLayersMax = 4
     private static let concurrentChecksMax = 16
@@ -39,7 +42,13 @@ package struct CachePush: Sendable {
     }
 
     /// Provides the registry client, fetcher and image writer.
-    let runner: ExportRunner
+    private let runner: ExportRunner
+    private let dialer: any PeerDialer
+
+    package init(_ exports: PeerExportService) {
+        runner = exports.runner
+        dialer = exports.dialer
+    }
 
     /// Writes the blobs that the cache lacks.
     ///
@@ -61,14 +70,14 @@ package struct CachePush: Sendable {
                     blobs[id] = blob
                 }
                 group.addTask {
-                    let tree = Assignment.Input(chain: LayerChain([layer]), holders: request.holders)
+                    let chain = LayerChain([layer])
                     do {
-                        _ = try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+                        try await fetcher.hold(chain, from: request.holders, in: held)
                     } catch is LayersUnavailable {
                         return nil
                     }
                     let blob = try await fetcher.integrity.checking {
-                        try await Self.write(tree.chain, to: writer, as: target, by: exporter, progress)
+                        try await Self.write(chain, to: writer, as: target, by: exporter, progress)
                     }
                     return blob.map { (layer.id, $0) }
                 }
@@ -118,64 +127,35 @@ package struct CachePush: Sendable {
         ]) { $1 }
         return descriptor
     }
-}
 
-/// The client and server of the `cachePush` service, by which a coordinator has a holder write layers to a remote
-/// cache.
-package struct CachePushService: Sendable {
-    /// The maximum number of layers per request, so that request and response each fit one stream message.
-    package static let layersMax = 256
-
-    package let push: CachePush
-    let dialer: any PeerDialer
-
-    package init(_ exports: PeerExportService) {
-        push = CachePush(runner: exports.runner)
-        dialer = exports.dialer
-    }
+    // MARK: Peer service
 
     /// Serves a coordinator's request, and stops if the coordinator ends the stream.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self)
         let request = try request(message)
-        try await BuildScope.joining(message.build.id) {
-            try await stream.respond {
-                await outcome(of: request, progress: $0)
-            } progress: { status in
-                .with { $0.progress = status }
-            }
-        }
-    }
-
-    private func outcome(
-        of request: CachePush.Request, progress: @escaping OperationContext.Progress
-    ) async -> Peerbuild_Peer_V1_CachePushEvent {
-        do {
-            let blobs = try await Span.around("export cache from a holder") {
-                try await push.run(request, progress: progress)
-            }
-            return .with {
-                $0.done.blobs = blobs.sorted { $0.key < $1.key }.map { layer, blob in
-                    .with {
-                        $0.layer = Data(layer.bytes)
-                        $0.mediaType = blob.mediaType
-                        $0.digest = Data(blob.digest.bytes)
-                        $0.size = blob.size
-                        $0.annotations = blob.annotations ?? [:]
-                    }
+        try await stream.respond(for: message.build.id, span: "export cache from a holder") { progress in
+            var event = Peerbuild_Peer_V1_CachePushEvent()
+            let blobs = try await run(request, progress: progress)
+            event.done.blobs = blobs.sorted { $0.key < $1.key }.map { layer, blob in
+                .with {
+                    $0.layer = Data(layer.bytes)
+                    $0.mediaType = blob.mediaType
+                    $0.digest = Data(blob.digest.bytes)
+                    $0.size = blob.size
+                    $0.annotations = blob.annotations ?? [:]
                 }
             }
-        } catch {
-            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", cause: FailureCause(of: error))) }
+            return event
         }
     }
 
-    private func request(_ message: Peerbuild_Peer_V1_CachePushRequest) throws -> CachePush.Request {
+    private func request(_ message: Peerbuild_Peer_V1_CachePushRequest) throws -> Request {
         guard message.layers.count <= Self.layersMax else {
             throw PeerCallError.malformed("\(message.layers.count) layers for a cache")
         }
         let coordinator = PeerID(rawValue: message.coordinator)
-        return CachePush.Request(
+        return Request(
             build: PeerMessage.identity(message.build),
             cache: CacheOption(type: message.type, attributes: message.attributes),
             layers: try message.layers.map(PeerMessage.layer), holders: [coordinator],
@@ -188,7 +168,7 @@ package struct CachePushService: Sendable {
     ///
     /// - Throws: if the peer is unreachable or the write fails.
     package func push(
-        _ request: CachePush.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
+        _ request: Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
         try await dialer.withStream(.cachePush, to: peer) { stream in
             try await stream.send(
@@ -212,7 +192,7 @@ package struct CachePushService: Sendable {
     }
 
     private static func blobs(
-        _ done: Peerbuild_Peer_V1_CachePushEvent.Done, of request: CachePush.Request
+        _ done: Peerbuild_Peer_V1_CachePushEvent.Done, of request: Request
     ) throws -> [Digest: Descriptor] {
         let wanted = Set(request.layers.map(\.id))
         var blobs: [Digest: Descriptor] = [:]

@@ -1,77 +1,30 @@
-internal import Cluster
 package import ClusterCache
 package import ClusterModel
 package import Exporters
 package import ImageSource
 package import Interfaces
-package import OCI
+internal import OCI
 package import Registry
-package import Solver
 
 /// Runs exporters on this node, for its own builds and for those of other coordinators.
 package struct ExportRunner: ExportHost {
-    /// The result for one platform, with the frontend's metadata.
-    package struct Item: Sendable {
-        /// The platform's id in the result.
-        var id: String
-        var platform: Platform
-        package var tree: Assignment.Input
-        var config: [UInt8]?
-        var baseConfig: [UInt8]?
-        var statements: [StatementDraft]
-
-        package init(
-            id: String, platform: Platform, tree: Assignment.Input, config: [UInt8]?, baseConfig: [UInt8]?,
-            statements: [StatementDraft] = []
-        ) {
-            self.id = id
-            self.platform = platform
-            self.tree = tree
-            self.config = config
-            self.baseConfig = baseConfig
-            self.statements = statements
-        }
-
-        var exported: ExportInput.Item {
-            var item = ExportInput.Item(
-                id: id, platform: platform, chain: tree.chain, config: config, baseConfig: baseConfig)
-            item.statements = statements
-            return item
-        }
-    }
-
     /// One run of an exporter.
     package struct Request: Sendable {
         package var build: BuildIdentity
         package var exporter: any Exporter
         /// The position among the build's exporters.
         var index: Int
-        package var items: [Item]
-        package var attributes: [String: String]
-        package var metadata: [String: [UInt8]]
-        package var isMultiPlatform: Bool
+        package var input: ExportInput
         package var session: (any StepSession)?
-        /// The node that has the client's session, if it is not this one.
-        var coordinator: PeerID?
 
         package init(
-            build: BuildIdentity, exporter: any Exporter, index: Int, items: [Item], attributes: [String: String],
-            metadata: [String: [UInt8]], isMultiPlatform: Bool, session: (any StepSession)?
+            build: BuildIdentity, exporter: any Exporter, index: Int, input: ExportInput, session: (any StepSession)?
         ) {
             self.build = build
             self.exporter = exporter
             self.index = index
-            self.items = items
-            self.attributes = attributes
-            self.metadata = metadata
-            self.isMultiPlatform = isMultiPlatform
+            self.input = input
             self.session = session
-        }
-
-        package var input: ExportInput {
-            ExportInput(
-                items: items.map(\.exported), metadata: metadata, attributes: attributes,
-                isMultiPlatform: isMultiPlatform)
         }
     }
 
@@ -88,9 +41,7 @@ package struct ExportRunner: ExportHost {
         // The layers stay pinned until the end: an exporter reads them one after the other.
         let held = LayerPins(fetcher.snapshots)
         defer { held.release() }
-        for item in request.items {
-            _ = try await fetcher.hold(SnapshotSelection(tree: item.tree, selections: nil), in: held)
-        }
+        for item in request.input.items { try await fetcher.hold(item.chain, from: item.holders, in: held) }
         let context = ExportContext(host: self, session: request.session, index: request.index, progress: progress)
         return try await request.exporter.export(request.input, in: context)
     }

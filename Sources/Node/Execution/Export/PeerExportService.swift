@@ -21,41 +21,27 @@ package struct PeerExportService: Sendable {
     /// Serves a coordinator's request, and stops if the coordinator ends the stream.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
-        let request = try Self.request(message, dialer)
-        try await BuildScope.joining(message.build.id) {
-            try await stream.respond {
-                await result(of: request, progress: $0)
-            } progress: { status in
-                .with { $0.progress = status }
-            }
-        }
-    }
-
-    private func result(
-        of request: ExportRunner.Request, progress: @escaping OperationContext.Progress
-    ) async -> Peerbuild_Peer_V1_ExportEvent {
-        do {
-            let outcome = try await Span.around("export from a holder") { try await export(request, progress) }
-            return .with {
+        let request = try request(message)
+        try await stream.respond(for: message.build.id, span: "export from a holder") { progress in
+            let outcome = try await export(request, for: PeerID(rawValue: message.coordinator), progress)
+            return Peerbuild_Peer_V1_ExportEvent.with {
                 $0.done.response = outcome.response
                 PeerMessage.set(outcome.moved, in: &$0.done)
             }
-        } catch {
-            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", cause: FailureCause(of: error))) }
         }
     }
 
     private func export(
-        _ request: ExportRunner.Request, _ progress: @escaping OperationContext.Progress
+        _ request: ExportRunner.Request, for coordinator: PeerID, _ progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: TransferredBytes) {
-        for draft in request.items.flatMap(\.statements) {
-            guard try await runner.fetcher.fetchBlob(draft.predicate, first: request.coordinator) else {
+        for draft in request.input.items.flatMap(\.statements) {
+            guard try await runner.fetcher.fetchBlob(draft.predicate, first: coordinator) else {
                 throw PeerCallError.malformed("a statement \(draft.predicate.digest) that no node has")
             }
         }
         var request = request
-        if request.exporter.destination(request.attributes) != .registry {
-            guard let trees, let coordinator = request.coordinator else {
+        if request.exporter.destination(request.input.attributes) != .registry {
+            guard let trees else {
                 throw PeerCallError.malformed("an export of type \(request.exporter.type), which this node cannot send")
             }
             request.session = RemoteClient(
@@ -64,9 +50,7 @@ package struct PeerExportService: Sendable {
         return try await TransferStats.counting { try await runner.run(request, progress: progress) }
     }
 
-    private static func request(
-        _ message: Peerbuild_Peer_V1_ExportRequest, _ dialer: any PeerDialer
-    ) throws -> ExportRunner.Request {
+    private func request(_ message: Peerbuild_Peer_V1_ExportRequest) throws -> ExportRunner.Request {
         guard message.items.count <= itemsMax else { throw PeerCallError.malformed("\(message.items.count) images") }
         guard let exporter = ExporterRegistry.exporter(for: ExporterType(message.exporter)) else {
             throw PeerCallError.malformed("an export of the unknown type \(message.exporter)")
@@ -74,10 +58,11 @@ package struct PeerExportService: Sendable {
         let metadata = message.metadata.mapValues { [UInt8]($0) }
         let platforms = try ResultPlatforms(metadata).entries
         let items = try message.items.map { item in
-            ExportRunner.Item(
+            let tree = try PeerMessage.input(item.tree)
+            return ExportInput.Item(
                 id: item.platform,
                 platform: platforms.first { $0.id == item.platform }?.platform ?? Platform(item.platform) ?? .host,
-                tree: try PeerMessage.input(item.tree),
+                chain: tree.chain, holders: tree.holders,
                 config: item.config.isEmpty ? nil : [UInt8](item.config),
                 baseConfig: item.baseConfig.isEmpty ? nil : [UInt8](item.baseConfig),
                 statements: try PeerMessage.statements(item.statements))
@@ -87,11 +72,11 @@ package struct PeerExportService: Sendable {
             ? RemoteSession(
                 requester: .build(BuildID(message.build.id)), coordinator: PeerID(rawValue: message.coordinator),
                 dialer: dialer) : nil
-        var request = ExportRunner.Request(
-            build: PeerMessage.identity(message.build), exporter: exporter, index: Int(message.index), items: items,
-            attributes: message.attributes, metadata: metadata, isMultiPlatform: message.platforms, session: session)
-        request.coordinator = PeerID(rawValue: message.coordinator)
-        return request
+        let input = ExportInput(
+            items: items, metadata: metadata, attributes: message.attributes, isMultiPlatform: message.platforms)
+        return ExportRunner.Request(
+            build: PeerMessage.identity(message.build), exporter: exporter, index: Int(message.index), input: input,
+            session: session)
     }
 
     /// Asks a peer to export a result to a registry or to the client.
@@ -120,15 +105,15 @@ package struct PeerExportService: Sendable {
             $0.build = PeerMessage.identity(request.build)
             $0.coordinator = dialer.selfID.rawValue
             $0.hasSession_p = request.session != nil
-            $0.attributes = request.attributes
-            $0.metadata = request.metadata.mapValues { Data($0) }
+            $0.attributes = request.input.attributes
+            $0.metadata = request.input.metadata.mapValues { Data($0) }
             $0.exporter = request.exporter.type.description
             $0.index = UInt32(clamping: request.index)
-            $0.platforms = request.isMultiPlatform
-            $0.items = request.items.map { item in
+            $0.platforms = request.input.isMultiPlatform
+            $0.items = request.input.items.map { item in
                 .with {
                     $0.platform = item.id
-                    $0.tree = PeerMessage.input(item.tree)
+                    $0.tree = PeerMessage.input(Assignment.Input(chain: item.chain, holders: item.holders))
                     $0.config = Data(item.config ?? [])
                     $0.baseConfig = Data(item.baseConfig ?? [])
                     $0.statements = item.statements.map(PeerMessage.statement)
@@ -168,32 +153,49 @@ extension PeerMessage {
         guard messages.count <= statementsMax, messages.allSatisfy({ $0.subjects.count <= subjectsMax }) else {
             throw .malformed("\(messages.count) attestation statements for one platform")
         }
-        var drafts: [StatementDraft] = []
-        for message in messages {
+        return try messages.map { message throws(PeerCallError) in
             let predicate = Descriptor(
                 mediaType: "application/json", digest: try digest(message.predicate), size: message.size)
-            drafts.append(
-                StatementDraft(
-                    name: message.name, predicateType: message.predicateType, predicate: predicate,
-                    subjects: message.subjects.map {
-                        $0.exported ? .exported(name: $0.name) : .named($0.name, digests: $0.digests)
-                    }, isInlineOnly: message.inlineOnly, isCoreSBOM: message.coreSbom))
+            return StatementDraft(
+                name: message.name, predicateType: message.predicateType, predicate: predicate,
+                subjects: message.subjects.map {
+                    $0.exported ? .exported(name: $0.name) : .named($0.name, digests: $0.digests)
+                }, isInlineOnly: message.inlineOnly, isCoreSBOM: message.coreSbom)
         }
-        return drafts
     }
 }
 
+/// A message from a node that exports for a coordinator: progress, a failure, or the result.
+protocol ExportEventMessage: Message {
+    var progress: Peerbuild_Peer_V1_ExecuteEvent.Progress { get set }
+    var failed: Peerbuild_Peer_V1_Failure { get set }
+}
+
+extension Peerbuild_Peer_V1_ExportEvent: ExportEventMessage {}
+extension Peerbuild_Peer_V1_CachePushEvent: ExportEventMessage {}
+
 extension PeerStream {
-    /// Runs `work`, sends its progress and then the event that it returns; cancels it if the peer ends the stream.
-    func respond<Event: Message & Sendable>(
-        with work: @escaping @Sendable (@escaping OperationContext.Progress) async -> Event,
-        progress: @escaping @Sendable (Peerbuild_Peer_V1_ExecuteEvent.Progress) -> Event
+    /// Runs `work` in a span of a build, and sends its progress and then its result or failure.
+    ///
+    /// The work is cancelled if the peer ends the stream.
+    func respond<Event: ExportEventMessage>(
+        for build: String, span: String,
+        with work: @escaping @Sendable (@escaping OperationContext.Progress) async throws -> Event
     ) async throws {
         // A slow coordinator loses the oldest progress. The result is the newest event, so it is never dropped.
         let (events, continuation) = AsyncStream.makeStream(of: Event.self, bufferingPolicy: .bufferingNewest(256))
+        let progress: OperationContext.Progress = { status in
+            continuation.yield(Event.with { $0.progress = PeerMessage.progress(status) })
+        }
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
-                continuation.yield(await work { continuation.yield(progress(PeerMessage.progress($0))) })
+                do {
+                    continuation.yield(
+                        try await BuildScope.joining(build) { try await Span.around(span) { try await work(progress) } })
+                } catch {
+                    let failure = VertexFailure("\(error)", cause: FailureCause(of: error))
+                    continuation.yield(Event.with { $0.failed = PeerMessage.failure(failure) })
+                }
                 continuation.finish()
             }
             group.addTask { for await event in events { try await self.send(event) } }
