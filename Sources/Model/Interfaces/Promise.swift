@@ -72,7 +72,9 @@ package final class Promise<Value: Sendable>: Sendable {
         if let settled { continuation.resume(with: settled) }
     }
 
-    private func settle(_ result: Result<Value, any Error>) -> Bool {
+    /// Sets the value or the error, like `fulfil` and `fail`.
+    @discardableResult
+    package func settle(_ result: Result<Value, any Error>) -> Bool {
         let waiters = state.withLock { state -> [CheckedContinuation<Value, any Error>]? in
             guard case .pending(_, let waiters) = state else { return nil }
             state = .settled(result)

@@ -72,11 +72,9 @@ package final class Node: Sendable {
             logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
-            ExecutionParts.Settings(
-                slots: settings.worker.slots, spareSlots: settings.worker.spareSlots,
-                leaseRenewalInterval: settings.process.leaseRenewalInterval,
-                hasClusterKey: hasClusterKey, trees: settings.process.treeSender, disk: settings.disk,
-                mounts: settings.mounts),
+            slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
+            leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
+            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: settings.mounts,
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
@@ -229,7 +227,7 @@ package final class Node: Sendable {
     /// With `leaving`, the node first announces that it leaves the cluster.
     package func stop(leaving isLeaving: Bool) async {
         let reason = "node \(settings.name) is stopping; submit the build again to another node"
-        executing.executor.detachableStreams.begin()
+        executing.executor.remote.beginShutdown()
         await builds.stop(reason: reason)
         if isLeaving { await peers.cluster.leave() }
         await peers.discovery?.stop()

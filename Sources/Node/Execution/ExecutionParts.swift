@@ -13,37 +13,6 @@ package import Worker
 
 /// The components of a node that run steps for the whole cluster and fetch their inputs.
 package struct ExecutionParts: Sendable {
-    /// The operator's settings for these components.
-    package struct Settings: Sendable {
-        /// The number of steps that run concurrently.
-        let slots: Int
-        /// Extra slots for small or high-priority builds; nil selects the default.
-        let spareSlots: Int?
-        /// The interval at which leases on peers' layers are renewed.
-        let leaseRenewalInterval: Duration
-        /// Whether the cluster has a key, which is required to send clients' credentials to members.
-        let hasClusterKey: Bool
-        /// Sends directories to the clients of other coordinators; nil if the node has no client API.
-        let trees: (any TreeSender)?
-        /// The garbage collection settings.
-        let disk: DiskLimits
-        /// The settings for sharing cache mounts with the cluster.
-        let mounts: MountSettings
-
-        package init(
-            slots: Int, spareSlots: Int?, leaseRenewalInterval: Duration, hasClusterKey: Bool, trees: (any TreeSender)?,
-            disk: DiskLimits, mounts: MountSettings
-        ) {
-            self.slots = slots
-            self.spareSlots = spareSlots
-            self.leaseRenewalInterval = leaseRenewalInterval
-            self.hasClusterKey = hasClusterKey
-            self.trees = trees
-            self.disk = disk
-            self.mounts = mounts
-        }
-    }
-
     package let counters = RuntimeCounters()
     package let disk: GarbageCollector
     package let slots: Slots
@@ -68,17 +37,22 @@ package struct ExecutionParts: Sendable {
     package let executor: Executor
 
     /// Creates and connects the components without starting any work.
+    ///
+    /// `spareSlots` are for small or high-priority builds; nil selects the default. `trees` sends directories to the
+    /// clients of other coordinators; it is nil if the node has no client API.
     package init(
-        _ settings: Settings, stores: NodeStores, steps: ContainerExecutor, capabilities: LocalCapabilities,
-        registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell, jobs: TaskRegistry, logger: Logger
+        slotCount: Int, spareSlots: Int?, leaseRenewalInterval: Duration, hasClusterKey: Bool, trees: (any TreeSender)?,
+        diskLimits: DiskLimits, mountSettings: MountSettings, stores: NodeStores, steps: ContainerExecutor,
+        capabilities: LocalCapabilities, registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell,
+        jobs: TaskRegistry, logger: Logger
     ) throws {
         let (snapshots, blobs) = (stores.snapshots, stores.blobs)
-        disk = GarbageCollector(settings.disk, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
+        disk = GarbageCollector(diskLimits, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
             [root = stores.root] in
             FileSystem.space(at: root)
         }
         slots = Slots(
-            count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),
+            count: slotCount, spare: spareSlots ?? SlotQueue.spareSlots(beside: slotCount),
             clock: cluster.clock,
             memory: { [group = steps.cgroup] in
                 StepMemory(below: group.path, isUnified: group.isUnified, KernelFile.content(of:))
@@ -89,7 +63,7 @@ package struct ExecutionParts: Sendable {
                 store: stores.records, digests: digests, dialer: cluster, jobs: jobs, logger: logger),
             dialer: cluster, counters: counters, logger: logger)
         integrity = try StoreIntegrity(stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
-        leases = LeaseRenewal(dialer: cluster, interval: settings.leaseRenewalInterval, logger: logger)
+        leases = LeaseRenewal(dialer: cluster, interval: leaseRenewalInterval, logger: logger)
         fetcher = LayerFetcher(
             snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases,
             integrity: integrity, disk: disk, logger: logger)
@@ -101,7 +75,7 @@ package struct ExecutionParts: Sendable {
         let resolutions = ResolutionCache()
         sharing = ImageShare(
             content: blobs, registry: registry, resolutions: resolutions, dialer: cluster, counters: counters,
-            reputation: fetcher.reputation, hasClusterKey: settings.hasClusterKey, logger: logger)
+            reputation: fetcher.reputation, hasClusterKey: hasClusterKey, logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },
@@ -109,14 +83,14 @@ package struct ExecutionParts: Sendable {
         exports = PeerExportService(
             runner: ExportRunner(
                 loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports"),
-            dialer: cluster, trees: settings.trees)
+            dialer: cluster, trees: trees)
 
         probe = RuntimeProbe(steps: steps, snapshots: snapshots)
         health = RuntimeHealth(logger: logger) { [probe] in try await probe.run() }
         claimServer = ClaimServer()
         mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer] in
             ClusterMounts(
-                $0, settings.mounts, fetcher: fetcher, disk: disk, slots: slots,
+                $0, mountSettings, fetcher: fetcher, disk: disk, slots: slots,
                 claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger), jobs: jobs,
                 logger: logger)
         }

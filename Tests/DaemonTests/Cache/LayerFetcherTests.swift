@@ -246,7 +246,7 @@ struct LayerFetcherTests {
             requester: .build("b"), build: BuildIdentity(id: "b"), coordinator: coordinator, operation: operation,
             resources: nil, name: "mkdir /made",
             key: CacheKey(Digest.of(Array("mkdir".utf8))), aliases: [], inputs: [tree], session: nil,
-            ignoresCache: true, priority: .local)
+            ignoresCache: true)
     }
 }
 

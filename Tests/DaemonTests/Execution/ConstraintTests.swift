@@ -72,7 +72,7 @@ struct ConstraintTests {
                 coordinator: cluster.nodes[0].selfID, operation: operation, resources: nil,
                 name: "step",
                 key: CacheKey(Digest.of([1])), aliases: [], inputs: [],
-                session: nil, ignoresCache: false, priority: .local)
+                session: nil, ignoresCache: false)
             let outcome = try await cluster.nodes[0].executing.executor.remote.execute(
                 execution, on: cluster.nodes[1].selfID,
                 StepRequest.Observer(started: {}, log: { _, _ in }, progress: { _ in }))

@@ -21,7 +21,7 @@ extension PeerStream {
     }
 
     /// Runs `body`, and resets the stream when it ends or the task is cancelled.
-    func use<Value>(_ body: (any PeerStream) async throws -> Value) async throws -> Value {
+    package func use<Value>(_ body: (any PeerStream) async throws -> Value) async throws -> Value {
         try await withTaskCancellationHandler {
             defer { reset() }
             return try await body(self)

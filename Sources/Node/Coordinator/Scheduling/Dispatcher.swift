@@ -245,7 +245,7 @@ package struct Dispatcher: Sendable {
             resources: work.vertex.metadata.hasLinuxResources ? work.vertex.metadata.linuxResources : nil,
             name: work.vertex.name, key: work.assignment.key, aliases: work.assignment.aliases,
             inputs: work.assignment.inputs, session: work.session,
-            ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
+            ignoresCache: work.assignment.ignoresCache, prefetch: prefetch,
             isDebuggable: work.isDebuggable)
         (execution.refreshes, execution.generation) = (work.vertex.metadata.ignoreCache, work.generation)
         (execution.lineage, execution.reads) = (work.assignment.lineage, work.assignment.reads)

@@ -116,7 +116,7 @@ extension SolverShell {
     ///
     /// The keys of its dependencies are recorded too, so that a build without the remote cache finds it.
     private func recorded(_ record: FoundRecord, of id: VertexID, _ vertex: Vertex) async -> Executor.Loaded {
-        guard vertex.isComplete(record.result) else { return Executor.Loaded(record, isRecorded: false) }
+        guard vertex.isComplete(record.result) else { return (record, isRecorded: false) }
         do {
             try await records.add(
                 keyOnly: Solver.View.lineage(of: id, in: solver).dropLast().compactMap { view in
@@ -126,10 +126,10 @@ extension SolverShell {
                     return (FoundRecord(keyOnly: key, lineage: lineage), view.vertex.name)
                 })
             try await records.add(record, key: record.canonicalKey, aliases: [], cost: 0, name: vertex.name)
-            return Executor.Loaded(record, isRecorded: true)
+            return (record, isRecorded: true)
         } catch {
             logger.warning("cannot record a result", metadata: ["error": "\(error)"])
-            return Executor.Loaded(record, isRecorded: false)
+            return (record, isRecorded: false)
         }
     }
 }

@@ -210,13 +210,11 @@ struct MountSnapshotter: Sendable {
     private static func runCancellable<Value: Sendable>(
         _ work: @escaping @Sendable (_ isStopped: @escaping @Sendable () -> Bool) throws -> Value
     ) async throws -> Value {
-        let stop = StopFlag()
+        let isStopped = Atomic(false)
         return try await withTaskCancellationHandler {
-            try await BlockingThread.run { try work { stop.isSet.load(ordering: .relaxed) } }
+            try await BlockingThread.run { try work { isStopped.load(ordering: .relaxed) } }
         } onCancel: {
-            stop.isSet.store(true, ordering: .relaxed)
+            isStopped.store(true, ordering: .relaxed)
         }
     }
-
-    private final class StopFlag: Sendable { let isSet = Atomic(false) }
 }

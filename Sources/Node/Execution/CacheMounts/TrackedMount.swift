@@ -1,6 +1,7 @@
 internal import ClusterCache
 internal import ClusterModel
 internal import Foundation
+internal import Interfaces
 internal import OCI
 internal import Snapshots
 internal import Synchronization
@@ -79,8 +80,8 @@ final class TrackedMount: Sendable {
     let directory: CacheMountDirectory
     private let layers: MountSnapshotLayers
     private let current: Mutex<State>
-    /// The tasks waiting for exclusive access; nil while no task has it.
-    private let waiters = Mutex<[AsyncStream<Void>.Continuation]?>(nil)
+    /// Fulfilled when the current exclusive access ends; nil while no task has it.
+    private let access = Mutex<Promise<Void>?>(nil)
 
     var state: State { current.withLock { $0 } }
 
@@ -125,15 +126,14 @@ final class TrackedMount: Sendable {
     func withExclusiveAccess<Value>(_ body: () async throws -> Value) async throws -> Value {
         while true {
             try Task.checkCancellation()
-            let (ends, end) = AsyncStream.makeStream(of: Void.self)
-            let isFree = waiters.withLock { waiters in
-                defer { waiters = waiters.map { $0 + [end] } ?? [] }
-                return waiters == nil
+            let other = access.withLock { access in
+                defer { access = access ?? Promise() }
+                return access
             }
-            if isFree { break }
-            for await _ in ends {}
+            guard let other else { break }
+            try await other.value
         }
-        defer { for waiter in waiters.withLock({ $0.take() }) ?? [] { waiter.finish() } }
+        defer { access.withLock { $0.take() }?.fulfil(()) }
         return try await body()
     }
 

@@ -153,15 +153,10 @@ struct ClaimClient: Sendable {
                 // If the arbiter is gone, no claimant is waiting there.
                 try? await stream.send(message)
                 await stream.finish()
-                try? await withTimeout(Self.finishTimeout, orThrow: PeerCallError.ended, clock: dialer.clock) {
-                    try await withTaskCancellationHandler {
-                        // The arbiter ends its side after receiving the outcome; an earlier reset could lose it.
-                        while try await stream.receive() != nil {}
-                    } onCancel: {
-                        stream.reset()
-                    }
+                _ = try? await withTimeout(Self.finishTimeout, clock: dialer.clock) {
+                    // The arbiter ends its side after receiving the outcome; an earlier reset could lose it.
+                    try await stream.use { while try await $0.receive() != nil {} }
                 }
-                stream.reset()
             },
             release: { stream.reset() },
             waitUntilLost: {

@@ -70,19 +70,25 @@ struct ClaimRenewal: Sendable {
     /// Renews the claim until this task is cancelled or another node has produced the result.
     private func renew(_ first: GrantedClaim) async -> Event {
         let (signals, signal) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
-        let lostClaims = LostClaims(signal)
+        // The numbers of the claims whose arbiters have lost their connection to this node.
+        let lost = Mutex<[Int]>([])
+        let watch: @Sendable (GrantedClaim, Int) async -> Void = { claim, number in
+            guard await claim.waitUntilLost() else { return }
+            lost.withLock { $0.append(number) }
+            signal.yield()
+        }
         return await withTaskGroup(of: Void.self) { group in
             defer { group.cancelAll() }
             group.addTask { while (try? await claims.dialer.clock.sleep(for: pollInterval)) != nil { signal.yield() } }
-            group.addTask { await lostClaims.watch(first, 0) }
+            group.addTask { await watch(first, 0) }
             var (held, count) = ([0: first], 1)
             for await _ in signals {
-                for number in lostClaims.take() { await held.removeValue(forKey: number)?.release() }
+                for number in lost.withLock({ exchange(&$0, with: []) }) { await held.removeValue(forKey: number)?.release() }
                 guard count < Self.claimsMax else { continue }
                 switch await claimAtCurrentArbiter(besides: held.values.compactMap(\.arbiter)) {
                 case .granted(let claim):
                     held[count] = claim
-                    group.addTask { [count] in await lostClaims.watch(claim, count) }
+                    group.addTask { [count] in await watch(claim, count) }
                     count += 1
                 case .outcome(.record(let record)): return .claims(held.sorted { $0.key < $1.key }.map(\.value), record)
                 case .outcome(.failed), nil: continue
@@ -116,21 +122,4 @@ struct ClaimRenewal: Sendable {
         }
         return nil
     }
-}
-
-/// The numbers of the claims whose arbiters have lost their connection to this node.
-private final class LostClaims: Sendable {
-    private let numbers = Mutex<[Int]>([])
-    private let signal: AsyncStream<Void>.Continuation
-
-    init(_ signal: AsyncStream<Void>.Continuation) { self.signal = signal }
-
-    /// Waits until the claim is lost and records that; also returns if the task is cancelled.
-    func watch(_ claim: GrantedClaim, _ number: Int) async {
-        guard await claim.waitUntilLost() else { return }
-        numbers.withLock { $0.append(number) }
-        signal.yield()
-    }
-
-    func take() -> [Int] { numbers.withLock { exchange(&$0, with: []) } }
 }

@@ -7,18 +7,20 @@ internal import Synchronization
 internal import Tasks
 
 /// Waits for the claim on a key, and streams the output of the current holder's run meanwhile.
-struct ClaimWaiter: Sendable {
+final class ClaimWaiter: Sendable {
     /// The maximum wait for the remaining output of a step that has ended on another node.
     private static let finalOutputTimeout = Duration.seconds(2)
     /// A claim is granted shortly before its run can be joined.
     private static let retryDelay = Duration.milliseconds(250)
 
-    let claims: ClaimClient
-    let runs: SharedRuns
-    let remote: RemoteExecution
-    let logger: Logger
+    private let executor: Executor
+    private let execution: StepRequest
+    private let observer: StepRequest.Observer
+    /// The node that currently holds the claim.
+    private let currentHolder = Mutex<PeerID?>(nil)
+    private let isStreaming = Mutex(false)
 
-    private var dialer: any PeerDialer { remote.dialer }
+    private var dialer: any PeerDialer { executor.dialer }
 
     private enum Event: Sendable {
         case response(ClaimResponse)
@@ -26,32 +28,33 @@ struct ClaimWaiter: Sendable {
         case timedOut
     }
 
-    func acquire(
-        for execution: StepRequest, rejecting: PeerID?, _ observer: StepRequest.Observer
-    ) async throws -> ClaimResponse {
+    init(_ executor: Executor, for execution: StepRequest, _ observer: StepRequest.Observer) {
+        (self.executor, self.execution, self.observer) = (executor, execution, observer)
+    }
+
+    func acquire(rejecting: PeerID?) async throws -> ClaimResponse {
         let (holders, holderUpdates) = AsyncStream.makeStream(of: PeerID.self, bufferingPolicy: .bufferingNewest(1))
-        let following = FollowState()
         return try await withThrowingTaskGroup(of: Event.self) { group in
             defer { group.cancelAll() }
-            group.addTask {
+            group.addTask { [self] in
                 defer { holderUpdates.finish() }
                 return .response(
-                    try await claims.acquire(execution.key, rejecting: rejecting) { holder in
-                        following.holder.withLock { $0 = holder }
+                    try await executor.claims.acquire(execution.key, rejecting: rejecting) { holder in
+                        self.currentHolder.withLock { $0 = holder }
                         holderUpdates.yield(holder)
                     })
             }
             group.addTask {
-                for await holder in holders { await follow(execution, at: holder, observer, following) }
+                for await holder in holders { await self.follow(holder) }
                 return .outputEnded
             }
             var response: ClaimResponse?
             while let event = try await group.next() {
                 if case .response(let value) = event {
                     response = value
-                    if case .outcome = value, following.isStreaming.withLock(\.self) {
+                    if case .outcome = value, isStreaming.withLock(\.self) {
                         group.addTask {
-                            try await dialer.clock.sleep(for: Self.finalOutputTimeout)
+                            try await self.dialer.clock.sleep(for: Self.finalOutputTimeout)
                             return .timedOut
                         }
                         continue
@@ -64,47 +67,34 @@ struct ClaimWaiter: Sendable {
     }
 
     /// Streams the output of the run at `holder` until it ends.
-    private func follow(
-        _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ following: FollowState
-    ) async {
+    private func follow(_ holder: PeerID) async {
         let reason = "\(StepActivity.followingWait), which runs this step on \(dialer.name(of: holder))"
         try? await WaitNotice.during(reason, observer.progress, clock: dialer.clock) { _ in
-            while following.holder.withLock(\.self) == holder,
-                try await !join(execution, at: holder, observer, following)
-            {
+            while currentHolder.withLock(\.self) == holder, try await !join(at: holder) {
                 try await dialer.clock.sleep(for: Self.retryDelay)
             }
         }
     }
 
     /// Joins the holder's run; returns false if the key is not running there, or not yet.
-    private func join(
-        _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ following: FollowState
-    ) async throws -> Bool {
-        defer { following.isStreaming.withLock { $0 = false } }
+    private func join(at holder: PeerID) async throws -> Bool {
+        defer { isStreaming.withLock { $0 = false } }
         do {
             if holder == dialer.selfID {
-                guard let run = runs.run(of: execution.key) else { return false }
-                following.isStreaming.withLock { $0 = true }
+                guard let run = executor.runs.run(of: execution.key) else { return false }
+                isStreaming.withLock { $0 = true }
                 return try await run.follow(.init(execution, observer)) != nil
             }
-            return try await remote.join(execution, at: holder, observer) {
-                following.isStreaming.withLock { $0 = true }
+            return try await executor.remote.join(execution, at: holder, observer) {
+                self.isStreaming.withLock { $0 = true }
             }
         } catch {
             // The arbiter reports the claim's outcome; this stream only carried output.
             try Task.checkCancellation()
-            logger.debug(
+            executor.logger.debug(
                 "lost the log stream of a step on another node",
                 metadata: ["node": "\(dialer.name(of: holder))", "error": "\(error)"])
             return true
         }
     }
-}
-
-/// The state of following another run's output.
-private final class FollowState: Sendable {
-    /// The node that currently holds the claim.
-    let holder = Mutex<PeerID?>(nil)
-    let isStreaming = Mutex(false)
 }

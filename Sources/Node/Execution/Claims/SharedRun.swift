@@ -18,17 +18,6 @@ final class SharedRun: Sendable {
         var session: (any StepSession)?
         /// Tracks whether the waiting peer has disconnected or its build has failed over.
         var link: RequesterConnection?
-
-        init(observer: StepRequest.Observer, session: (any StepSession)? = nil, link: RequesterConnection? = nil) {
-            self.observer = observer
-            self.session = session
-            self.link = link
-        }
-
-        /// Creates the follower for the requester of `execution`.
-        init(_ execution: StepRequest, _ observer: StepRequest.Observer) {
-            self.init(observer: observer, session: execution.session, link: execution.link)
-        }
     }
 
     private struct State {
@@ -87,12 +76,7 @@ final class SharedRun: Sendable {
         }
     }
 
-    func end(_ result: Result<StepRequest.Outcome, any Error>) {
-        switch result {
-        case .success(let value): outcome.fulfil(value)
-        case .failure(let error): outcome.fail(error)
-        }
-    }
+    func end(_ result: Result<StepRequest.Outcome, any Error>) { outcome.settle(result) }
 
     /// Waits for the step's outcome; returns nil if all followers had left and it is being cancelled.
     func follow(_ follower: Follower) async throws -> StepRequest.Outcome? {
@@ -153,6 +137,13 @@ final class SharedRun: Sendable {
         case .startGracePeriod(let gracePeriod): orphaned(self, gracePeriod)
         case .stop: abandon()
         }
+    }
+}
+
+extension SharedRun.Follower {
+    /// Creates the follower for the requester of `execution`.
+    init(_ execution: StepRequest, _ observer: StepRequest.Observer) {
+        self.init(observer: observer, session: execution.session, link: execution.link)
     }
 }
 

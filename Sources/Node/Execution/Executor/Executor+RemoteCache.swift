@@ -9,15 +9,7 @@ internal import Tasks
 /// Importing results from remote caches.
 extension Executor {
     /// An imported result, and whether other nodes can fetch it from this one.
-    package struct Loaded: Sendable {
-        package var record: FoundRecord
-        package var isRecorded: Bool
-
-        package init(_ record: FoundRecord, isRecorded: Bool) {
-            self.record = record
-            self.isRecorded = isRecorded
-        }
-    }
+    package typealias Loaded = (record: FoundRecord, isRecorded: Bool)
 
     private static let downloadSecondsMax = 3600.0
     /// The maximum wait for the claim's holder, in addition to the expected download time.
@@ -85,7 +77,7 @@ extension Executor {
     private func importResult(
         _ known: FoundRecord?, under claim: GrantedClaim, _ load: @Sendable () async -> Loaded?
     ) async -> FoundRecord? {
-        let loaded: Loaded? = if let known { Loaded(known, isRecorded: true) } else { await load() }
+        let loaded: Loaded? = if let known { (known, isRecorded: true) } else { await load() }
         if let loaded, loaded.isRecorded {
             await claim.finish(.record(loaded.record))
         } else {

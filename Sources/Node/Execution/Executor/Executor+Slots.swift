@@ -25,7 +25,7 @@ extension Executor {
         _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T {
         var request = SlotRequest(
-            build: execution.build.id, isFromPeer: execution.priority == .peer, priority: execution.build.priority)
+            build: execution.build.id, isFromPeer: execution.isFromPeer, priority: execution.build.priority)
         switch execution.operation.op {
         case .exec:
             request.name = RunTimeEstimates.normalize(execution.name)
@@ -53,14 +53,14 @@ extension Executor {
         return try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { isSpare in
             wait?.end()
             counters.meters.update { $0.queueWaits.add(clock.elapsed - requestedAt) }
-            let report = MemoryReport()
+            let report = Mutex<MemoryUsage?>(nil)
             // A step in a spare slot gets more CPU weight than all regular slots together.
             let share = StepResourceOptions(cpuWeight: isSpare ? slots.count + 1 : 1) { use in
-                report.use.withLock { $0 = use }
+                report.withLock { $0 = use }
             }
             let result: Result<T, any Error>
             do { result = .success(try await body(share)) } catch { result = .failure(error) }
-            let use = report.use.withLock(\.self)
+            let use = report.withLock(\.self)
             // Record this before the slot is released, because the next step may have the same name.
             if let use { await slots.measured(request.name, peakBytes: use.peakBytes) }
             guard case .failure(let error as OperationError) = result, error.exitCode != nil, let use,
@@ -78,10 +78,6 @@ extension Executor {
     private static func mayFitAlone(_ use: MemoryUsage, _ error: OperationError) -> Bool {
         guard case .limitExceeded(.memory(let totalBytes), _, _) = error else { return false }
         return totalBytes.map { use.peakBytes < $0 / 4 * 3 } ?? true
-    }
-
-    private final class MemoryReport: Sendable {
-        let use = Mutex<MemoryUsage?>(nil)
     }
 
     private func oomMessage(

@@ -1,4 +1,4 @@
-internal import CacheMap
+package import CacheMap
 package import Cluster
 package import ClusterCache
 internal import ClusterModel
@@ -38,8 +38,8 @@ package struct Executor: Sendable {
     let runs = SharedRuns()
     /// Steps that have no slot yet.
     package let waiting: WaitingSteps
-    /// The streams on which other nodes run steps for this node.
-    package let detachableStreams = DetachableStreams()
+    /// Runs vertices on other nodes.
+    package let remote: RemoteExecution
     /// The steps that keep running without a coordinator.
     package let orphans = OrphanList()
     /// Evicts the steps of other coordinators during a drain.
@@ -65,11 +65,35 @@ package struct Executor: Sendable {
         fileSlots = Slots(
             count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax), clock: clock)
         waiting = WaitingSteps(clock: clock)
+        remote = RemoteExecution(dialer: dialer, jobs: jobs)
     }
 
-    /// Runs vertices on other nodes.
-    package var remote: RemoteExecution {
-        RemoteExecution(dialer: dialer, detachableStreams: detachableStreams, jobs: jobs)
+    /// Calls `execute` in a span that is named after the step, as BuildKit does.
+    package func executeInSpan(
+        _ execution: StepRequest, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome {
+        var attributes: [String: String] = [:]
+        if case .vertex(let id) = execution.requester { attributes["vertex"] = "\(id.digest)" }
+        guard var span = Span.begin(execution.name, attributes) else {
+            return try await execute(execution, observer)
+        }
+        var failure: String?
+        defer { span.end(error: failure) }
+        do {
+            let outcome = try await span.enclosing { try await execute(execution, observer) }
+            let label: String
+            switch outcome {
+            case .finished(_, let merged, _, _): label = merged ? "shared" : "ran"
+            case .failed(let cause): (label, failure) = ("failed", cause.message)
+            case .inputLost: label = "input lost"
+            case .requeued, .rejected: label = "moved"
+            }
+            span.attributes["peerbuild.outcome"] = label
+            return outcome
+        } catch {
+            failure = "\(error)"
+            throw error
+        }
     }
 
     /// Runs the vertex unless a record of its key is found; waits while another node runs it.
@@ -80,7 +104,6 @@ package struct Executor: Sendable {
             guard let key = execution.keyInBuild else { return try await run(execution, observer) }
             (execution.key, execution.commonKey) = (key, execution.key)
         }
-        let waiter = ClaimWaiter(claims: claims, runs: runs, remote: remote, logger: logger)
         var state = ExecutionState()
         var effect = state.handle(.started)
         while true {
@@ -89,7 +112,7 @@ package struct Executor: Sendable {
             case .claim(let rejected):
                 if case .exec = execution.operation.op { runner.warmUp() }
                 let response = try await Span.around("claim") {
-                    try await waiter.acquire(for: execution, rejecting: rejected, observer)
+                    try await ClaimWaiter(self, for: execution, observer).acquire(rejecting: rejected)
                 }
                 switch response {
                 case .granted(let claim): return try await runClaimed(execution, claim, observer)
@@ -222,12 +245,15 @@ package struct Executor: Sendable {
         }
         if let lost { return .inputLost(lost) }
         let ready = execution
-        let (outputs, seconds) = try await inQueue(ready, observer) { share in
-            try await runner.waitForDiskSpace(observer.progress)
-            observer.started()
-            let start = clock.elapsed
-            let outputs = try await Span.around("run") { try await runner.run(ready, observer, share) }
-            return (outputs, (clock.elapsed - start).inSeconds)
+        let (outputs, seconds) = try await waiting.queueing(ready) { begin in
+            try await inSlot(ready, observer) { share in
+                try begin()
+                try await runner.waitForDiskSpace(observer.progress)
+                observer.started()
+                let start = clock.elapsed
+                let outputs = try await Span.around("run") { try await runner.run(ready, observer, share) }
+                return (outputs, (clock.elapsed - start).inSeconds)
+            }
         }
         _ = held.hold(outputs.layers.map(\.id))
         counters.add(\.verticesExecuted, 1)
@@ -235,17 +261,36 @@ package struct Executor: Sendable {
         return .finished(record, merged: false, moved: stats.value, seconds: seconds)
     }
 
-    /// Runs `body` in a slot, unless the step is requeued while it waits for one.
-    private func inQueue<T: Sendable>(
-        _ execution: StepRequest, _ observer: StepRequest.Observer,
-        _ body: @escaping @Sendable (StepResourceOptions) async throws -> T
-    ) async throws -> T {
-        try await waiting.queueing(execution) { begin in
-            try await inSlot(execution, observer) { share in
-                try begin()
-                return try await body(share)
-            }
+    // MARK: Records
+
+    /// Returns the record if it is valid and derives from the same runs as the step's inputs.
+    func usable(_ record: FoundRecord?, for execution: StepRequest) -> FoundRecord? {
+        guard let record, !record.isKeyOnly, record.result.lineage.agrees(with: execution.lineage) else { return nil }
+        // A record under the build-specific key is the build's own run from before a failover.
+        guard execution.commonKey == nil else { return record }
+        let generation = record.result.lineage[execution.key]?.generation ?? execution.generation
+        return generation >= execution.generation && records.isValid(record) ? record : nil
+    }
+
+    /// Stores the outputs of a run with their lineage, and announces them.
+    func record(_ outputs: [LayerChain?], of execution: StepRequest, seconds: Double) async throws -> FoundRecord {
+        let (key, now) = (execution.commonKey ?? execution.key, clock.unixNanoseconds)
+        var lineage = execution.lineage
+        if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
+            lineage[key] = run
         }
+        let result = VertexResult(
+            outputs: Self.settingCreationTime(outputs, at: now), holders: [dialer.selfID], lineage: lineage)
+        let record = FoundRecord(canonicalKey: key, result: result, reads: execution.reads)
+        try await records.add(record, key: key, aliases: execution.aliases, cost: seconds, name: execution.name)
+        if key != execution.key {
+            // Not an alias, which would lead to any current or later result of the common key, also on a replica's
+            // target.
+            try await records.add(record, key: execution.key, aliases: [], cost: seconds, name: execution.name)
+        }
+        // The coordinator broadcasts it; if that has died, anti-entropy does.
+        if execution.refreshes, let refresh = result.refresh(of: key) { await records.invalidations.apply([refresh]) }
+        return record
     }
 
     /// Sets the creation time of the layers that this run produced.
@@ -260,5 +305,15 @@ package struct Executor: Sendable {
             }
             return chain
         }
+    }
+}
+
+
+extension VertexResult {
+    /// Returns the invalidation by which this result of `key` replaces all older ones; nil if the operation has no
+    /// runs.
+    package func refresh(of key: CacheKey) -> Invalidation? {
+        guard let run = lineage[key], let holder = holders.first else { return nil }
+        return Invalidation(key: key, generation: run.generation, holder: holder)
     }
 }

@@ -41,7 +41,8 @@ package struct StepRequest: Sendable {
     var commonKey: CacheKey?
     /// See `OperationContext.resetMounts`.
     package var resetMounts: Set<String> = []
-    var priority: Slots.Priority
+    /// Whether another node sent the request.
+    var isFromPeer = false
     /// The coordinator's estimate of the step's duration; nil if it sent none.
     package var estimate: DurationEstimate?
     /// Existing inputs of the segment's later vertices, which may be fetched while this one runs.
@@ -57,7 +58,7 @@ package struct StepRequest: Sendable {
         requester: Requester, build: BuildIdentity, coordinator: PeerID, operation: Pb_Op,
         resources: Pb_LinuxResources?, name: String,
         key: CacheKey, aliases: [CacheKey], inputs: [Assignment.Input],
-        session: (any StepSession)?, ignoresCache: Bool, priority: Slots.Priority, prefetch: [SnapshotSelection] = [],
+        session: (any StepSession)?, ignoresCache: Bool, prefetch: [SnapshotSelection] = [],
         isDebuggable: Bool = false
     ) {
         self.requester = requester
@@ -71,7 +72,6 @@ package struct StepRequest: Sendable {
         self.inputs = inputs
         self.session = session
         self.ignoresCache = ignoresCache
-        self.priority = priority
         self.prefetch = prefetch
         failedMounts = isDebuggable ? FailedStepMounts() : nil
     }

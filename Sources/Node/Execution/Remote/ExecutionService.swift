@@ -127,10 +127,10 @@ package struct ExecutionService: Sendable {
             aliases: try request.aliases.map { CacheKey(try PeerMessage.digest($0)) },
             inputs: try request.inputs.map(PeerMessage.input),
             session: session,
-            ignoresCache: request.ignoresCache, priority: .peer,
+            ignoresCache: request.ignoresCache,
             prefetch: try request.prefetch.prefix(prefetchMax).map(PeerMessage.prefetch),
             isDebuggable: request.debuggable)
-        execution.link = link
+        (execution.link, execution.isFromPeer) = (link, true)
         (execution.refreshes, execution.generation) = (request.refreshes, request.generation)
         execution.lineage = try PeerMessage.lineage(request.lineage)
         execution.reads = try PeerMessage.lineage(request.reads)

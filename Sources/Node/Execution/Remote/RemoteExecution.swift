@@ -8,13 +8,25 @@ internal import Synchronization
 internal import Tasks
 
 /// Runs a vertex on a peer: the client of the `execute` service.
-package struct RemoteExecution: Sendable {
+package final class RemoteExecution: Sendable {
     /// The time that a peer has to read the failover message; afterwards the step ends with its stream.
     private static let detachTimeout = Duration.seconds(5)
 
-    let dialer: any PeerDialer
-    let detachableStreams: DetachableStreams
-    let jobs: TaskRegistry
+    private let dialer: any PeerDialer
+    private let jobs: TaskRegistry
+    /// The streams that are kept open; nil until the shutdown starts.
+    private let kept = Mutex<[any PeerStream]?>(nil)
+
+    init(dialer: any PeerDialer, jobs: TaskRegistry) {
+        self.dialer = dialer
+        self.jobs = jobs
+    }
+
+    /// Marks the start of this node's shutdown, after which streams are no longer ended.
+    ///
+    /// They break with their links instead. The steps then keep running for a while, as when a coordinator dies, so that
+    /// their builds can fail over.
+    package func beginShutdown() { kept.withLock { $0 = $0 ?? [] } }
 
     /// Runs the vertex on `peer`.
     ///
@@ -36,14 +48,7 @@ package struct RemoteExecution: Sendable {
         _ execution: StepRequest, at peer: PeerID, _ observer: StepRequest.Observer,
         joined: @escaping @Sendable () -> Void
     ) async throws -> Bool {
-        let request = Peerbuild_Peer_V1_ExecuteRequest.with {
-            $0.requester = PeerMessage.requester(execution.requester)
-            $0.build = PeerMessage.identity(execution.build)
-            $0.coordinator = execution.coordinator.rawValue
-            $0.key = Data(execution.key.digest.bytes)
-            $0.hasSession_p = execution.session != nil
-        }
-        return try await run(request, on: peer, execution.link, observer, joined: joined) != nil
+        try await run(joinRequest(execution), on: peer, execution.link, observer, joined: joined) != nil
     }
 
     /// Returns nil if the peer is busy or has no run to join.
@@ -53,7 +58,7 @@ package struct RemoteExecution: Sendable {
     ) async throws -> StepRequest.Outcome? {
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
-            defer { if link?.isLost == true { detach(stream) } else { detachableStreams.end(stream) } }
+            defer { if link?.isLost == true { detach(stream) } else { end(stream) } }
             try await stream.send(request)
             while true {
                 let message = try await stream.receive(Peerbuild_Peer_V1_ExecuteEvent.self)
@@ -76,69 +81,63 @@ package struct RemoteExecution: Sendable {
                 }
             }
         } onCancel: {
-            if link?.isLost != true { detachableStreams.end(stream) }
+            if link?.isLost != true { end(stream) }
         }
     }
 
     /// Ends a stream so that its step keeps running for a while, as if the link had broken.
     private func detach(_ stream: any PeerStream) {
-        jobs.start {
+        jobs.start { [self] in
             _ = try? await withTimeout(Self.detachTimeout, clock: dialer.clock) {
                 try await stream.send([1])
                 await stream.finish()
                 // A reset could overtake the message.
                 while try await stream.receive() != nil {}
             }
-            detachableStreams.end(stream)
+            end(stream)
+        }
+    }
+
+    /// Releases a stream whose step this node no longer waits for.
+    private func end(_ stream: any PeerStream) {
+        let isKept = kept.withLock { kept in
+            // Keep a reference, because releasing the last one ends the stream.
+            kept?.append(stream)
+            return kept != nil
+        }
+        if !isKept { stream.reset() }
+    }
+
+    /// Returns a request without an operation, which joins the run of the key.
+    private func joinRequest(_ execution: StepRequest) -> Peerbuild_Peer_V1_ExecuteRequest {
+        .with {
+            $0.requester = PeerMessage.requester(execution.requester)
+            $0.build = PeerMessage.identity(execution.build)
+            $0.coordinator = execution.coordinator.rawValue
+            $0.key = Data(execution.key.digest.bytes)
+            $0.hasSession_p = execution.session != nil
         }
     }
 
     private func request(_ execution: StepRequest) throws -> Peerbuild_Peer_V1_ExecuteRequest {
-        try .with {
-            $0.requester = PeerMessage.requester(execution.requester)
-            $0.build = PeerMessage.identity(execution.build)
-            $0.coordinator = execution.coordinator.rawValue
-            $0.operation = try execution.operation.serializedBytes()
-            $0.name = execution.name
-            $0.key = Data(execution.key.digest.bytes)
-            $0.aliases = execution.aliases.map { Data($0.digest.bytes) }
-            $0.inputs = execution.inputs.map(PeerMessage.input)
-            if let resources = execution.resources { $0.resources = try resources.serializedBytes() }
-            $0.ignoresCache = execution.ignoresCache
-            ($0.refreshes, $0.generation) = (execution.refreshes, execution.generation)
-            ($0.lineage, $0.reads) = (Data(execution.lineage.encoded), Data(execution.reads.encoded))
-            if let key = execution.keyInBuild { $0.keyInBuild = Data(key.digest.bytes) }
-            if let estimate = execution.estimate { $0.estimate = PeerMessage.estimate(estimate) }
-            $0.debuggable = execution.failedMounts != nil
-            $0.resetMounts = execution.resetMounts.sorted()
-            $0.movable = execution.excludedNodes != nil
-            $0.excludedNodes = execution.excludedNodes?.map(\.rawValue) ?? []
-            $0.constraints = PeerMessage.constraints(execution.constraints)
-            $0.hasSession_p = execution.session != nil
-            $0.prefetch = execution.prefetch.prefix(ExecutionService.prefetchMax).map(PeerMessage.prefetch)
-        }
-    }
-}
-
-/// Ends the streams on which other nodes run steps for this one, except while this node is shutting down.
-///
-/// During a shutdown the streams break with their links instead. The steps then keep running for a while, as when a
-/// coordinator dies, so that their builds can fail over.
-package final class DetachableStreams: Sendable {
-    /// The streams that are kept open; nil until the shutdown starts.
-    private let detached = Mutex<[any PeerStream]?>(nil)
-
-    /// Marks the start of the shutdown.
-    package func begin() { detached.withLock { $0 = $0 ?? [] } }
-
-    /// Releases a stream whose step this node no longer waits for.
-    func end(_ stream: any PeerStream) {
-        let isDetached = detached.withLock { detached in
-            // Keep a reference, because releasing the last one ends the stream.
-            detached?.append(stream)
-            return detached != nil
-        }
-        if !isDetached { stream.reset() }
+        var request = joinRequest(execution)
+        request.operation = try execution.operation.serializedBytes()
+        request.name = execution.name
+        request.aliases = execution.aliases.map { Data($0.digest.bytes) }
+        request.inputs = execution.inputs.map(PeerMessage.input)
+        if let resources = execution.resources { request.resources = try resources.serializedBytes() }
+        request.ignoresCache = execution.ignoresCache
+        (request.refreshes, request.generation) = (execution.refreshes, execution.generation)
+        (request.lineage, request.reads) = (Data(execution.lineage.encoded), Data(execution.reads.encoded))
+        if let key = execution.keyInBuild { request.keyInBuild = Data(key.digest.bytes) }
+        if let estimate = execution.estimate { request.estimate = PeerMessage.estimate(estimate) }
+        request.debuggable = execution.failedMounts != nil
+        request.resetMounts = execution.resetMounts.sorted()
+        request.movable = execution.excludedNodes != nil
+        request.excludedNodes = execution.excludedNodes?.map(\.rawValue) ?? []
+        request.constraints = PeerMessage.constraints(execution.constraints)
+        request.prefetch = execution.prefetch.prefix(ExecutionService.prefetchMax).map(PeerMessage.prefetch)
+        return request
     }
 }
 

@@ -7,11 +7,6 @@ package import Tasks
 
 /// Limits the concurrency of one kind of work, such as exec steps: the shell of `SlotQueue`.
 package actor Slots {
-    /// The origin of the work.
-    package enum Priority: Sendable {
-        case peer, local
-    }
-
     /// The queue has reached its maximum length.
     struct Full: Error {
         var waiting: Int
