@@ -491,12 +491,7 @@ package struct MapExchange: Sendable {
     // MARK: Requests of peers
 
     mutating func request(_ token: UInt64, _ bytes: [UInt8], at now: MonotonicInstant) {
-        guard let message = try? DigestMessage(decoding: bytes) else {
-            counters.malformed += 1
-            effects.append(.answer(token: token, nil))
-            return
-        }
-        switch message {
+        switch try? DigestMessage(decoding: bytes) {
         case .request(let request):
             // Pages must reflect the last delta.
             flush(at: now)

@@ -87,13 +87,6 @@ package struct PeerClient: Sendable {
         return Set(try answer.layers.map(PeerMessage.digest)).intersection(layers)
     }
 
-    /// Sends invalidations, or the checksums of this node's table of them.
-    package func invalidate(
-        _ request: Peerbuild_Peer_V1_InvalidationRequest, at peer: PeerID
-    ) async throws -> Peerbuild_Peer_V1_InvalidationResponse {
-        try await dialer.call(.invalidations, at: peer, request)
-    }
-
     /// Reports to a holder that it sent wrong bytes for a layer or blob, and waits until it has verified its copy.
     ///
     /// A failure is only logged, because the holder's scrub finds the corruption too.

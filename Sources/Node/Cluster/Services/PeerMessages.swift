@@ -79,9 +79,7 @@ package enum PeerMessage {
     package static func chain(_ message: Peerbuild_Peer_V1_Chain) throws(PeerCallError) -> LayerChain? {
         guard !message.absent else { return nil }
         guard message.layers.count <= layersMax else { throw .malformed("a chain of \(message.layers.count) layers") }
-        var layers: [LayerDescriptor] = []
-        for entry in message.layers { layers.append(try layer(entry)) }
-        return LayerChain(layers)
+        return LayerChain(try message.layers.map(layer))
     }
 
     /// Encodes a result with its canonical key.
@@ -98,8 +96,7 @@ package enum PeerMessage {
     /// Decodes a record with at most `outputsMax` outputs and `holdersMax` holders.
     package static func record(_ message: Peerbuild_Peer_V1_Record) throws(PeerCallError) -> FoundRecord {
         guard message.outputs.count <= outputsMax else { throw .malformed("\(message.outputs.count) outputs") }
-        var outputs: [LayerChain?] = []
-        for output in message.outputs { outputs.append(try chain(output)) }
+        let outputs: [LayerChain?] = try message.outputs.map(chain)
         return FoundRecord(
             canonicalKey: CacheKey(try digest(message.canonicalKey)),
             result: VertexResult(
@@ -266,4 +263,69 @@ package enum PeerMessage {
         Assignment.Input(
             chain: try chain(message.chain) ?? .scratch, holders: try holders(message.holders))
     }
+
+    package static func identity(_ identity: BuildIdentity) -> Peerbuild_Peer_V1_BuildIdentity {
+        var message = Peerbuild_Peer_V1_BuildIdentity()
+        message.id = identity.id.rawValue
+        message.priority = Int32(identity.priority.rawValue)
+        message.entitlements = identity.entitlements.map(\.rawValue).sorted()
+        return message
+    }
+
+    package static func identity(_ message: Peerbuild_Peer_V1_BuildIdentity) -> BuildIdentity {
+        BuildIdentity(
+            id: BuildID(message.id), priority: BuildPriority(code: message.priority),
+            entitlements: Set(message.entitlements.map { Entitlement($0) }))
+    }
+
+    package static func requester(_ requester: Requester) -> Peerbuild_Peer_V1_Requester {
+        var message = Peerbuild_Peer_V1_Requester()
+        switch requester {
+        case .build(let id): message.build = id.rawValue
+        case .vertex(let id): (message.vertex, message.salt) = (Data(id.digest.bytes), id.salt)
+        }
+        return message
+    }
+
+    package static func requester(_ message: Peerbuild_Peer_V1_Requester) throws(PeerCallError) -> Requester {
+        guard !message.vertex.isEmpty else { return .build(BuildID(message.build)) }
+        return .vertex(VertexID(digest: try digest(message.vertex), salt: message.salt))
+    }
+
+    package static func progress(_ status: ProgressStatus) -> Peerbuild_Peer_V1_ExecuteEvent.Progress {
+        var message = Peerbuild_Peer_V1_ExecuteEvent.Progress()
+        (message.id, message.name, message.done) = (status.id, status.action, status.isDone)
+        (message.current, message.total) = (status.current, status.total)
+        return message
+    }
+
+    package static func progress(_ message: Peerbuild_Peer_V1_ExecuteEvent.Progress) -> ProgressStatus {
+        ProgressStatus(
+            message.id, action: message.name, current: message.current, total: message.total, isDone: message.done)
+    }
+
+    /// Encodes a step's duration estimate.
+    package static func estimate(_ estimate: DurationEstimate) -> Peerbuild_Peer_V1_DurationEstimate {
+        var message = Peerbuild_Peer_V1_DurationEstimate()
+        message.seconds = estimate.seconds
+        message.chainSeconds = estimate.chainSeconds
+        message.buildSeconds = estimate.buildSeconds
+        message.small = estimate.isSmall
+        return message
+    }
+
+    /// Decodes an estimate and clamps its values to the valid range.
+    package static func estimate(_ message: Peerbuild_Peer_V1_DurationEstimate) -> DurationEstimate {
+        DurationEstimate(
+            seconds: message.seconds, chainSeconds: message.chainSeconds,
+            buildSeconds: message.buildSeconds, isSmall: message.small)
+    }
+}
+
+/// Identifies the coordinator's client sessions that a step on another node may use.
+package enum Requester: Hashable, Sendable {
+    /// The session of one build.
+    case build(BuildID)
+    /// The sessions of all builds that share the vertex.
+    case vertex(VertexID)
 }

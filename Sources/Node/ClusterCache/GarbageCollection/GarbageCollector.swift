@@ -121,9 +121,6 @@ package actor GarbageCollector {
 
     // MARK: Disk space
 
-    /// The current free space; nil if it is unavailable.
-    var freeBytes: Int64? { disk()?.free }
-
     /// The disk limit for a step that starts now; nil if there is none.
     package var stepLimit: StepDiskLimit? {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
@@ -344,7 +341,7 @@ package actor GarbageCollector {
     package func isOutOfSpace(_ error: any Error) -> Bool {
         guard !(error is CancellationError) else { return false }
         if case OperationError.limitExceeded = error { return false }
-        return Self.isDiskFull(error) || freeBytes.map { $0 < Self.fullBytes } ?? false
+        return Self.isDiskFull(error) || disk().map { $0.free < Self.fullBytes } ?? false
     }
 
     /// Whether an error reports a full disk.

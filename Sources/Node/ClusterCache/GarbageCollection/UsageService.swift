@@ -2,6 +2,7 @@ package import Cluster
 package import ClusterModel
 package import Gossip
 package import Interfaces
+internal import Solver
 internal import SwiftProtobuf
 
 /// The client and server of the `usage` service, which lists and prunes the caches of other nodes.
@@ -107,14 +108,12 @@ package struct UsageService: Sendable {
                     }
                     try await onEvent(PeerMessage.usage(record))
                 case .done(let done): return DiskBytes(free: max(0, done.freeBytes), total: max(0, done.diskBytes))
-                case .failed(let reason): throw PeerFailure(description: reason)
+                case .failed(let reason): throw VertexFailure(reason)
                 case nil: throw PeerCallError.malformed("a response of an unknown type")
                 }
             }
         }
     }
-
-    private struct PeerFailure: Error, CustomStringConvertible { let description: String }
 }
 
 /// The wire form of disk usage requests and records.

@@ -214,22 +214,17 @@ package struct LayerFetcher: Sendable {
     }
 
     private func pull(_ blob: Descriptor, from peer: PeerID, waitsIfBusy: Bool) async throws {
-        let pulled = ByteCount()
+        let received = Mutex<Int64>(0)
         try await dialer.withStream(.blob, to: peer) { stream in
             try await stream.send(Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(blob.digest.bytes) })
-            try await self.blobs.pullBlob(blob.digest, from: stream, waitsIfBusy: waitsIfBusy) { pulled.add($0) }
+            try await self.blobs.pullBlob(blob.digest, from: stream, waitsIfBusy: waitsIfBusy) { bytes in
+                received.withLock { $0 += bytes }
+            }
         }
-        counters.add(pulled: pulled.value, from: peer)
-        TransferStats.current?.add(pulled: pulled.value, from: peer)
+        let pulled = received.withLock { $0 }
+        counters.add(pulled: pulled, from: peer)
+        TransferStats.current?.add(pulled: pulled, from: peer)
     }
-}
-
-/// The number of received bytes, counted by the callbacks of a pull.
-private final class ByteCount: Sendable {
-    private let count = Mutex<Int64>(0)
-
-    func add(_ bytes: Int64) { count.withLock { $0 += bytes } }
-    var value: Int64 { count.withLock { $0 } }
 }
 
 /// Fetching layers and pinning them while work uses them.
@@ -250,24 +245,24 @@ extension LayerFetcher {
     package func hold(_ reading: SnapshotSelection, in held: LayerPins) async throws -> LayerChain {
         let chain = reading.tree.chain
         if held.hold(chain.layers.map(\.id)) { return chain }
-        return try await renewingLeases(on: reading.tree) {
-            if let selections = reading.selections,
-                let part = try await fetchPart(of: reading.tree, selections), held.hold(part.layers.map(\.id))
-            {
-                return part
-            }
-            for layer in chain.layers {
-                var attempts = 0
-                while !held.hold([layer.id]) {
-                    guard attempts < Self.holdAttemptsMax else {
-                        throw LayersUnavailable(layer: layer.id, holdersTried: attempts)
-                    }
-                    attempts += 1
-                    try await fetch(layer, from: reading.tree.holders)
-                }
-            }
-            return chain
+        // The child task is cancelled and awaited at the end of this scope.
+        async let _: Void = renewLeases(on: reading.tree)
+        if let selections = reading.selections, let part = try await fetchPart(of: reading.tree, selections),
+            held.hold(part.layers.map(\.id))
+        {
+            return part
         }
+        for layer in chain.layers {
+            var attempts = 0
+            while !held.hold([layer.id]) {
+                guard attempts < Self.holdAttemptsMax else {
+                    throw LayersUnavailable(layer: layer.id, holdersTried: attempts)
+                }
+                attempts += 1
+                try await fetch(layer, from: reading.tree.holders)
+            }
+        }
+        return chain
     }
 
     /// Fetches all layers of a chain and pins them.
@@ -311,30 +306,13 @@ extension LayerFetcher {
         return LayerChain(layers)
     }
 
-    // MARK: Leases
-
-    /// Runs a pull of several layers, and renews the leases on those that have not arrived yet.
-    private func renewingLeases<T: Sendable>(
-        on tree: Assignment.Input, _ body: @escaping @Sendable () async throws -> T
-    ) async throws -> T {
-        try await withThrowingTaskGroup(of: T?.self) { group in
-            group.addTask { try await body() }
-            group.addTask {
-                while true {
-                    try await Task.sleep(for: leases.interval)
-                    await renewLeases(on: tree)
-                }
-            }
-            defer { group.cancelAll() }
-            guard let value = try await group.next() ?? nil else { throw CancellationError() }
-            return value
-        }
-    }
-
+    /// Renews the leases on the layers that have not arrived yet, until the task is cancelled.
     private func renewLeases(on tree: Assignment.Input) async {
-        await leases.renew(
-            tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders,
-            owner: BuildScope.current?.build ?? "")
+        while (try? await Task.sleep(for: leases.interval)) != nil {
+            await leases.renew(
+                tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders,
+                owner: BuildScope.current?.build ?? "")
+        }
     }
 }
 

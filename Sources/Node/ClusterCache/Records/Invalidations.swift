@@ -27,6 +27,7 @@ package actor Invalidations: InvalidationProvider {
     private static let entriesPerMessage = 4_096
 
     private typealias Request = Peerbuild_Peer_V1_InvalidationRequest
+    private typealias Response = Peerbuild_Peer_V1_InvalidationResponse
 
     private let state: Mutex<InvalidationTable>
     private let store: RecordStore
@@ -134,7 +135,7 @@ package actor Invalidations: InvalidationProvider {
                     if let holder = entry.holder { $0.holder = holder.rawValue }
                 }
             }
-            _ = try await PeerClient(dialer: dialer).invalidate(request, at: peer)
+            let _: Response = try await dialer.call(.invalidations, at: peer, request)
         }
     }
 
@@ -151,7 +152,7 @@ package actor Invalidations: InvalidationProvider {
             peerHorizon = request.horizon
             sweeps.continuation.yield()
         }
-        var response = Peerbuild_Peer_V1_InvalidationResponse()
+        var response = Response()
         response.buckets = table.buckets(differingFrom: request.checksums).map { UInt32($0) }
         try await stream.send(response)
         await stream.finish()
@@ -181,7 +182,7 @@ package actor Invalidations: InvalidationProvider {
             do {
                 var request = Request()
                 (request.checksums, request.horizon) = (table.checksums, table.horizon)
-                let buckets = try await PeerClient(dialer: dialer).invalidate(request, at: peer).buckets
+                let buckets = try await dialer.call(.invalidations, at: peer, request, returning: Response.self).buckets
                 if !buckets.isEmpty { try await send(table.entries(in: Set(buckets.map { Int($0) })), to: peer) }
             } catch {
                 repairs[peer] = true

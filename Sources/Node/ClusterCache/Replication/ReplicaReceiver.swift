@@ -93,7 +93,9 @@ package struct ReplicaReceiver: Sendable {
         guard bytesMax <= 0 || missing.totalBytes <= bytesMax else {
             throw VertexFailure("it lacks \(missing.totalBytes) bytes, more than the result is worth")
         }
-        guard await disk.reclaimSpace(forReplicaOf: missing.totalBytes) else { throw NoSpace() }
+        guard await disk.reclaimSpace(forReplicaOf: missing.totalBytes) else {
+            throw VertexFailure("it is out of disk space")
+        }
         for chain in chains {
             try await fetcher.hold(chain, from: [source], in: held)
         }
@@ -119,9 +121,5 @@ package struct ReplicaReceiver: Sendable {
         for (alias, reads) in aliases where records.local(alias) == nil {
             try await records.add(alias: alias, reads: reads, to: key)
         }
-    }
-
-    private struct NoSpace: Error, CustomStringConvertible {
-        var description: String { "it is out of disk space" }
     }
 }

@@ -3,6 +3,7 @@ package import CacheRecords
 package import Cluster
 internal import ClusterModel
 internal import Foundation
+internal import Gossip
 package import OCI
 internal import Solver
 internal import SwiftProtobuf
@@ -42,10 +43,7 @@ package struct ReplicationClient: Sendable {
             return offer
         }
         // The order is fixed per build, so that each batch can build on the layers of the previous one.
-        let targets = dialer.peersInService.sorted {
-            RendezvousHash.weight(of: $0, for: build) > RendezvousHash.weight(of: $1, for: build)
-        }
-        for target in targets.prefix(checkpointTargetsMax) {
+        for target in RendezvousHash.ranked(dialer.peersInService, for: build).prefix(checkpointTargetsMax) {
             let kept = Mutex(0)
             try? await ReplicationClient(dialer: dialer, target: target).replicate(offers) { _, response in
                 if response.refusal.isEmpty { kept.withLock { $0 += 1 } }
@@ -87,7 +85,7 @@ package struct ReplicationClient: Sendable {
         try await dialer.withStream(.copies, to: target) { stream in
             func response(within timeout: Duration) async throws -> Peerbuild_Peer_V1_ReplicaResponse {
                 let response = try await stream.receive(Peerbuild_Peer_V1_ReplicaResponse.self, timeout: timeout)
-                guard !response.draining else { throw Refused(description: "it is draining") }
+                guard !response.draining else { throw VertexFailure("it is draining") }
                 return response
             }
             _ = try await response(within: Self.firstResponseTimeout)
@@ -97,11 +95,9 @@ package struct ReplicationClient: Sendable {
                 let response = try await response(within: Self.resultTimeout)
                 await onResponse(index, response)
                 refusals = response.refusal.isEmpty ? 0 : refusals + 1
-                guard refusals < Self.refusalsMax else { throw Refused(description: response.refusal) }
+                guard refusals < Self.refusalsMax else { throw VertexFailure(response.refusal) }
             }
             await stream.finish()
         }
     }
-
-    private struct Refused: Error, CustomStringConvertible { let description: String }
 }
