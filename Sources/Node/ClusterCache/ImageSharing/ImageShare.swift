@@ -157,7 +157,8 @@ package final class ImageShare: ImageSharing {
                 // A mirror sent corrupt data. Retry with the next mirror or the registry itself.
                 transfer = try restart(transfer, of: blob)
                 attempts.insert(attempt, at: attempts.startIndex)
-            } catch let error as ContentStoreError where error.isWrongContent {
+            } catch let error as ContentStoreError {
+                guard case .digestMismatch = error else { throw error }
                 transfer = try restart(transfer, of: blob)
                 if isSoleSource, let corruptPeer = attempt.peer {
                     corruptPeers.insert(corruptPeer)
@@ -171,8 +172,6 @@ package final class ImageShare: ImageSharing {
                 guard !isSingleSource else { continue }
                 isSingleSource = true
                 attempts = self.plan(for: blob.digest, skipsOwners: true).steps[...]
-            } catch let error as ContentStoreError {
-                throw error
             } catch {
                 try Task.checkCancellation()
                 if case .registry = attempt { failure = error } else if failure == nil { failure = error }
@@ -366,7 +365,8 @@ package final class ImageShare: ImageSharing {
     }
 
     private func refuse(_ reason: String, _ stream: any PeerStream) async throws {
-        try await stream.send(ShareMessage.refused(reason).proto)
+        let text = String(decoding: reason.utf8.filter { $0 >= 32 }.prefix(512), as: UTF8.self)
+        try await stream.send(ShareMessage.refused(text).proto)
     }
 
     /// Sends the rest of a stored blob.
@@ -424,10 +424,6 @@ package final class ImageShare: ImageSharing {
         reply.resolution.ageSeconds = UInt32(clamping: recent.age.components.seconds)
         try await stream.send(reply)
     }
-}
-
-extension ContentStoreError {
-    fileprivate var isWrongContent: Bool { if case .digestMismatch = self { true } else { false } }
 }
 
 /// The credentials of the requesting peer's build, which are requested from that peer when the registry needs them.

@@ -1,6 +1,6 @@
 internal import ClusterModel
-internal import Gossip
 internal import OCI
+internal import Scheduler
 
 /// The order in which a node tries the sources of a registry blob, so that the cluster pulls it from the registry once.
 ///

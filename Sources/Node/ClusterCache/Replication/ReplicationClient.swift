@@ -3,8 +3,8 @@ package import CacheRecords
 package import Cluster
 internal import ClusterModel
 internal import Foundation
-internal import Gossip
 package import OCI
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
