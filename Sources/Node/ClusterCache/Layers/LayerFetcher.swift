@@ -75,27 +75,18 @@ package struct LayerFetcher: Sendable {
     /// Fetches a layer without pinning it; use `hold` for layers that are read afterwards.
     func fetch(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
         if evicts { await disk.reclaimSpace(for: layer.bytes) }
-        try await reporting(layer.id) {
-            try await puller.pull(
-                layer.id, from: sources(of: layer.id, holders), observer: $0)
-        }
+        try await pulling(layer.id, from: holders) { try await puller.pull(layer.id, from: $0, observer: $1) }
     }
 
     /// Fetches the manifest of a layer that is not stored here.
     package func manifest(of layer: LayerDescriptor, from holders: [PeerID]) async throws -> LayerManifest {
-        try await reporting(layer.id) {
-            try await puller.manifest(
-                of: layer.id, from: sources(of: layer.id, holders), observer: $0)
-        }
+        try await pulling(layer.id, from: holders) { try await puller.manifest(of: layer.id, from: $0, observer: $1) }
     }
 
     /// Fetches part of a layer, and stores it under the part's own digest.
     package func pull(_ part: PartialLayer, from holders: [PeerID]) async throws {
         if evicts { await disk.reclaimSpace(for: part.manifest.contentBytes) }
-        try await reporting(part.whole) {
-            try await puller.pull(
-                part, from: sources(of: part.whole, holders), observer: $0)
-        }
+        try await pulling(part.whole, from: holders) { try await puller.pull(part, from: $0, observer: $1) }
     }
 
     /// Runs work that packs layers as blobs.
@@ -113,7 +104,9 @@ package struct LayerFetcher: Sendable {
     }
 
     /// Runs a pull, then reports corrupt data to the holders that sent it, so that they revoke the results built on it.
-    private func reporting<T>(_ layer: Digest, _ pull: (PullObserver) async throws -> T) async throws -> T {
+    private func pulling<T>(
+        _ layer: Digest, from holders: [PeerID], _ pull: ([LayerHolder], PullObserver) async throws -> T
+    ) async throws -> T {
         let corrupt = Mutex<Set<PeerID>>([])
         var observer = observer(of: layer)
         observer.sentCorruptData = { [lied = observer.sentCorruptData] peer in
@@ -121,7 +114,7 @@ package struct LayerFetcher: Sendable {
             corrupt.withLock { _ = $0.insert(PeerID(rawValue: peer)) }
         }
         let outcome: Result<T, any Error>
-        do { outcome = .success(try await pull(observer)) } catch { outcome = .failure(error) }
+        do { outcome = .success(try await pull(sources(of: layer, holders), observer)) } catch { outcome = .failure(error) }
         await integrity.report(layer, to: corrupt.withLock { $0 })
         do {
             return try outcome.get()

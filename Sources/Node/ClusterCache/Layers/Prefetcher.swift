@@ -17,12 +17,19 @@ package final class Prefetcher: Sendable {
     /// The maximum number of snapshots with stored statistics; older ones belong to steps that never ran here.
     private static let prefetchedMax = 256
 
+    /// A prefetch in progress.
+    private struct Fetch {
+        let selection: SnapshotSelection
+        /// Fulfilled to stop it.
+        let stop = Promise<Void>()
+        /// Fulfilled when its streams are closed.
+        let end = Promise<Void>()
+    }
+
     private struct State {
         var waiting: [SnapshotSelection] = []
         var isRunning = false
-        /// The prefetch in progress, and the signal that stops it.
-        var current: (selection: SnapshotSelection, stop: AsyncStream<Void>.Continuation)?
-        var preempt: [CheckedContinuation<Void, Never>] = []
+        var current: Fetch?
         /// The transfer statistics of snapshots that no step has read yet, oldest first.
         var prefetched: [(tree: Digest, moved: TransferredBytes)] = []
 
@@ -67,17 +74,11 @@ package final class Prefetcher: Sendable {
     package func preempt(to layers: [Digest]) async -> [SnapshotSelection] {
         let missing = Set(layers.filter { !fetcher.snapshots.contains($0) })
         guard !missing.isEmpty else { return [] }
-        let (removed, current) = state.withLock { ($0.removeWaiting(missing), $0.current?.selection) }
-        guard let current, current.hasAny(of: missing) else { return removed }
-        await withCheckedContinuation { continuation in
-            let stop = state.withLock { state -> AsyncStream<Void>.Continuation? in
-                guard let current = state.current, current.selection.hasAny(of: missing) else { return nil }
-                state.preempt.append(continuation)
-                return current.stop
-            }
-            if let stop { stop.finish() } else { continuation.resume() }
-        }
-        return [current] + removed
+        let (removed, current) = state.withLock { ($0.removeWaiting(missing), $0.current) }
+        guard let current, current.selection.hasAny(of: missing) else { return removed }
+        current.stop.fulfil(())
+        _ = try? await current.end.value
+        return [current.selection] + removed
     }
 
     /// Returns a snapshot's prefetch statistics once, so that they count toward the first step that reads it.
@@ -102,32 +103,23 @@ package final class Prefetcher: Sendable {
     }
 
     private func work() async {
-        while !Task.isCancelled, let (selection, stop) = next() {
+        while !Task.isCancelled, let current = next() {
             await withTaskGroup(of: Void.self) { group in
-                group.addTask { await self.fetch(selection) }
-                group.addTask { for await _ in stop {} }
+                group.addTask { await self.fetch(current.selection) }
+                group.addTask { _ = try? await current.stop.value }
                 await group.next()
                 group.cancelAll()
             }
-            let waiting = state.withLock { state in
-                state.current = nil
-                defer { state.preempt = [] }
-                return state.preempt
-            }
-            for continuation in waiting { continuation.resume() }
+            state.withLock { $0.current = nil }
+            current.end.fulfil(())
         }
     }
 
-    private func next() -> (SnapshotSelection, AsyncStream<Void>)? {
+    private func next() -> Fetch? {
         state.withLock { state in
-            guard !state.waiting.isEmpty else {
-                state.isRunning = false
-                return nil
-            }
-            let selection = state.waiting.removeFirst()
-            let (stream, continuation) = AsyncStream.makeStream(of: Void.self)
-            state.current = (selection, continuation)
-            return (selection, stream)
+            state.isRunning = !state.waiting.isEmpty
+            if state.isRunning { state.current = Fetch(selection: state.waiting.removeFirst()) }
+            return state.current
         }
     }
 
