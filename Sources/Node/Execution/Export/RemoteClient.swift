@@ -14,15 +14,11 @@ final class RemoteClient: ClientSession {
     let id: String
     let sharedKey = ""
     private let services: RemoteSession
-    private let coordinator: PeerID
-    private let dialer: any PeerDialer
     private let trees: any TreeSender
 
     init(build: BuildID, coordinator: PeerID, dialer: any PeerDialer, trees: any TreeSender) {
         id = build.rawValue
         services = RemoteSession(requester: .build(build), coordinator: coordinator, dialer: dialer)
-        self.coordinator = coordinator
-        self.dialer = dialer
         self.trees = trees
     }
 
@@ -53,10 +49,9 @@ final class RemoteClient: ClientSession {
     func sendDirectory(
         exporter index: Int, _ directory: SentDirectory, progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        let trees = trees
         try await output(.directoryOutput(UInt32(clamping: index)), [:]) { output in
             do {
-                try await trees.send(directory, to: output, progress: progress)
+                try await self.trees.send(directory, to: output, progress: progress)
                 await output.finishWriting()
             } catch {
                 // Prefer the coordinator's error, which is more informative than a broken stream.
@@ -68,16 +63,11 @@ final class RemoteClient: ClientSession {
     }
 
     private func output(
-        _ kind: Peerbuild_Peer_V1_SessionRequest.OneOf_Kind, _ metadata: [String: String],
+        _ kind: RemoteSession.Kind, _ metadata: [String: String],
         _ body: @escaping @Sendable (RemoteOutput) async throws -> Void
     ) async throws {
-        try await dialer.withStream(.session, to: coordinator) { stream in
-            try await stream.send(
-                Peerbuild_Peer_V1_SessionRequest.with {
-                    $0.requester = PeerMessage.requester(.build(BuildID(id)))
-                    $0.kind = kind
-                    $0.metadata = metadata
-                })
+        try await services.dialer.withStream(.session, to: services.coordinator) { stream in
+            try await stream.send(services.request(kind, metadata: metadata))
             let isDirectory = if case .directoryOutput = kind { true } else { false }
             try await body(RemoteOutput(stream, isDirectory: isDirectory))
         }

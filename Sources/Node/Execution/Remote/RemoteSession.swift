@@ -12,9 +12,11 @@ final class RemoteSession: StepSession {
     /// A client has 60 s, because it may prompt for a password, and the coordinator may have to try a second client.
     private static let responseTimeout = Duration.seconds(130)
 
+    typealias Kind = Peerbuild_Peer_V1_SessionRequest.OneOf_Kind
+
     private let requester: Requester
-    private let coordinator: PeerID
-    private let dialer: any PeerDialer
+    let coordinator: PeerID
+    let dialer: any PeerDialer
 
     /// `requester` identifies the client sessions at the coordinator: a dispatched vertex, or a build.
     init(requester: Requester, coordinator: PeerID, dialer: any PeerDialer) {
@@ -24,42 +26,38 @@ final class RemoteSession: StepSession {
     }
 
     func secret(_ id: String) async throws -> [UInt8]? {
-        let reply = try await roundTrip { $0.secret = id }
+        let reply = try await roundTrip(.secret(id))
         return reply.found ? [UInt8](reply.secret) : nil
     }
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
-        let reply = try await roundTrip { $0.credentialsHost = host }
+        let reply = try await roundTrip(.credentialsHost(host))
         return reply.found ? RegistryCredentials(username: reply.username, secret: reply.password) : nil
     }
 
     func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
-        let reply = try await roundTrip { $0.registryToken = PeerMessage.tokenRequest(request) }
+        let reply = try await roundTrip(.registryToken(PeerMessage.tokenRequest(request)))
         return reply.found ? RegistryToken(text: reply.token, lifetimeSeconds: reply.tokenLifetimeSeconds) : nil
     }
 
     func hasSSHAgent(_ id: String) async throws -> Bool {
-        try await roundTrip { $0.hasSshAgent_p = id }.found
+        try await roundTrip(.hasSshAgent_p(id)).found
     }
 
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex {
         let stream = try await dialer.open(.session, to: coordinator)
-        try await stream.send(
-            Peerbuild_Peer_V1_SessionRequest.with {
-                $0.requester = PeerMessage.requester(requester)
-                $0.sshAgent = id
-            })
+        try await stream.send(request(.sshAgent(id)))
         return StreamDuplex(stream)
     }
 
-    private func roundTrip(
-        _ fill: (inout Peerbuild_Peer_V1_SessionRequest) -> Void
-    ) async throws -> Peerbuild_Peer_V1_SessionReply {
-        var request = Peerbuild_Peer_V1_SessionRequest()
-        request.requester = PeerMessage.requester(requester)
-        fill(&request)
+    /// Returns a request to the sessions of the requester.
+    func request(_ kind: Kind, metadata: [String: String] = [:]) -> Peerbuild_Peer_V1_SessionRequest {
+        .with { ($0.requester, $0.kind, $0.metadata) = (PeerMessage.requester(requester), kind, metadata) }
+    }
+
+    private func roundTrip(_ kind: Kind) async throws -> Peerbuild_Peer_V1_SessionReply {
         let reply: Peerbuild_Peer_V1_SessionReply = try await dialer.call(
-            .session, at: coordinator, request, timeout: Self.responseTimeout)
+            .session, at: coordinator, request(kind), timeout: Self.responseTimeout)
         guard reply.error.isEmpty else { throw VertexFailure(reply.error) }
         return reply
     }

@@ -96,7 +96,16 @@ package final class WaitingSteps: Sendable {
             return try await body {}
         }
         let target = Promise<PeerID>()
-        let number = add(execution, excludedNodes, target)
+        var step = RebalancePolicy.Step(
+            number: 0, since: .zero, constraints: execution.constraints, inputs: execution.inputs,
+            excludedNodes: excludedNodes, estimate: execution.estimate)
+        let number = state.withLock { state in
+            state.count += 1
+            (step.number, step.since) = (state.count, now)
+            state.movable.append((step, target))
+            return step.number
+        }
+        signal.yield()
         defer { remove(number) }
         return try await withThrowingTaskGroup(of: Value?.self) { group in
             defer { group.cancelAll() }
@@ -112,19 +121,6 @@ package final class WaitingSteps: Sendable {
             }
             for try await case let value? in group { return value }
             throw CancellationError()
-        }
-    }
-
-    private func add(_ execution: StepRequest, _ excludedNodes: [PeerID], _ target: Promise<PeerID>) -> Int {
-        var step = RebalancePolicy.Step(
-            number: 0, since: .zero, constraints: execution.constraints, inputs: execution.inputs,
-            excludedNodes: excludedNodes, estimate: execution.estimate)
-        defer { signal.yield() }
-        return state.withLock { state in
-            state.count += 1
-            (step.number, step.since) = (state.count, now)
-            state.movable.append((step, target))
-            return step.number
         }
     }
 
