@@ -65,13 +65,7 @@ package struct PeerDigests: Sendable {
         }
         if delta.epoch < view.position.epoch { return .ignored }
         if delta.epoch > view.position.epoch { return begin(with: delta, from: peer) }
-        switch views[peer]?.apply(delta) {
-        case .applied: return .applied
-        case .known, nil: return .ignored
-        case .gap: return .behind
-        case .damaged: return .unusable(.damaged)
-        case .full: return .unusable(.full)
-        }
+        return views[peer]?.apply(delta) ?? .ignored
     }
 
     /// Starts a replica from the first delta of an epoch, whose root shows whether the digest was empty before.
@@ -80,8 +74,6 @@ package struct PeerDigests: Sendable {
         guard delta.sequence == 1, views[peer] != nil || views.count < Self.peersMax,
             fresh.apply(delta) == .applied
         else { return .unusable(.unknown) }
-        fresh.isLive = views[peer]?.isLive ?? true
-        fresh.downSequence = views[peer]?.downSequence ?? 0
         store(fresh, of: peer)
         return .applied
     }
@@ -124,11 +116,9 @@ package struct PeerDigests: Sendable {
     }
 
     private mutating func applyWhole(_ pages: [DigestPage], _ answer: DigestPages, _ peer: PeerID) -> Outcome {
-        guard views[peer] != nil || views.count < Self.peersMax, var view = PeerView(pages, answer),
+        guard views[peer] != nil || views.count < Self.peersMax, let view = PeerView(pages, answer),
             evictPages(for: view, of: peer)
         else { return .unusable(.refused) }
-        view.isLive = views[peer]?.isLive ?? true
-        view.downSequence = views[peer]?.downSequence ?? 0
         store(view, of: peer)
         responseCounts[peer] = nil
         return .applied
@@ -145,7 +135,7 @@ package struct PeerDigests: Sendable {
                 return .unusable(.refused)
             }
             for delta in answer.deltas where delta.epoch == answer.position.epoch {
-                guard view.apply(delta) != .damaged else { return .unusable(.damaged) }
+                guard view.apply(delta) != .unusable(.damaged) else { return .unusable(.damaged) }
             }
             guard view.position == answer.position || view.position.sequence > answer.position.sequence else {
                 return .unusable(.damaged)
@@ -175,7 +165,10 @@ package struct PeerDigests: Sendable {
         return true
     }
 
+    /// Replaces a peer's replica, which does not change whether the peer is live.
     private mutating func store(_ view: PeerView, of peer: PeerID) {
+        var view = view
+        if let old = views[peer] { (view.isLive, view.downSequence) = (old.isLive, old.downSequence) }
         pageCount += view.pages.pages.count - (views[peer]?.pages.pages.count ?? 0)
         views[peer] = view
         precondition((0...Self.pagesMax).contains(pageCount), "\(pageCount) pages of peers, \(Self.pagesMax) at most")

@@ -51,23 +51,21 @@ struct PeerView: Sendable {
         return pages.mayContain(hash)
     }
 
-    enum Step { case applied, known, gap, damaged, full }
-
     /// Applies a delta of the replica's epoch.
-    mutating func apply(_ delta: MapDelta) -> Step {
-        guard delta.sequence > position.sequence else { return .known }
+    mutating func apply(_ delta: MapDelta) -> PeerDigests.Outcome {
+        guard delta.sequence > position.sequence else { return .ignored }
         guard delta.sequence == position.sequence + 1 else {
             if waiting.count < Self.waitingMax { waiting[delta.sequence] = delta }
-            return .gap
+            return .behind
         }
-        guard advance(by: delta) else { return .damaged }
+        guard advance(by: delta) else { return .unusable(.damaged) }
         while let next = waiting.removeValue(forKey: position.sequence + 1) {
-            guard advance(by: next) else { return .damaged }
+            guard advance(by: next) else { return .unusable(.damaged) }
         }
-        guard changes.count <= Self.changesMax else { return .full }
+        guard changes.count <= Self.changesMax else { return .unusable(.full) }
         let sequence = position.sequence
         waiting = waiting.filter { $0.key > sequence }
-        return waiting.isEmpty ? .applied : .gap
+        return waiting.isEmpty ? .applied : .behind
     }
 
     /// Applies the next delta.

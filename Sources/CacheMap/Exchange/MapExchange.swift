@@ -76,7 +76,10 @@ package struct MapExchange: Sendable {
     var resizeAt: MonotonicInstant?
     var differences = RootDifferences()
     var summaryOffset = 0
-    private var root: UInt32 = 0
+    /// The root over this node's replicas of all live nodes' digests.
+    ///
+    /// Two nodes with equal replicas have equal roots.
+    package private(set) var mapRoot: UInt32
     private var wakeAt: MonotonicInstant?
 
     package init(selfID: PeerID, own: CacheMapDigest, hashKey: MapHashKey, settings: Settings = Settings()) {
@@ -84,7 +87,7 @@ package struct MapExchange: Sendable {
         self.own = own
         self.settings = settings
         digests = PeerDigests(hashKey: hashKey)
-        root = own.position.isInitial ? 0 : own.position.contribution(of: selfID)
+        mapRoot = own.position.isInitial ? 0 : own.position.contribution(of: selfID)
     }
 
     /// Returns this exchange with the counters and fetch numbers of the one that it replaces, whose responses may still
@@ -95,11 +98,6 @@ package struct MapExchange: Sendable {
         next.fetchCount = former.fetchCount
         return next
     }
-
-    /// The root over this node's replicas of all live nodes' digests.
-    ///
-    /// Two nodes with equal replicas have equal roots.
-    package var mapRoot: UInt32 { root }
 
     // MARK: Events
 
@@ -247,8 +245,8 @@ package struct MapExchange: Sendable {
 
     private mutating func updateRoot() {
         let fresh = bucketRoots().reduce(0, ^)
-        guard fresh != root else { return }
-        root = fresh
+        guard fresh != mapRoot else { return }
+        mapRoot = fresh
         effects.append(.rootChanged(fresh))
     }
 
