@@ -35,9 +35,8 @@ package actor ClusterShell: ClusterMembership {
     private let (events, eventFeed) = AsyncStream.makeStream(
         of: Event.self, bufferingPolicy: .bufferingOldest(eventsMax))
     private var causes = RateLimitedLog<Cause>()
-    /// A condition that `status` shows for as long as it lasts.
-    private enum WarningKind: Int { case identity, address, blocked }
-    private var activeWarnings: [WarningKind: String] = [:]
+    /// The conditions that `status` shows for as long as they last.
+    private var activeWarnings: [Cause: String] = [:]
     private let view = Mutex(KnownMembers())
     private let draining = Mutex(false)
     private let stalled = Mutex(StalledPeers())
@@ -93,13 +92,10 @@ package actor ClusterShell: ClusterMembership {
     /// The current warnings for the operator.
     package var warnings: [String] {
         let flags = state.own.load.flags
-        return activeWarnings.keys.sorted { $0.rawValue < $1.rawValue }.compactMap { cause in
-            switch cause {
-            case .address where !flags.contains(.addressMismatch): nil
-            case .blocked where !flags.contains(.udpBlocked): nil
-            default: activeWarnings[cause]
-            }
-        }
+        return [
+            activeWarnings[.identity], flags.contains(.addressMismatch) ? activeWarnings[.address] : nil,
+            flags.contains(.udpBlocked) ? activeWarnings[.blocked] : nil,
+        ].compactMap(\.self)
     }
 
     /// Announces whether this node is draining.

@@ -18,9 +18,6 @@ package actor KeyShell {
         var message: [UInt8]
     }
 
-    /// The causes of log lines, each of which is logged at most once a minute.
-    private enum Cause: Hashable { case ringRefused }
-
     private static let exchangeTimeout = Duration.seconds(5)
 
     private let links: PeerLinks
@@ -42,7 +39,7 @@ package actor KeyShell {
     /// The answers for peers' exchanges, while their event is handled.
     private var answers: [UInt64: ClusterKeyRing] = [:]
     private var isOver = false
-    private var causes = RateLimitedLog<Cause>()
+    private var causes = RateLimitedLog<String>()
     /// The callers that wait for a command, by its token.
     private var waiting: [UInt64: CheckedContinuation<Void, any Error>] = [:]
 
@@ -169,7 +166,7 @@ package actor KeyShell {
 
     private func logRefusal() {
         causes.log(
-            .ringRefused, to: logger, .warning,
+            "ring refused", to: logger, .warning,
             "refused a peer's key ring, which would remove all keys of this node; "
                 + "find the node that makes such rings, stop it, then `peerbuild keys rotate`")
     }
