@@ -1,7 +1,7 @@
 internal import CacheMap
 internal import CacheRecords
 internal import Cluster
-internal import ClusterCache
+package import ClusterCache
 internal import ClusterModel
 internal import ContentStore
 internal import Coordinator
@@ -75,17 +75,7 @@ extension Node: LocalCache {
             records: executing.records, digests: peers.digests, dialer: peers.cluster)
     }
 
-    /// Connects the garbage collector to the node's stores.
-    func startGarbageCollector() async {
-        await executing.disk.start(
-            GarbageCollector.Backend(
-                report: { [weak self] in
-                    guard let self else { throw CancellationError() }
-                    return try await diskUsage()
-                }, leasedByPeers: { [weak self] in await self?.leaseAtHolders($0) ?? [] },
-                remove: { [weak self] in try await self?.removeUsage($0, leasedUntil: $1, removed: $2) },
-                layerBytes: { [snapshots = stores.snapshots] in snapshots.totals.bytes }))
-    }
+    package var layerBytes: Int64 { stores.snapshots.totals.bytes }
 
     private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {
         let snapshots = stores.snapshots
@@ -137,7 +127,7 @@ extension Node: LocalCache {
     }
 
     /// Leases the layers at their preferred holders, and returns the IDs of those that were leased.
-    private func leaseAtHolders(_ entries: [CacheUsage]) async -> Set<String> {
+    package func leaseAtHolders(_ entries: [CacheUsage]) async -> Set<String> {
         var wanted: [PeerID: [Digest]] = [:]
         for entry in entries {
             guard let layer = Digest(hex: entry.id) else { continue }
@@ -232,7 +222,7 @@ extension Node: LocalCache {
 }
 
 /// The eviction of cache entries that are not in use.
-extension Node {
+extension Node: CollectedStorage {
     /// The number of layers whose records are deleted in one transaction, during which builds wait.
     private static let removalBatchSize = 256
 
@@ -245,7 +235,7 @@ extension Node {
     /// Removes the entries that are not in use.
     ///
     /// Once the leases have expired, it skips those that rely on a peer's replica.
-    func removeUsage(
+    package func removeUsage(
         _ records: [CacheUsage], leasedUntil: ContinuousClock.Instant?,
         removed: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws {

@@ -174,7 +174,7 @@ package final class Node: Sendable {
         dashboard.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)
-        await startGarbageCollector()
+        await executing.disk.start(self)
         await blockPorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.blockPorts() } }
     }

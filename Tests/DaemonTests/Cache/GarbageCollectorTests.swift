@@ -16,9 +16,11 @@ import Worker
 struct GarbageCollectorTests {
     private static let megabyte: Int64 = 1_000_000
 
-    private final class Disk: Sendable {
+    private final class Disk: CollectedStorage {
         let entries: Mutex<[CacheUsage]>
         let reports = Mutex(0)
+        let layerBytes: Int64 = 0
+        private let beforeRemoval = Mutex<(@Sendable () async -> Void)?>(nil)
 
         /// Creates entries of 300 MB, the least recently used first.
         init(inUse: [Bool]) {
@@ -42,20 +44,26 @@ struct GarbageCollectorTests {
             let collector = GarbageCollector(limits, at: "/root", jobs: TaskRegistry(), logger: logger) {
                 (self.free, 1_000 * GarbageCollectorTests.megabyte)
             }
-            await collector.start(
-                GarbageCollector.Backend(
-                    report: {
-                        self.reports.withLock { $0 += 1 }
-                        return DiskUsageReport(
-                            records: self.entries.withLock(\.self), freeBytes: self.free,
-                            diskBytes: 1_000 * GarbageCollectorTests.megabyte)
-                    },
-                    leasedByPeers: { Set($0.map(\.id)) },
-                    remove: { gone, _, _ in
-                        await removing()
-                        self.entries.withLock { entries in entries.removeAll { gone.contains($0) } }
-                    }))
+            beforeRemoval.withLock { $0 = removing }
+            await collector.start(self)
             return collector
+        }
+
+        func diskUsage() -> DiskUsageReport {
+            reports.withLock { $0 += 1 }
+            return DiskUsageReport(
+                records: entries.withLock(\.self), freeBytes: free, diskBytes: 1_000 * GarbageCollectorTests.megabyte)
+        }
+
+        func leaseAtHolders(_ entries: [CacheUsage]) -> Set<String> { Set(entries.map(\.id)) }
+
+        func removeUsage(
+            _ records: [CacheUsage], leasedUntil: ContinuousClock.Instant?,
+            removed: @escaping @Sendable (CacheUsage) async throws -> Void
+        ) async {
+            let removing = beforeRemoval.withLock { $0 }
+            await removing?()
+            entries.withLock { entries in entries.removeAll { records.contains($0) } }
         }
     }
 

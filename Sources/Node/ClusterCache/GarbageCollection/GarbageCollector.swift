@@ -11,42 +11,31 @@ internal import Tasks
 package import Telemetry
 internal import Worker
 
+/// The storage that a `GarbageCollector` scans and evicts from.
+///
+/// No method may block, because every request for space waits for the collector.
+package protocol CollectedStorage: AnyObject, Sendable {
+    /// The size of the node's layers, without reading the disk.
+    var layerBytes: Int64 { get }
+
+    func diskUsage() async throws -> DiskUsageReport
+    /// Requests leases from other nodes, and returns the ids of the entries that they keep for `RecordIndex.leaseTTL`.
+    func leaseAtHolders(_ entries: [CacheUsage]) async -> Set<String>
+    /// Evicts entries and reports each evicted one.
+    ///
+    /// It skips entries that came into use since the report, and those whose leases at other nodes have expired.
+    /// `leasedUntil` is the expiry of those leases; nil if no eviction relies on another node's replica.
+    func removeUsage(
+        _ records: [CacheUsage], leasedUntil: ContinuousClock.Instant?,
+        removed: @escaping @Sendable (CacheUsage) async throws -> Void
+    ) async throws
+}
+
 /// Keeps a node's disk usage within its limits: before work needs space, while it runs, afterwards, and as entries
 /// expire.
 ///
 /// `GCPlan` decides what is evicted, and `DiskUsageTracker` decides when.
 package actor GarbageCollector {
-    /// The storage that the collector scans and evicts from.
-    package struct Backend: Sendable {
-        var report: @Sendable () async throws -> DiskUsageReport
-        /// Requests leases from other nodes, and returns the ids of the entries that they keep for
-        /// `RecordIndex.leaseTTL`.
-        var leasedByPeers: @Sendable ([CacheUsage]) async -> Set<String>
-        /// Evicts entries and reports each evicted one.
-        ///
-        /// It skips entries that came into use since the report, and those whose leases at other nodes have expired.
-        var remove: Removal
-        /// Returns the size of the node's layers without reading the disk.
-        var layerBytes: @Sendable () -> Int64
-
-        package typealias Listener = @Sendable (CacheUsage) async throws -> Void
-        /// `leasedUntil` is the expiry of the other nodes' leases; nil if no eviction relies on another node's replica.
-        package typealias Removal =
-            @Sendable ([CacheUsage], _ leasedUntil: ContinuousClock.Instant?, @escaping Listener) async throws -> Void
-
-        /// None of the closures may block, because every request for space waits for this actor.
-        package init(
-            report: @escaping @Sendable () async throws -> DiskUsageReport,
-            leasedByPeers: @escaping @Sendable ([CacheUsage]) async -> Set<String>, remove: @escaping Removal,
-            layerBytes: @escaping @Sendable () -> Int64 = { 0 }
-        ) {
-            self.report = report
-            self.leasedByPeers = leasedByPeers
-            self.remove = remove
-            self.layerBytes = layerBytes
-        }
-    }
-
     /// A request for disk space.
     private struct SpaceRequest {
         var bytes: Int64 = 0
@@ -82,7 +71,7 @@ package actor GarbageCollector {
     private let meters: MetricCounters
     /// Returns the free and total size of the file system; nil if they are unavailable.
     let disk: @Sendable () -> (free: Int64, total: Int64)?
-    private(set) var backend: Backend?
+    private weak var backend: (any CollectedStorage)?
     private var tracker = DiskUsageTracker()
     /// Fulfilled when the current run ends; nil while none is in progress.
     private var currentRun: Promise<Void>?
@@ -109,7 +98,7 @@ package actor GarbageCollector {
     }
 
     /// Enables eviction.
-    package func start(_ backend: Backend) { self.backend = backend }
+    package func start(_ backend: any CollectedStorage) { self.backend = backend }
 
     /// Applies the policies periodically, and frees space while work writes, until the task is cancelled.
     package func run() async {
@@ -125,7 +114,7 @@ package actor GarbageCollector {
     package var stepLimit: StepDiskLimit? {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
         // The first scan of a large store takes a while.
-        let cache = tracker.total(whenFree: free) ?? backend?.layerBytes() ?? 0
+        let cache = tracker.total(whenFree: free) ?? backend?.layerBytes ?? 0
         return limits.stepLimit(on: total, share: min(total, cache + free))
     }
 
@@ -175,7 +164,7 @@ package actor GarbageCollector {
     /// Whether something must be evicted before `bytes` can be written.
     package func needsSpace(for bytes: Int64) -> Bool {
         guard let backend, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
-        tracker.record(layerBytes: backend.layerBytes())
+        tracker.record(layerBytes: backend.layerBytes)
         let hardLimit = limits.hardLimit(on: total, share: tracker.total(whenFree: free).map { $0 + free } ?? total)
         return tracker.needsGC(for: bytes, free: free, below: hardLimit, now: Self.now)
     }
@@ -198,7 +187,7 @@ package actor GarbageCollector {
         jobs.start { await self.collect(backend) }
     }
 
-    private func collect(_ backend: Backend) async {
+    private func collect(_ backend: any CollectedStorage) async {
         let (began, request) = (Self.now, pending)
         pending = SpaceRequest()
         var hasSpace = false
@@ -214,18 +203,18 @@ package actor GarbageCollector {
         currentRun.take()?.fulfil(())
     }
 
-    private func reclaimSpace(_ request: SpaceRequest, _ backend: Backend) async throws -> Bool {
+    private func reclaimSpace(_ request: SpaceRequest, _ backend: any CollectedStorage) async throws -> Bool {
         var (entries, freed, hasSpace) = (0, Int64(0), true)
         for _ in 0..<Self.roundsMax {
-            tracker.record(layerBytes: backend.layerBytes())
+            tracker.record(layerBytes: backend.layerBytes)
             tracker.beginScan()
-            let report = withoutRunningWrites(try await backend.report())
+            let report = withoutRunningWrites(try await backend.diskUsage())
             // Computed before the first lease request, so every lease lasts longer than this.
             let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
             let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
-            tracker.record(layerBytes: backend.layerBytes())
-            if !plan.removals.isEmpty { try await backend.remove(plan.removals, leasedUntil) { _ in } }
-            tracker.record(layerBytes: backend.layerBytes())
+            tracker.record(layerBytes: backend.layerBytes)
+            if !plan.removals.isEmpty { try await backend.removeUsage(plan.removals, leasedUntil: leasedUntil) { _ in } }
+            tracker.record(layerBytes: backend.layerBytes)
             let free = disk()?.free ?? plan.free
             let total = plan.total(whenFree: free)
             tracker.record(total: total, free: free)
@@ -262,13 +251,13 @@ package actor GarbageCollector {
 
     /// Runs off the actor, because planning for a large cache takes a while.
     @concurrent private static func plan(
-        _ limits: DiskLimits, _ report: DiskUsageReport, _ request: SpaceRequest, _ backend: Backend
+        _ limits: DiskLimits, _ report: DiskUsageReport, _ request: SpaceRequest, _ backend: any CollectedStorage
     ) async throws -> (GCPlan, canReclaim: Bool) {
         var search = EvictionPlanner(
             report, limits, for: request.bytes, isUrgent: request.isUrgent, now: UnixTime.now())
         while true {
             switch try search.next() {
-            case .confirm(let entries): search.confirmed(entries, leased: await backend.leasedByPeers(entries))
+            case .confirm(let entries): search.confirmed(entries, leased: await backend.leaseAtHolders(entries))
             case .done(let plan, let hasSpace): return (plan, hasSpace)
             }
         }
@@ -362,19 +351,19 @@ package actor GarbageCollector {
     ///
     /// - Throws: `FilterError` before anything is evicted; the errors of `onRecord`, which stop the prune.
     package nonisolated func handle(
-        _ request: UsageRequest, onRecord: @escaping Backend.Listener
+        _ request: UsageRequest, onRecord: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws -> DiskBytes {
         // The node has not started yet.
         guard let backend = await backend else { throw CancellationError() }
         switch request {
         case .list(let filters):
             let filter = try UsageFilter(filters)
-            for record in try await backend.report().records where filter.matches(record) { try await onRecord(record) }
+            for record in try await backend.diskUsage().records where filter.matches(record) { try await onRecord(record) }
         case .prune(let policy):
             _ = try UsageFilter(policy.filters)
-            var plan = GCPlan(try await backend.report(), now: UnixTime.now())
+            var plan = GCPlan(try await backend.diskUsage(), now: UnixTime.now())
             try plan.apply(policy)
-            if !plan.removals.isEmpty { try await backend.remove(plan.removals, nil, onRecord) }
+            if !plan.removals.isEmpty { try await backend.removeUsage(plan.removals, leasedUntil: nil, removed: onRecord) }
         }
         let disk = disk()
         return DiskBytes(free: disk?.free ?? 0, total: disk?.total ?? 0)
