@@ -35,7 +35,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
     let dialer: any PeerDialer
     let peers: MountClient
     let snapshotter: MountSnapshotter
-    let warmReplicas: WarmReplicas
+    let shelf: CacheMountStore
+    let slots: Slots
+    let offers = Mutex(OfferQueue())
     let layers: MountSnapshotLayers
     let jobs: TaskRegistry
     let logger: Logger
@@ -46,7 +48,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
         _ shelf: CacheMountStore, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
         slots: Slots, claims: ClaimClient, jobs: TaskRegistry, logger: Logger
     ) {
+        self.shelf = shelf
         self.settings = settings
+        self.slots = slots
         self.claims = claims
         self.jobs = jobs
         self.logger = logger
@@ -55,7 +59,6 @@ package final class ClusterMounts: CacheMountSynchronizer {
         let layers = MountSnapshotLayers(fetcher.snapshots)
         self.layers = layers
         snapshotter = MountSnapshotter(fetcher: fetcher, disk: disk, layers: layers, bytesMax: settings.bytesMax)
-        warmReplicas = WarmReplicas(shelf: shelf) { slots.current.running == 0 }
         var found = Table()
         for directory in shelf.directories {
             let mount = TrackedMount(found: directory, layers: layers)
@@ -196,7 +199,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
         guard use.writes, isExchanged(use.id) else { return }
         jobs.start { [self] in
             await save(mount)
-            warmReplicas.offer(mount, of: self)
+            offerWarmReplicas(of: mount)
         }
     }
 
@@ -307,14 +310,14 @@ package final class ClusterMounts: CacheMountSynchronizer {
                 }
             }
         case .replicate(let id, let bytes, let isUrgent):
-            let offer = WarmReplicas.Offer(key: key, id: id, bytes: bytes, holder: peer)
+            let offer = Offer(key: key, id: id, bytes: bytes, holder: peer)
             if !settings.isShared(id) {
                 refusal = "--local-cache-mount names the mount"
             } else if !isUrgent {
-                warmReplicas.accept(offer, into: self)
+                accept(offer)
             } else if !isDraining() {
                 do {
-                    try await runWithKeepalive(on: stream, about: key) { try await self.warmReplicas.keep(offer, self) }
+                    try await runWithKeepalive(on: stream, about: key) { try await self.keep(offer) }
                 } catch {
                     refusal = "\(error)"
                 }

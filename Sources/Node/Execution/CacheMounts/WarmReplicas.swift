@@ -16,7 +16,7 @@ internal import Worker
 /// node.
 ///
 /// A warm replica costs builds nothing: an idle node fetches it at the lowest priority, and only into unused space.
-final class WarmReplicas: Sendable {
+extension ClusterMounts {
     /// A peer's offer of a replica, with the key and id of its mount.
     struct Offer: Hashable, Sendable {
         var key: String
@@ -26,42 +26,33 @@ final class WarmReplicas: Sendable {
     }
 
     /// The number of nodes that are offered a warm replica, by rendezvous hashing; all nodes of a small cluster.
-    static let nodesMax = 8
+    private static let nodesMax = 8
     /// The directory and its snapshot may take at most the free space divided by this.
-    static let freeSpaceDivisor: Int64 = 10
+    private static let freeSpaceDivisor: Int64 = 10
     /// The maximum number of offers that wait for this node to be idle; further ones are dropped.
-    static let waitingMax = 64
+    private static let waitingMax = 64
     private static let pollInterval = Duration.seconds(1)
 
-    private struct State {
+    /// The offers that wait for this node to be idle.
+    struct OfferQueue {
         var waiting: [Offer] = []
         var isWorking = false
     }
 
-    private let shelf: CacheMountStore
-    private let isIdle: @Sendable () -> Bool
-    private let state = Mutex(State())
-
-    /// `isIdle` returns whether no step is running on this node.
-    init(shelf: CacheMountStore, isIdle: @escaping @Sendable () -> Bool) {
-        self.shelf = shelf
-        self.isIdle = isIdle
-    }
-
     /// Offers a replica to other nodes after no step has written to it for a while.
-    func offer(_ mount: TrackedMount, of mounts: ClusterMounts) {
+    func offerWarmReplicas(of mount: TrackedMount) {
         let (job, key) = ("warm replica of \(mount.directory.name)", mount.directory.key)
-        mounts.jobs.cancel(job)
-        mounts.jobs.start(job) {
-            guard (try? await Task.sleep(for: mounts.settings.warmReplicaDelay)) != nil,
+        jobs.cancel(job)
+        jobs.start(job) { [self] in
+            guard (try? await Task.sleep(for: settings.warmReplicaDelay)) != nil,
                 let snapshot = mount.state.snapshot
             else { return }
-            let (own, members) = (mounts.dialer.selfID, mounts.dialer.livePeers.map(\.id))
-            let ranked = RendezvousHash.ranked(members + [own], for: ClusterMounts.name(of: key))
+            let (own, members) = (dialer.selfID, dialer.livePeers.map(\.id))
+            let ranked = RendezvousHash.ranked(members + [own], for: Self.name(of: key))
             let message = MountMessage.replicate(id: mount.state.id, bytes: snapshot.layer.bytes, isUrgent: false)
             await withDiscardingTaskGroup { group in
                 for node in ranked.prefix(Self.nodesMax) where node != own {
-                    group.addTask { try? await mounts.peers.request(message, about: key, at: node) }
+                    group.addTask { try? await self.peers.request(message, about: key, at: node) }
                 }
             }
         }
@@ -70,35 +61,33 @@ final class WarmReplicas: Sendable {
     /// Queues a peer's offer.
     ///
     /// Warm replicas are fetched one at a time.
-    func accept(_ offer: Offer, into mounts: ClusterMounts) {
-        let begins = state.withLock { state in
+    func accept(_ offer: Offer) {
+        let begins = offers.withLock { state in
             state.waiting.removeAll { $0.key == offer.key && $0.holder == offer.holder }
             if state.waiting.count < Self.waitingMax { state.waiting.append(offer) }
             defer { state.isWorking = true }
             return !state.isWorking
         }
-        if begins { mounts.jobs.start { await self.work(mounts) } }
+        if begins { jobs.start { await self.fetchWarmReplicas() } }
     }
 
-    private func work(_ mounts: ClusterMounts) async {
+    private func fetchWarmReplicas() async {
         while !Task.isCancelled {
-            guard isIdle() else {
+            guard slots.current.running == 0 else {
                 try? await Task.sleep(for: Self.pollInterval)
                 continue
             }
-            let next = state.withLock { state in
+            let next = offers.withLock { state in
                 state.isWorking = !state.waiting.isEmpty
                 return state.isWorking ? state.waiting.removeFirst() : nil
             }
             guard let offer = next else { return }
-            let (free, bytes) = (
-                FileSystem.space(at: mounts.layers.snapshots.root)?.free ?? 0, expectedGrowth(for: offer, mounts)
-            )
-            guard bytes <= free / Self.freeSpaceDivisor, await !mounts.snapshotter.disk.needsSpace(for: bytes) else {
+            let (free, bytes) = (FileSystem.space(at: layers.snapshots.root)?.free ?? 0, expectedGrowth(for: offer))
+            guard bytes <= free / Self.freeSpaceDivisor, await !snapshotter.disk.needsSpace(for: bytes) else {
                 continue
             }
-            do { try await replicate(offer, mounts) } catch {
-                mounts.logger.debug(
+            do { try await replicate(offer) } catch {
+                logger.debug(
                     "cannot fetch a warm replica of a cache mount",
                     metadata: ["id": "\(offer.id)", "error": "\(error)"])
             }
@@ -108,33 +97,33 @@ final class WarmReplicas: Sendable {
     /// Merges the replica of a leaving node at once.
     ///
     /// - Throws: the reason why this node still lacks some of its writes.
-    func keep(_ offer: Offer, _ mounts: ClusterMounts) async throws {
-        guard await mounts.snapshotter.disk.reclaimSpace(forReplicaOf: expectedGrowth(for: offer, mounts)) else {
+    func keep(_ offer: Offer) async throws {
+        guard await snapshotter.disk.reclaimSpace(forReplicaOf: expectedGrowth(for: offer)) else {
             throw VertexFailure("it is out of disk space")
         }
-        try await replicate(offer, mounts)
+        try await replicate(offer)
     }
 
     /// Returns the number of bytes by which a directory and its snapshot are expected to grow.
-    private func expectedGrowth(for offer: Offer, _ mounts: ClusterMounts) -> Int64 {
-        2 * max(0, offer.bytes - (mounts.replicas(of: offer.key).compactMap(\.state.snapshot?.layer.bytes).max() ?? 0))
+    private func expectedGrowth(for offer: Offer) -> Int64 {
+        2 * max(0, offer.bytes - (replicas(of: offer.key).compactMap(\.state.snapshot?.layer.bytes).max() ?? 0))
     }
 
-    private func replicate(_ offer: Offer, _ mounts: ClusterMounts) async throws {
+    private func replicate(_ offer: Offer) async throws {
         let key = offer.key
-        guard let status = await mounts.peers.find(key, mounts.generation(of: key), at: [offer.holder]).first?.1 else {
-            throw VertexFailure("it cannot reach node \(mounts.dialer.name(of: offer.holder))")
+        guard let status = await peers.find(key, generation(of: key), at: [offer.holder]).first?.1 else {
+            throw VertexFailure("it cannot reach node \(dialer.name(of: offer.holder))")
         }
-        guard mounts.adopt(status.generation, of: key).id == status.generation.id,
-            !mounts.status(of: key).vector.covers(status.vector)
+        guard adopt(status.generation, of: key).id == status.generation.id,
+            !self.status(of: key).vector.covers(status.vector)
         else { return }
-        let (directory, release) = try await shelf.lease(key, mounts.pendingReset(of: key))
+        let (directory, release) = try await shelf.lease(key, pendingReset(of: key))
         defer { release() }
-        var update = MountSync(mounts.mount(of: directory, id: offer.id), of: mounts)
-        update.snapshotter.fetcher = mounts.snapshotter.fetcher.forReplication
+        var update = MountSync(mount(of: directory, id: offer.id), of: self)
+        update.snapshotter.fetcher = snapshotter.fetcher.forReplication
         try await update.pull(status.vector, from: offer.holder)
         PersistentDirectory(path: directory.path).recordUse(
-            "cached mount \(offer.id) from node \(mounts.dialer.name(of: offer.holder))",
+            "cached mount \(offer.id) from node \(dialer.name(of: offer.holder))",
             at: UnixTime.seconds)
     }
 }
