@@ -166,24 +166,29 @@ final class SharedRuns: Sendable {
 ///
 /// Only steps that have started are kept, so the slots bound their number. A step that finishes meanwhile stores its
 /// record as usual.
-struct OrphanedRuns: Sendable {
+package final class OrphanedRuns: Sendable {
     /// The time for which an orphaned step keeps running.
     static let orphanTimeout = Duration.seconds(120)
 
-    let jobs: TaskRegistry
-    let logger: Logger
-    let clock: any NodeClock
-    var orphanTimeout = Self.orphanTimeout
-    var list = OrphanList()
+    private let jobs: TaskRegistry
+    private let logger: Logger
+    private let clock: any NodeClock
+    private let orphanTimeout: Duration
+    /// The steps that are kept, with the build that started each.
+    private let runs = Mutex<[(build: String, run: SharedRun, gracePeriod: Int)]>([])
+
+    init(jobs: TaskRegistry, logger: Logger, clock: any NodeClock, orphanTimeout: Duration = OrphanedRuns.orphanTimeout) {
+        (self.jobs, self.logger, self.clock, self.orphanTimeout) = (jobs, logger, clock, orphanTimeout)
+    }
 
     /// Keeps the run for `orphanTimeout`; `gracePeriod` is the number that `StepSubscribers` gave this wait.
     func keep(_ run: SharedRun, _ gracePeriod: Int, step: String, of build: String = "") {
         logger.info(
             "the coordinator of a step is unreachable; the step keeps running in case its build fails over",
             metadata: ["step": "\(step)", "seconds": "\(orphanTimeout.components.seconds)"])
-        list.runs.withLock { $0.append((build, run, gracePeriod)) }
-        jobs.start(for: .current) { [orphanTimeout, logger, clock, list] in
-            defer { list.runs.withLock { $0.removeAll { $0.run === run && $0.gracePeriod == gracePeriod } } }
+        runs.withLock { $0.append((build, run, gracePeriod)) }
+        jobs.start(for: .current) { [self] in
+            defer { runs.withLock { $0.removeAll { $0.run === run && $0.gracePeriod == gracePeriod } } }
             _ = try? await withTimeout(orphanTimeout, clock: clock) { await run.waitUntilEnded() }
             guard run.gracePeriodExpired(gracePeriod), !Task.isCancelled else { return }
             logger.warning(
@@ -191,11 +196,6 @@ struct OrphanedRuns: Sendable {
                 metadata: ["step": "\(step)", "seconds": "\(orphanTimeout.components.seconds)"])
         }
     }
-}
-
-/// The steps that `OrphanedRuns` keeps, by the build that started each.
-package final class OrphanList: Sendable {
-    fileprivate let runs = Mutex<[(build: String, run: SharedRun, gracePeriod: Int)]>([])
 
     /// Cancels the steps of a build unless another build has joined them; returns whether there were any.
     package func stop(of build: String) -> Bool {

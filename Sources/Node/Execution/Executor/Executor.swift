@@ -41,7 +41,7 @@ package struct Executor: Sendable {
     /// Runs vertices on other nodes.
     package let remote: RemoteExecution
     /// The steps that keep running without a coordinator.
-    package let orphans = OrphanList()
+    package let orphans: OrphanedRuns
     /// Evicts the steps of other coordinators during a drain.
     package let evictions = Evictions()
     let logger: Logger
@@ -65,6 +65,7 @@ package struct Executor: Sendable {
         fileSlots = Slots(
             count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax), clock: clock)
         waiting = WaitingSteps(clock: clock)
+        orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock)
         remote = RemoteExecution(dialer: dialer, jobs: jobs)
     }
 
@@ -140,7 +141,6 @@ package struct Executor: Sendable {
         if let outcome = try await joined(execution, claim, observer) { return outcome }
         // A key whose arbiter has changed may run twice here, so each run has its own job.
         let name = "run \(execution.key) \(UUID())"
-        let orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock, list: orphans)
         let run = SharedRun(
             abandon: { [jobs] in jobs.cancel(name) },
             orphaned: {
