@@ -1,7 +1,7 @@
 internal import CacheMap
 internal import CacheRecords
 internal import Cluster
-package import ClusterCache
+internal import ClusterCache
 internal import ClusterModel
 internal import ContentStore
 internal import Coordinator

@@ -213,7 +213,9 @@ package actor GarbageCollector {
             let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
             let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
             tracker.record(layerBytes: backend.layerBytes)
-            if !plan.removals.isEmpty { try await backend.removeUsage(plan.removals, leasedUntil: leasedUntil) { _ in } }
+            if !plan.removals.isEmpty {
+                try await backend.removeUsage(plan.removals, leasedUntil: leasedUntil) { _ in }
+            }
             tracker.record(layerBytes: backend.layerBytes)
             let free = disk()?.free ?? plan.free
             let total = plan.total(whenFree: free)
@@ -358,12 +360,15 @@ package actor GarbageCollector {
         switch request {
         case .list(let filters):
             let filter = try UsageFilter(filters)
-            for record in try await backend.diskUsage().records where filter.matches(record) { try await onRecord(record) }
+            let records = try await backend.diskUsage().records
+            for record in records where filter.matches(record) { try await onRecord(record) }
         case .prune(let policy):
             _ = try UsageFilter(policy.filters)
             var plan = GCPlan(try await backend.diskUsage(), now: UnixTime.now())
             try plan.apply(policy)
-            if !plan.removals.isEmpty { try await backend.removeUsage(plan.removals, leasedUntil: nil, removed: onRecord) }
+            if !plan.removals.isEmpty {
+                try await backend.removeUsage(plan.removals, leasedUntil: nil, removed: onRecord)
+            }
         }
         let disk = disk()
         return DiskBytes(free: disk?.free ?? 0, total: disk?.total ?? 0)

@@ -112,9 +112,9 @@ package final class ImageShare: ImageSharing {
                 try await stream.send(ShareMessage.resolve(query).proto)
                 return try await next(on: stream, within: Self.holderTimeout)
             }
-            guard case .resolution(let found) = response, let descriptor = try? found.blob.descriptor() else { continue }
+            guard case .resolution(let found) = response, let blob = try? found.blob.descriptor() else { continue }
             return CachedResolution(
-                descriptor: descriptor, age: .seconds(Int64(found.ageSeconds)), node: "node " + member.metadata.name)
+                descriptor: blob, age: .seconds(Int64(found.ageSeconds)), node: "node " + member.metadata.name)
         }
         return nil
     }

@@ -114,7 +114,8 @@ package struct LayerFetcher: Sendable {
             corrupt.withLock { _ = $0.insert(PeerID(rawValue: peer)) }
         }
         let outcome: Result<T, any Error>
-        do { outcome = .success(try await pull(sources(of: layer, holders), observer)) } catch { outcome = .failure(error) }
+        let sources = sources(of: layer, holders)
+        do { outcome = .success(try await pull(sources, observer)) } catch { outcome = .failure(error) }
         await integrity.report(layer, to: corrupt.withLock { $0 })
         do {
             return try outcome.get()

@@ -210,11 +210,11 @@ struct MountSnapshotter: Sendable {
     private static func runCancellable<Value: Sendable>(
         _ work: @escaping @Sendable (_ isStopped: @escaping @Sendable () -> Bool) throws -> Value
     ) async throws -> Value {
-        let isStopped = Atomic(false)
+        let stop = Atomic(false)
         return try await withTaskCancellationHandler {
-            try await BlockingThread.run { try work { isStopped.load(ordering: .relaxed) } }
+            try await BlockingThread.run { try work { stop.load(ordering: .relaxed) } }
         } onCancel: {
-            isStopped.store(true, ordering: .relaxed)
+            stop.store(true, ordering: .relaxed)
         }
     }
 }

@@ -83,7 +83,8 @@ struct ClaimRenewal: Sendable {
             group.addTask { await watch(first, 0) }
             var (held, count) = ([0: first], 1)
             for await _ in signals {
-                for number in lost.withLock({ exchange(&$0, with: []) }) { await held.removeValue(forKey: number)?.release() }
+                let numbers = lost.withLock { exchange(&$0, with: []) }
+                for number in numbers { await held.removeValue(forKey: number)?.release() }
                 guard count < Self.claimsMax else { continue }
                 switch await claimAtCurrentArbiter(besides: held.values.compactMap(\.arbiter)) {
                 case .granted(let claim):

@@ -177,7 +177,7 @@ package final class OrphanedRuns: Sendable {
     /// The steps that are kept, with the build that started each.
     private let runs = Mutex<[(build: String, run: SharedRun, gracePeriod: Int)]>([])
 
-    init(jobs: TaskRegistry, logger: Logger, clock: any NodeClock, orphanTimeout: Duration = OrphanedRuns.orphanTimeout) {
+    init(jobs: TaskRegistry, logger: Logger, clock: any NodeClock, orphanTimeout: Duration = orphanTimeout) {
         (self.jobs, self.logger, self.clock, self.orphanTimeout) = (jobs, logger, clock, orphanTimeout)
     }
 

@@ -308,7 +308,6 @@ package struct Executor: Sendable {
     }
 }
 
-
 extension VertexResult {
     /// Returns the invalidation by which this result of `key` replaces all older ones; nil if the operation has no
     /// runs.

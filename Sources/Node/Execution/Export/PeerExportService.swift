@@ -51,7 +51,9 @@ package struct PeerExportService: Sendable {
     }
 
     private func request(_ message: Peerbuild_Peer_V1_ExportRequest) throws -> ExportRunner.Request {
-        guard message.items.count <= itemsMax else { throw PeerCallError.malformed("\(message.items.count) images") }
+        guard message.items.count <= Self.itemsMax else {
+            throw PeerCallError.malformed("\(message.items.count) images")
+        }
         guard let exporter = ExporterRegistry.exporter(for: ExporterType(message.exporter)) else {
             throw PeerCallError.malformed("an export of the unknown type \(message.exporter)")
         }
@@ -190,8 +192,10 @@ extension PeerStream {
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
                 do {
-                    continuation.yield(
-                        try await BuildScope.joining(build) { try await Span.around(span) { try await work(progress) } })
+                    let result = try await BuildScope.joining(build) {
+                        try await Span.around(span) { try await work(progress) }
+                    }
+                    continuation.yield(result)
                 } catch {
                     let failure = VertexFailure("\(error)", cause: FailureCause(of: error))
                     continuation.yield(Event.with { $0.failed = PeerMessage.failure(failure) })

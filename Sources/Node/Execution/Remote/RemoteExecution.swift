@@ -24,8 +24,8 @@ package final class RemoteExecution: Sendable {
 
     /// Marks the start of this node's shutdown, after which streams are no longer ended.
     ///
-    /// They break with their links instead. The steps then keep running for a while, as when a coordinator dies, so that
-    /// their builds can fail over.
+    /// They break with their links instead. The steps then keep running for a while, as when a coordinator dies, so
+    /// that their builds can fail over.
     package func beginShutdown() { kept.withLock { $0 = $0 ?? [] } }
 
     /// Runs the vertex on `peer`.
