@@ -14,14 +14,14 @@ func withStallGuard<Value: Sendable>(
     let detector = Mutex(StallDetector(limits, at: .zero))
     @Sendable func now() -> MonotonicInstant { .zero + start.duration(to: .now) }
     return try await withThrowingTaskGroup(of: Value?.self) { group in
-        group.addTask {
+        group.addTask { @Sendable in
             try await withTaskCancellationHandler {
                 try await body { progress in detector.withLock { $0.record(progress, at: now()) } }
             } onCancel: {
                 stream.reset()
             }
         }
-        group.addTask {
+        group.addTask { @Sendable in
             while let pause = detector.withLock({ $0.isStalled(at: now()) ? nil : $0.nextCheck - now() }) {
                 // More frequent checks would only cost CPU time.
                 try await Task.sleep(for: max(pause, .milliseconds(1)))
