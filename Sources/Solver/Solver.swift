@@ -68,19 +68,23 @@ package struct Solver: Sendable {
     /// Returns the vertex with this id, as long as a build holds it.
     package func vertex(_ id: VertexID) -> Vertex? { live[id]?.vertex }
 
-    /// Returns the record and aliases of a build's vertex; nil until it has a result.
-    package func completedRecord(
-        _ digest: Digest, for build: BuildID
-    ) -> (record: FoundRecord, aliases: [CacheKey], isComplete: Bool)? {
+    /// Returns the record and aliases of a build's vertex; nil until it has a result with all outputs.
+    package func completedRecord(_ digest: Digest, for build: BuildID) -> (record: FoundRecord, aliases: [CacheKey])? {
         for id in verticesByBuild[build] ?? [] where id.digest == digest {
             guard let vertex = live[id], let key = vertex.key, let result = vertex.result else { continue }
-            let aliases = vertex.definitionKey.map { $0 == key ? [] : [$0] } ?? []
-            return (
-                FoundRecord(canonicalKey: key, result: result, reads: vertex.reads), aliases,
-                vertex.vertex.isComplete(result)
-            )
+            guard vertex.vertex.isComplete(result) else { return nil }
+            return (FoundRecord(canonicalKey: key, result: result, reads: vertex.reads), vertex.aliases)
         }
         return nil
+    }
+
+    /// Returns the content digests of the inputs of a build's vertices, by vertex and then by input.
+    package func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] {
+        var digests: [Digest: [Int: Digest]] = [:]
+        for id in verticesByBuild[build] ?? [] {
+            if let found = live[id]?.contentDigests, !found.isEmpty { digests[id.digest] = found }
+        }
+        return digests
     }
 
     /// Returns the key of each vertex of a build, and its result if it was wanted.
@@ -229,10 +233,7 @@ package struct Solver: Sendable {
             affectedInputs.formUnion(vertex.inputs.map(\.vertex).filter { !gone.contains($0) })
             if let segment = vertex.segment { leave(segment) }
             // Builds that joined a waiting duplicate later do not hold this vertex, so the duplicate runs itself.
-            for duplicate in vertex.duplicates where live[duplicate]?.state == .awaitingDuplicate {
-                live[duplicate]?.state = .awaitingInputs
-                queue.append(duplicate)
-            }
+            wake(duplicates: vertex.duplicates)
         }
         for id in affectedInputs { live[id]?.consumers.removeAll(where: gone.contains) }
         uncachedRuns = uncachedRuns.filter { !gone.contains($0.value) }

@@ -109,6 +109,11 @@ struct LiveVertex: Sendable {
     /// An input that had no result at the last check.
     var inputAwaited: Int?
 
+    var isWanted: Bool { isKeyWanted || isResultWanted }
+
+    /// The further keys of its record: the definition key, unless that is canonical.
+    var aliases: [CacheKey] { definitionKey.map { $0 == key ? [] : [$0] } ?? [] }
+
     /// The inferred result, if a node holds it and the vertex may use the cache.
     var recoverableResult: VertexResult? {
         ignoresCache || inferredResult?.holders.isEmpty != false ? nil : inferredResult

@@ -47,11 +47,12 @@ extension Solver {
 
     /// Wakes the duplicates that wait for this vertex's result.
     mutating func wakeDuplicates(of id: VertexID) {
-        for duplicate in live[id]?.duplicates ?? [] where live[duplicate]?.state == .awaitingDuplicate {
-            live[duplicate]?.state = .awaitingInputs
-            queue.append(duplicate)
-        }
+        wake(duplicates: live[id]?.duplicates ?? [])
         live[id]?.duplicates = []
+    }
+
+    mutating func wake(duplicates: [VertexID]) {
+        for id in duplicates where live[id]?.state == .awaitingDuplicate { resume(id, in: .awaitingInputs) }
     }
 
     /// Fails the duplicates that wait for this vertex, because they would fail in the same way.

@@ -13,8 +13,7 @@ extension Solver {
             settle(id, result, result.holders.first.map { .executed(on: $0) })
         } else {
             let ignoresCache = live[id]?.ignoresCache == true
-            live[id]?.state = ignoresCache ? .awaitingInputs : .keyed
-            queue.append(id)
+            resume(id, in: ignoresCache ? .awaitingInputs : .keyed)
             wakeConsumers(of: id)
         }
     }
@@ -43,8 +42,7 @@ extension Solver {
             if let failure { return fail(id, failure) }
         }
         let mayHitByContent = vertex.dependsOnContent && vertex.key == nil
-        live[id]?.state = mayHitByContent ? .awaitingContent : vertex.isResultWanted ? .awaitingInputs : .keyed
-        queue.append(id)
+        resume(id, in: mayHitByContent ? .awaitingContent : vertex.isResultWanted ? .awaitingInputs : .keyed)
         if mayHitByContent { startBranches(below: id) }
     }
 
@@ -67,10 +65,7 @@ extension Solver {
         var stack = [id]
         var seen: Set<VertexID> = []
         while let next = stack.popLast() {
-            guard seen.insert(next).inserted, let vertex = live[next], vertex.isKeyWanted || vertex.isResultWanted
-            else {
-                continue
-            }
+            guard seen.insert(next).inserted, let vertex = live[next], vertex.isWanted else { continue }
             guard next == id || vertex.state == .idle else { continue }
             for input in vertex.inputs where !seen.contains(input.vertex) {
                 demandResult(input.vertex, speculatively: true)
@@ -81,12 +76,8 @@ extension Solver {
 
     mutating func finished(_ id: VertexID, _ result: VertexResult, _ outcome: VertexOutcome) {
         guard case .running = live[id]?.state else { return }
-        if let segment = live[id]?.segment {
-            switch outcome {
-            // The rest of the segment follows its root filesystem.
-            case .executed(let node), .merged(let node), .cached(let node): segmentNodes[segment] = node
-            }
-        }
+        // The rest of the segment follows its root filesystem.
+        if let segment = live[id]?.segment { segmentNodes[segment] = outcome.node }
         settle(id, result, outcome)
     }
 
@@ -100,8 +91,7 @@ extension Solver {
         let ancestry = LineageGraph(of: vertex, with: result, in: live)
         if ancestry.contradicts, !vertex.ignoresCache, !vertex.mustRerun {
             live[vertex.id]?.mustRerun = true
-            live[vertex.id]?.state = .awaitingInputs
-            queue.append(vertex.id)
+            resume(vertex.id, in: .awaitingInputs)
             wakeConsumers(of: vertex.id)
             return nil
         }
@@ -157,11 +147,10 @@ extension Solver {
         live[id]?.isTarget = false
         targets.removeAll { $0.edge.vertex == id }
         for target in ready {
-            guard let chain = result.tree(of: target.edge) else {
+            guard let input = result.input(target.edge.output) else {
                 effects.append(.buildFailed(build: target.build, id, target.edge.missing))
                 continue
             }
-            let input = Assignment.Input(chain: chain, holders: result.holders)
             if live[id]?.deliveredTo.contains(target.build) == false { live[id]?.deliveredTo.append(target.build) }
             effects.append(.fulfilled(build: target.build, target.requested, input))
         }

@@ -19,12 +19,18 @@ extension Solver {
         queue.append(id)
     }
 
+    /// Moves the vertex to a state from which `step` continues.
+    mutating func resume(_ id: VertexID, in state: LiveVertex.State) {
+        live[id]?.state = state
+        queue.append(id)
+    }
+
     mutating func wakeConsumers(of id: VertexID) {
         queue += live[id]?.consumers ?? []
     }
 
     mutating func step(_ id: VertexID) {
-        guard let vertex = live[id], vertex.isKeyWanted || vertex.isResultWanted else { return }
+        guard let vertex = live[id], vertex.isWanted else { return }
         switch vertex.state {
         case .idle: identify(vertex)
         case .awaitingContent: digestContent(of: vertex)
@@ -53,11 +59,9 @@ extension Solver {
             wakeConsumers(of: id)
         }
         if vertex.ignoresCache {
-            live[id]?.state = vertex.dependsOnContent ? .awaitingContent : .awaitingInputs
-            queue.append(id)
+            resume(id, in: vertex.dependsOnContent ? .awaitingContent : .awaitingInputs)
         } else if vertex.ignoresDefinitionKey {
-            live[id]?.state = .awaitingContent
-            queue.append(id)
+            resume(id, in: .awaitingContent)
             startBranches(below: id)
         } else if vertex.dependsOnContent || vertex.isResultWanted {
             lookUp(id, key)
@@ -145,8 +149,7 @@ extension Solver {
         live[vertex.id]?.key = key
         wakeConsumers(of: vertex.id)
         if vertex.ignoresCache {
-            live[vertex.id]?.state = .awaitingInputs
-            queue.append(vertex.id)
+            resume(vertex.id, in: .awaitingInputs)
         } else if vertex.isResultWanted {
             lookUp(vertex.id, key)
         } else {
@@ -154,10 +157,7 @@ extension Solver {
         }
     }
 
-    func available(_ edge: LiveEdge) -> Assignment.Input? {
-        guard let result = live[edge.vertex]?.result, let chain = result.tree(of: edge) else { return nil }
-        return Assignment.Input(chain: chain, holders: result.holders)
-    }
+    func available(_ edge: LiveEdge) -> Assignment.Input? { live[edge.vertex]?.result?.input(edge.output) }
 
     mutating func runIfReady(_ vertex: LiveVertex) {
         guard vertex.isResultWanted, let key = vertex.key else { return }
@@ -194,12 +194,11 @@ extension Solver {
         live[vertex.id]?.state = .running(on: nil)
         recordInputVersions(of: vertex)
         let rest = restOfSegment(from: vertex.id)
-        let aliases = vertex.definitionKey.map { $0 == key ? [] : [$0] } ?? []
         let (lineage, reads) = vertex.inputLineages(in: live)
         effects.append(
             .run(
                 Assignment(
-                    vertex: vertex.id, segment: segment, key: key, aliases: aliases, inputs: inputs,
+                    vertex: vertex.id, segment: segment, key: key, aliases: vertex.aliases, inputs: inputs,
                     node: segmentNodes[segment], excluded: vertex.excluded, rest: rest,
                     secondaryInputs: rest.dropFirst().flatMap { live[$0]?.secondaryEdges ?? [] }.compactMap(available),
                     ignoresCache: vertex.ignoresCache || vertex.mustRerun

@@ -27,11 +27,7 @@ extension Solver {
             effects.append(.load(id, key: key))
             return
         }
-        if vertex.mayHaveContentKey(in: live) {
-            live[id]?.state = .awaitingContent
-            queue.append(id)
-            return
-        }
+        if vertex.mayHaveContentKey(in: live) { return resume(id, in: .awaitingContent) }
         live[id]?.state = .keyed
         guard vertex.key == nil else { return }
         live[id]?.key = key
@@ -106,14 +102,6 @@ extension Solver {
         package let isKeyedByDefinition: Bool
         /// The builds whose graphs contain it.
         package let builds: [BuildID]
-
-        /// Returns the snapshot of one output, if it is known.
-        package func tree(output: Int) -> Assignment.Input? {
-            guard let result, result.outputs.indices.contains(output), let chain = result.outputs[output] else {
-                return nil
-            }
-            return Assignment.Input(chain: chain, holders: result.holders)
-        }
     }
 }
 

@@ -74,9 +74,7 @@ extension Solver {
         order.compactMap { id in
             guard let vertex = live[id], let result = vertex.result else { return nil }
             let isAwaited = vertex.consumers.contains { consumer in
-                guard let consumer = live[consumer], consumer.isResultWanted || consumer.isKeyWanted else {
-                    return false
-                }
+                guard let consumer = live[consumer], consumer.isWanted else { return false }
                 if case .failed = consumer.state { return false }
                 return consumer.state != .done
             }

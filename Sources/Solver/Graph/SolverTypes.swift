@@ -50,6 +50,12 @@ package struct VertexResult: Hashable, Sendable {
 
     /// Returns the snapshot of an outgoing edge; nil if there is none.
     func tree(of edge: LiveEdge) -> LayerChain? { outputs.indices.contains(edge.output) ? outputs[edge.output] : nil }
+
+    /// Returns the snapshot of an output with its holders; nil if there is none.
+    package func input(_ output: Int) -> Assignment.Input? {
+        guard outputs.indices.contains(output), let chain = outputs[output] else { return nil }
+        return Assignment.Input(chain: chain, holders: holders)
+    }
 }
 
 /// A cache record that a lookup has confirmed.
@@ -89,15 +95,18 @@ package enum VertexOutcome: Hashable, Sendable {
     case cached(at: PeerID)
     /// It was already running, or had just run, on that node for another requester.
     case merged(with: PeerID)
+
+    /// The node that has the result.
+    package var node: PeerID {
+        switch self {
+        case .executed(let node), .cached(let node), .merged(let node): node
+        }
+    }
 }
 
 /// Identifies a segment: a maximal chain of vertices with one consumer each, which is placed as a unit.
-package struct SegmentID: Hashable, Sendable, Comparable {
-    package var number: Int
-
-    package init(number: Int) { self.number = number }
-
-    package static func < (left: SegmentID, right: SegmentID) -> Bool { left.number < right.number }
+package struct SegmentID: Hashable, Sendable {
+    var number: Int
 }
 
 /// A vertex whose inputs are available, ready to be placed and run.

@@ -170,7 +170,7 @@ extension Solver.View {
     func isMade(of outputs: [Int: [Digest]]) -> Bool {
         !outputs.isEmpty
             && outputs.allSatisfy { output, diffIDs in
-                let chain = tree(output: output)?.chain
+                let chain = result?.input(output)?.chain
                 return chain?.layers.count == diffIDs.count && chain?.beginning(with: diffIDs) != nil
             }
     }
@@ -186,7 +186,7 @@ extension [VertexID: Solver.View] {
         var directories: Set<Int> = []
         for (index, edge) in view.inputs.enumerated() {
             guard let input = self[edge.vertex] else { continue }
-            if let tree = input.tree(output: edge.output) { trees[index] = tree }
+            if let tree = input.result?.input(edge.output) { trees[index] = tree }
             if input.isLocalSource { directories.insert(index) }
         }
         return (trees, directories)

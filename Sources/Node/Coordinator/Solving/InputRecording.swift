@@ -121,9 +121,3 @@ struct InputRecording: Sendable {
         }
     }
 }
-
-extension SolverShell {
-    fileprivate func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] {
-        InputDigests(by: build, in: solver).digests
-    }
-}

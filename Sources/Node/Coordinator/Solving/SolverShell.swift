@@ -136,7 +136,7 @@ package actor SolverShell {
     ///
     /// The result then survives the loss of the node that built it.
     func adopt(_ edge: Edge, for build: BuildID, name: String) async {
-        guard let known = solver.completedRecord(edge.vertex, for: build), known.isComplete else { return }
+        guard let known = solver.completedRecord(edge.vertex, for: build) else { return }
         let (record, key) = (known.record, known.record.canonicalKey)
         guard records.local(key) == nil, record.result.outputs.layers.allSatisfy({ layers.contains($0.id) }) else {
             return
@@ -152,6 +152,9 @@ package actor SolverShell {
     func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
         solver.outcomes(for: build)
     }
+
+    /// The content digests of the inputs of a running build's vertices.
+    func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] { solver.contentDigests(for: build) }
 
     /// The result of a key in this node's own records; nil if there is none.
     nonisolated func recorded(_ key: CacheKey) -> VertexResult? { records.local(key)?.result }
@@ -266,16 +269,11 @@ package actor SolverShell {
         let isLoaded = solver.vertex(id)?.isReadByCoordinator == true
         if case .executed = outcome, !isLoaded { countSharing(of: id) }
         broadcaster.updateReport { report in
+            report.node = dialer.name(of: outcome.node)
             switch outcome {
-            case .executed(let node):
-                report.outcome = isLoaded ? .loaded : .executed
-                report.node = dialer.name(of: node)
-            case .merged(let node):
-                report.outcome = .merged
-                report.node = dialer.name(of: node)
-            case .cached(let node):
-                report.outcome = node == dialer.selfID ? .cachedLocal : .cachedPeer
-                report.node = dialer.name(of: node)
+            case .executed: report.outcome = isLoaded ? .loaded : .executed
+            case .merged: report.outcome = .merged
+            case .cached(let node): report.outcome = node == dialer.selfID ? .cachedLocal : .cachedPeer
             }
         }
     }
