@@ -30,11 +30,10 @@ extension Solver {
         return run
     }
 
-    /// An input snapshot and the parts of it that a vertex reads; nil selections mean all of it.
-    package typealias InputRead = (input: Assignment.Input, selections: [ContentSelection]?)
-
     /// Returns the available inputs of a vertex other than its primary input.
-    package func secondaryReads(of id: VertexID, _ isMeant: (LiveEdge) -> Bool = { _ in true }) -> [InputRead] {
+    package func secondaryReads(
+        of id: VertexID, _ isMeant: (LiveEdge) -> Bool = { _ in true }
+    ) -> [SnapshotSelection] {
         guard let vertex = live[id] else { return [] }
         let reads = InputDependency.reads(of: vertex.vertex.operation, inputs: vertex.inputs.count)
         let primary = vertex.primaryInput
@@ -42,14 +41,14 @@ extension Solver {
             guard edge != primary, selections?.isEmpty != true, isMeant(edge), let input = available(edge) else {
                 return nil
             }
-            return (input, selections)
+            return SnapshotSelection(tree: input, selections: selections)
         }
     }
 
     /// Returns the nodes that will read the result of `id` after their current step, and may prefetch it.
-    package func prefetchTargets(of id: VertexID) -> [(node: PeerID, reading: InputRead)] {
+    package func prefetchTargets(of id: VertexID) -> [(node: PeerID, reading: SnapshotSelection)] {
         (live[id]?.consumers ?? []).flatMap { consumer in
-            guard let node = nodeRunningBefore(consumer, otherThan: id) else { return [(PeerID, InputRead)]() }
+            guard let node = nodeRunningBefore(consumer, otherThan: id) else { return [(PeerID, SnapshotSelection)]() }
             return secondaryReads(of: consumer) { $0.vertex == id }.map { (node, $0) }
         }
     }

@@ -1,6 +1,7 @@
 package import CacheMap
 package import ClusterModel
 package import OCI
+package import Solver
 
 /// Identifies a live vertex.
 ///
@@ -145,6 +146,21 @@ package struct Assignment: Hashable, Sendable {
             self.holders = holders
         }
     }
+}
+
+/// A snapshot and the parts of it that will be read.
+package struct SnapshotSelection: Sendable {
+    package var tree: Assignment.Input
+    /// Nil selects the whole snapshot.
+    package var selections: [ContentSelection]?
+
+    package init(tree: Assignment.Input, selections: [ContentSelection]? = nil) {
+        self.tree = tree
+        self.selections = selections
+    }
+
+    /// Whether the snapshot contains any of these layers.
+    package func hasAny(of layers: Set<Digest>) -> Bool { tree.chain.layers.contains { layers.contains($0.id) } }
 }
 
 /// The failure of a vertex.

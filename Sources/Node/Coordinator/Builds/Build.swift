@@ -188,7 +188,7 @@ final class Build: BuildHandle {
                     "the build's result", at: node.snapshots.root
                 ) {
                     try await TransferStats.counting {
-                        try await node.fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+                        try await node.fetcher.hold(SnapshotSelection(tree: tree), in: held)
                     }
                 }
                 progress.addExport(moved)

@@ -86,7 +86,7 @@ final class DebugSnapshots: Sendable {
     func localTree(_ id: String, in held: LayerPins, _ fetcher: LayerFetcher) async throws -> LayerChain {
         guard let tree = state.withLock({ $0.trees[id] }) else { throw BuildError("no such ref: \(id)") }
         do {
-            return try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+            return try await fetcher.hold(SnapshotSelection(tree: tree), in: held)
         } catch is LayersUnavailable {
             throw BuildError(
                 "the nodes that had the files of the failed step are gone or have evicted them; rerun the build")

@@ -101,8 +101,7 @@ package final class ContextReplicator: Sendable {
         guard let (layer, holder) = await find(directory) else { return nil }
         let held = LayerPins(snapshots)
         defer { held.release() }
-        let reading = SnapshotSelection(
-            tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]), selections: nil)
+        let reading = SnapshotSelection(tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]))
         let timeoutError = PeerCallError.timedOut(.layer, holder)
         let reason = "fetching the build context from its replica on \(dialer.name(of: holder))"
         do {
@@ -192,7 +191,7 @@ package final class ContextReplicator: Sendable {
         let held = LayerPins(snapshots)
         defer { held.release() }
         let tree = Assignment.Input(chain: LayerChain([layer]), holders: [coordinator])
-        _ = try await fetcher.forReplication.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+        _ = try await fetcher.forReplication.hold(SnapshotSelection(tree: tree), in: held)
     }
 
     private func keep(_ layer: LayerDescriptor, of directory: Digest) {

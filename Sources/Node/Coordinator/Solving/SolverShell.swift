@@ -281,15 +281,12 @@ package actor SolverShell {
     // MARK: Prefetching
 
     func secondaryReads(of rest: ArraySlice<VertexID>) -> [SnapshotSelection] {
-        rest.flatMap { solver.secondaryReads(of: $0) }.map {
-            SnapshotSelection(tree: $0.input, selections: $0.selections)
-        }
+        rest.flatMap { solver.secondaryReads(of: $0) }
     }
 
     /// Asks the nodes that will read a new result to prefetch it.
     private func announce(_ id: VertexID) {
         for (node, reading) in solver.prefetchTargets(of: id) {
-            let reading = SnapshotSelection(tree: reading.input, selections: reading.selections)
             jobs.start { [dispatcher] in await dispatcher.prefetch(reading, at: node) }
         }
     }
