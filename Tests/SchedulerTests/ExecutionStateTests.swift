@@ -19,22 +19,19 @@ import Testing
 
     @Test func `arbiters are tried in rendezvous order, and then the step runs without a claim`() {
         var search = ClaimSearch(key: key, claimant: coordinator)
-        var effect = search.handle(.started(members: peers))
         var left = [coordinator] + peers
         for _ in 0..<ClaimSearch.attemptsMax {
             let owner = RendezvousHash.owner(of: key.digest, among: left)
-            #expect(owner.map { .ask($0) } == effect)
+            #expect(search.nextArbiter(among: peers) == owner)
             if owner != coordinator { left.removeAll { $0 == owner } }
-            effect = search.handle(.unanswered(members: peers))
         }
-        #expect(effect == .runUnclaimed)
+        #expect(search.nextArbiter(among: peers) == nil)
     }
 
     @Test func `a single node retries its own arbiter after a refused claim`() {
         var search = ClaimSearch(key: key, claimant: coordinator)
-        #expect(search.handle(.started(members: [])) == .ask(coordinator))
-        for _ in 1..<ClaimSearch.attemptsMax { #expect(search.handle(.unanswered(members: [])) == .ask(coordinator)) }
-        #expect(search.handle(.unanswered(members: [])) == .runUnclaimed)
+        for _ in 0..<ClaimSearch.attemptsMax { #expect(search.nextArbiter(among: []) == coordinator) }
+        #expect(search.nextArbiter(among: []) == nil)
     }
 
     @Test func `waiting claims are notified of the key's holder, also when it changes`() {

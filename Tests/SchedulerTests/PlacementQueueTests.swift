@@ -1,9 +1,10 @@
 import CacheMap
 import ClusterModel
 import OCI
-import Scheduler
 import Solver
 import Testing
+
+@testable import Scheduler
 
 @Suite struct PlacementQueueTests {
     private static let coordinator = PeerID(rawValue: 1)

@@ -142,13 +142,7 @@ package struct DiskHardLimit: Sendable, Hashable {
     package var bytesMax: Int64?
     package var freeBytesMin: Int64
     /// The space that stays reserved for the cache even if other programs fill the disk.
-    package var reservedBytes: Int64
-
-    package init(bytesMax: Int64?, freeBytesMin: Int64, reservedBytes: Int64 = 0) {
-        self.bytesMax = bytesMax
-        self.freeBytesMin = freeBytesMin
-        self.reservedBytes = reservedBytes
-    }
+    package var reservedBytes: Int64 = 0
 
     /// Whether work that needs `space` bytes may start, given `free` bytes on disk and `total` bytes used by the node.
     package func admits(_ space: Int64, total: Int64, free: Int64) -> Bool {

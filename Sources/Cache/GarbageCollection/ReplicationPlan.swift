@@ -34,7 +34,7 @@ package struct ReplicationPlan: Sendable {
         self.copies = copies
         confirmedBy = results.map { _ in [] }
         candidates = results.map { result in
-            let ranked = targets.map { (RendezvousHash.weight(of: $0, for: result.anchor), $0) }.sorted(by: >).map(\.1)
+            let ranked = RendezvousHash.ranked(targets, for: result.anchor)
             let hinted = Set(result.hinted)
             return (ranked.filter(hinted.contains) + ranked.filter { !hinted.contains($0) })
                 .prefix(copies + Self.refusalsMax)

@@ -13,6 +13,12 @@ package enum RendezvousHash {
         return SplitMix64.mix(folded ^ SplitMix64.mix(peer.rawValue))
     }
 
+    /// Returns the members by descending weight for `key`, the owner first.
+    package static func ranked(_ members: [PeerID], for key: Digest) -> [PeerID] {
+        members.map { (weight: weight(of: $0, for: key), id: $0) }
+            .sorted { ($0.weight, $0.id) > ($1.weight, $1.id) }.map(\.id)
+    }
+
     /// Returns the peer with the largest weight for `key`, or nil if there are no peers.
     package static func owner(of key: Digest, among peers: some Sequence<PeerID>) -> PeerID? {
         peers.max { (weight(of: $0, for: key), $0) < (weight(of: $1, for: key), $1) }

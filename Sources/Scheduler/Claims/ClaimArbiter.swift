@@ -1,5 +1,6 @@
 package import CacheMap
 package import ClusterModel
+internal import DequeModule
 internal import OCI
 package import Solver
 
@@ -58,8 +59,7 @@ package struct ClaimArbiter: Sendable {
     /// Claims that hold a key or wait for one.
     private var claims: [ClaimID: Claim] = [:]
     private var finished: [CacheKey: FoundRecord] = [:]
-    private var finishedOrder: [CacheKey] = []
-    private var finishedStart = 0
+    private var finishedOrder: Deque<CacheKey> = []
 
     package init() {}
 
@@ -138,23 +138,13 @@ package struct ClaimArbiter: Sendable {
 
     private mutating func cacheRecord(_ record: FoundRecord, for key: CacheKey) {
         if finished.updateValue(record, forKey: key) == nil { finishedOrder.append(key) }
-        while finished.count > Self.finishedKeysMax, finishedStart < finishedOrder.count {
-            finished[finishedOrder[finishedStart]] = nil
-            finishedStart += 1
-        }
+        while finished.count > Self.finishedKeysMax, let oldest = finishedOrder.popFirst() { finished[oldest] = nil }
         precondition(finished.count <= Self.finishedKeysMax, "\(finished.count) finished keys are remembered")
         // A key that was dropped and finished again appears twice in the order.
         if finishedOrder.count > 4 * Self.finishedKeysMax {
             var seen: Set<CacheKey> = []
-            let latest = finishedOrder[finishedStart...].reversed().filter {
-                finished[$0] != nil && seen.insert($0).inserted
-            }
-            finishedOrder = latest.reversed()
-            finishedStart = 0
-        }
-        if finishedStart > Self.finishedKeysMax {
-            finishedOrder.removeFirst(finishedStart)
-            finishedStart = 0
+            let latest = finishedOrder.reversed().filter { finished[$0] != nil && seen.insert($0).inserted }
+            finishedOrder = Deque(latest.reversed())
         }
     }
 }

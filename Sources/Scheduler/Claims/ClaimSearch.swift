@@ -11,19 +11,6 @@ package struct ClaimSearch: Sendable {
     /// Running twice is better than not running.
     package static let attemptsMax = 3
 
-    package enum Event: Sendable {
-        /// The node needs the key; `members` are its live peers.
-        case started(members: [PeerID])
-        /// The last arbiter ended the claim without a grant or an outcome.
-        case unanswered(members: [PeerID])
-    }
-
-    package enum Effect: Hashable, Sendable {
-        /// Claim the key at this arbiter, which may be the claimant itself.
-        case ask(PeerID)
-        case runUnclaimed
-    }
-
     private let key: CacheKey
     private let claimant: PeerID
     private var queried: [PeerID] = []
@@ -33,18 +20,12 @@ package struct ClaimSearch: Sendable {
         self.claimant = claimant
     }
 
-    /// Handles an event and returns the next action.
-    package mutating func handle(_ event: Event) -> Effect {
-        let members: [PeerID]
-        switch event {
-        case .started(let others):
-            precondition(queried.isEmpty, "the claim of \(key) was restarted after \(queried.count) arbiters")
-            members = others
-        case .unanswered(let others):
-            precondition(!queried.isEmpty, "no arbiter was asked for \(key), so none can fail to answer")
-            members = others
-        }
-        guard queried.count < Self.attemptsMax else { return .runUnclaimed }
+    /// Returns the next arbiter to ask, which may be the claimant itself; nil if the step runs without a claim.
+    ///
+    /// `members` are the claimant's live peers. Call it again if the arbiter ends the claim without a grant or an
+    /// outcome.
+    package mutating func nextArbiter(among members: [PeerID]) -> PeerID? {
+        guard queried.count < Self.attemptsMax else { return nil }
         // The claimant always remains a candidate, even after it has refused its own claim.
         let rank = { [key] (peer: PeerID) in (RendezvousHash.weight(of: peer, for: key.digest), peer) }
         // Like `RendezvousHash.owner`; each weight is computed once, because there may be hundreds of members.
@@ -55,6 +36,6 @@ package struct ClaimSearch: Sendable {
         }
         let arbiter = first.1
         queried.append(arbiter)
-        return .ask(arbiter)
+        return arbiter
     }
 }

@@ -38,19 +38,11 @@ package struct PlacementRequest: Hashable, Sendable {
 package struct PlacementDecision: Hashable, Sendable {
     package var node: PeerID
     /// The scored candidates, best first; empty if there was no choice.
-    package var candidates: [RankedCandidate]
+    package var candidates: [RankedCandidate] = []
     /// The constraints that were enforced (`PlacementConstraints.resolved`); they travel with the vertex.
-    package var constraints: PlacementConstraints
+    package var constraints = PlacementConstraints()
     /// Whether the step shares a cache mount with another step on the node, and so must not be rebalanced.
     package var isPinned = false
-
-    package init(
-        node: PeerID, candidates: [RankedCandidate] = [], constraints: PlacementConstraints = PlacementConstraints()
-    ) {
-        self.node = node
-        self.candidates = candidates
-        self.constraints = constraints
-    }
 }
 
 /// A query for offers: each node reports its load and how many bytes of these layers it lacks.
@@ -179,7 +171,7 @@ package struct PlacementQueue: Sendable {
     package func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
         var offer = offer
         offer.bytesPerSecond = downloads.bytesPerSecond
-        offer.runSeconds = estimates.known(RunTimeEstimates.normalize(name))
+        offer.runSeconds = knownSeconds(of: name)
         return offer
     }
 
@@ -211,18 +203,14 @@ package struct PlacementQueue: Sendable {
     }
 
     private mutating func follow(_ action: Action, for id: PlacementID) -> [Effect] {
-        guard case .finish(let decision) = action else { return [Effect(placement: id, action: action)] }
-        return [finish(decision)] + begin()
-    }
-
-    private mutating func finish(_ decision: PlacementDecision?) -> Effect {
+        guard case .finish(var decision) = action else { return [Effect(placement: id, action: action)] }
         search = nil
-        var decision = decision
-        if let node = decision?.node { decision?.isPinned = affinity.add(pending[0].request, on: node) }
-        if let decision, !decision.candidates.isEmpty {
-            receivers.record(pending[0].request.assignment, at: decision.node)
+        let request = pending.removeFirst().request
+        if let node = decision?.node {
+            decision?.isPinned = affinity.add(request, on: node)
+            if decision?.candidates.isEmpty == false { receivers.record(request.assignment, at: node) }
+            outstanding[node, default: 0] += 1
         }
-        if let decision { outstanding[decision.node, default: 0] += 1 }
-        return Effect(placement: pending.removeFirst().id, action: .finish(decision))
+        return [Effect(placement: id, action: .finish(decision))] + begin()
     }
 }

@@ -89,7 +89,7 @@ struct ClaimRenewalTests {
         (0..<UInt8.max).map { CacheKey(Digest.of([$0])) }.first { key in
             [(first, [first, second]), (second, [second])].allSatisfy { arbiter, members in
                 var search = ClaimSearch(key: key, claimant: PeerID(rawValue: 1))
-                return search.handle(.started(members: members)) == .ask(arbiter)
+                return search.nextArbiter(among: members) == arbiter
             }
         }
     }

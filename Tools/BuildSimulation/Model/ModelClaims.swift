@@ -58,7 +58,7 @@ final class ModelClaim {
         self.rejected = rejected
         self.node = node
         search = ClaimSearch(key: key, claimant: node.id)
-        follow(.started(members: node.peers))
+        askNextArbiter()
     }
 
     /// Ends the claim.
@@ -74,8 +74,10 @@ final class ModelClaim {
         }
     }
 
-    private func follow(_ event: ClaimSearch.Event) {
-        guard case .ask(let peer) = search.handle(event) else { return node.after(.zero) { self.reply?(.granted) } }
+    private func askNextArbiter() {
+        guard let peer = search.nextArbiter(among: node.peers) else {
+            return node.after(.zero) { self.reply?(.granted) }
+        }
         asked.append(peer)
         let arbiter = node.cluster[peer]
         let stream = node.cluster.network.open(from: node, to: arbiter)
@@ -110,7 +112,7 @@ final class ModelClaim {
         stream = nil
         guard !isGranted else { return reply?(.forgotten) ?? () }
         node.after(Self.holderPrecedenceDelay) { [self] in
-            if reply != nil { follow(.unanswered(members: node.peers)) }
+            if reply != nil { askNextArbiter() }
         }
     }
 }

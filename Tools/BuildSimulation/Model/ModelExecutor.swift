@@ -124,7 +124,7 @@ final class ModelExecutor {
     func notifyArbiters() {
         for run in runs {
             var search = ClaimSearch(key: run.key, claimant: node.id)
-            if run.arbiter == nil, case .ask(let first) = search.handle(.started(members: node.peers)) {
+            if run.arbiter == nil, let first = search.nextArbiter(among: node.peers) {
                 run.arbiter = first
             }
             guard let claims = run.claims, let arbiter = run.arbiter,

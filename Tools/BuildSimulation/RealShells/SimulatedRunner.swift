@@ -77,7 +77,7 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
         // A step is only pinned to its queue after failures.
         run.excludedNodes = step.excludedNodes ?? (cluster.hasOtherFaults(than: .join) ? nil : [])
         var search = ClaimSearch(key: step.key, claimant: machine.id)
-        if case .ask(let arbiter) = search.handle(.started(members: machine.peers)) { run.arbiters = [arbiter] }
+        if let arbiter = search.nextArbiter(among: machine.peers) { run.arbiters = [arbiter] }
         return run
     }
 

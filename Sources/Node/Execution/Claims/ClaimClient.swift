@@ -53,11 +53,9 @@ struct ClaimClient: Sendable {
         _ key: CacheKey, rejecting: PeerID? = nil, heldBy: @escaping @Sendable (PeerID) -> Void = { _ in }
     ) async throws -> ClaimResponse {
         var search = ClaimSearch(key: key, claimant: dialer.selfID)
-        var effect = search.handle(.started(members: dialer.livePeers.map(\.id)))
-        while case .ask(let arbiter) = effect {
+        while let arbiter = search.nextArbiter(among: dialer.livePeers.map(\.id)) {
             try Task.checkCancellation()
             if let response = try await acquire(key, rejecting, from: arbiter, heldBy) { return response }
-            effect = search.handle(.unanswered(members: dialer.livePeers.map(\.id)))
         }
         logger.warning("no arbiter is reachable; a step runs without a claim and may also run on another node")
         return .granted(.unclaimed)

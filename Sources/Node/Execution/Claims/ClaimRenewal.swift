@@ -96,9 +96,9 @@ struct ClaimRenewal: Sendable {
     private func claimAtCurrentArbiter(besides known: [PeerID]) async -> ClaimResponse? {
         let dialer = claims.dialer
         var search = ClaimSearch(key: key, claimant: dialer.selfID)
-        var effect = search.handle(.started(members: dialer.livePeers.map(\.id)))
+        var next = search.nextArbiter(among: dialer.livePeers.map(\.id))
         var (rejected, rejections): (PeerID?, Int) = (nil, 0)
-        while case .ask(let arbiter) = effect, !known.contains(arbiter), !Task.isCancelled {
+        while let arbiter = next, !known.contains(arbiter), !Task.isCancelled {
             let response = try? await claims.acquire(key, rejected, from: arbiter) {
                 [run, own = dialer.selfID] holder in
                 // The arbiter may notice the end of this node's old claim slightly later.
@@ -111,7 +111,7 @@ struct ClaimRenewal: Sendable {
                 (rejected, rejections) = (record.result.holders.first, rejections + 1)
                 guard rejections < ExecutionState.rejectionsMax else { return nil }
             case .granted, .outcome(.failed): return response
-            case nil: effect = search.handle(.unanswered(members: dialer.livePeers.map(\.id)))
+            case nil: next = search.nextArbiter(among: dialer.livePeers.map(\.id))
             }
         }
         return nil
