@@ -9,20 +9,14 @@ internal import Synchronization
 extension RecordStore {
     // MARK: Writes
 
-    /// Unwritten uses of a layer that belongs to no record, such as a build context.
-    struct PendingLayerUse {
-        var metadata: LayerMetadata
-        var count: Int64
-    }
-
     /// Records a use of a layer that belongs to no record; it is written with a later transaction.
     ///
     /// `metadata` only applies to a new layer, except for the last-used time, which always applies.
     package func recordUse(of layer: Digest, _ metadata: LayerMetadata) {
         state.withLock { state in
-            var use = state.layerUses[layer] ?? PendingLayerUse(metadata: metadata, count: 0)
-            use.metadata.lastUsed = max(use.metadata.lastUsed, metadata.lastUsed)
-            use.count += 1
+            var use = state.layerUses[layer] ?? metadata
+            use.lastUsed = max(use.lastUsed, metadata.lastUsed)
+            use.uses = (state.layerUses[layer]?.uses ?? 0) + 1
             state.layerUses[layer] = use
         }
     }
@@ -161,12 +155,7 @@ extension RecordStore {
                 AND layer NOT IN (SELECT layer FROM record_layers JOIN records USING (key) WHERE cost >= ?1))
             ORDER BY last_used DESC, key
             """, [.real(seconds)]
-        ).compactMap { row in
-            guard let key = row[0].digest, case .real(let cost) = row[1], let lastUsed = row[2].integer else {
-                return nil
-            }
-            return MapEntry(key: CacheKey(key), cost: cost, lastUsed: lastUsed)
-        }
+        ).compactMap(MapEntry.init(row:))
     }
 
     /// Opens a connection that sorts in memory, so it needs no disk space.
@@ -183,7 +172,6 @@ extension RecordStore {
     package func keysWithoutLayers(onlyStale: Bool = false) throws(RecordStoreError) -> [CacheKey] {
         let hasLayers = "EXISTS (SELECT 1 FROM record_layers WHERE key = records.key)"
         let isStale = "last_used <= (SELECT last_used FROM records WHERE \(hasLayers) ORDER BY 1 LIMIT 1) - 86400"
-        return try rows("SELECT key FROM records WHERE NOT \(hasLayers)" + (onlyStale ? " AND " + isStale : ""))
-            .compactMap { $0.first?.cacheKey }
+        return try cacheKeys("SELECT key FROM records WHERE NOT \(hasLayers)" + (onlyStale ? " AND " + isStale : ""))
     }
 }

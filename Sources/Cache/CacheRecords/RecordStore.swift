@@ -29,7 +29,8 @@ package final class RecordStore: Sendable {
     struct State {
         let connection: SQLiteConnection
         var touches: [CacheKey: Uses] = [:]
-        var layerUses: [Digest: PendingLayerUse] = [:]
+        /// Layers that belong to no record, such as build contexts, each with its number of unwritten uses.
+        var layerUses: [Digest: LayerMetadata] = [:]
     }
 
     let state: Mutex<State>
@@ -119,9 +120,7 @@ package final class RecordStore: Sendable {
 
     /// Stores records and their aliases in one transaction.
     package func store(_ records: [(record: CacheRecord, aliases: [CacheKey])]) throws(RecordStoreError) {
-        var texts: [String] = []
-        for (record, _) in records { texts.append(try encode(record)) }
-        let outputs = texts
+        let outputs = try records.map(\.record).map(encode)
         try transaction { (connection) throws(RecordStoreError) in
             for ((record, aliases), outputs) in zip(records, outputs) {
                 try Self.write(record, outputs, aliases, to: connection)
@@ -138,7 +137,7 @@ package final class RecordStore: Sendable {
             let (touches, layerUses) = (state.touches, state.layerUses)
             try connection.transaction { () throws(RecordStoreError) in
                 try Self.write(touches, to: connection)
-                for (layer, use) in layerUses { try Self.write(layer, use.metadata, uses: use.count, to: connection) }
+                for (layer, use) in layerUses { try Self.write(layer, use, uses: use.uses, to: connection) }
                 try body(connection)
             }
             state.touches = [:]
@@ -257,18 +256,12 @@ package final class RecordStore: Sendable {
             SELECT key, cost, last_used FROM records UNION ALL
             SELECT alias, cost, last_used FROM aliases JOIN records ON records.key = aliases.key
             """
-        ).compactMap { row in
-            guard let key = row[0].cacheKey, case .real(let cost) = row[1], case .integer(let lastUsed) = row[2] else {
-                return nil
-            }
-            return MapEntry(key: key, cost: cost, lastUsed: lastUsed)
-        }
+        ).compactMap(MapEntry.init(row:))
     }
 
     /// Returns the aliases of the record of `key`, in ascending order.
     package func aliases(of key: CacheKey) throws(RecordStoreError) -> [CacheKey] {
-        try rows("SELECT alias FROM aliases WHERE key = ? ORDER BY alias", [key.value])
-            .compactMap { $0.first?.cacheKey }
+        try cacheKeys("SELECT alias FROM aliases WHERE key = ? ORDER BY alias", [key.value])
     }
 
     /// Returns the aliases of the record of `key`, each with the runs that it depends on.
@@ -281,23 +274,26 @@ package final class RecordStore: Sendable {
 
     /// Returns the keys of the records that reference `layer`, in ascending order.
     package func keys(using layer: Digest) throws(RecordStoreError) -> [CacheKey] {
-        try rows("SELECT key FROM record_layers WHERE layer = ? ORDER BY key", [.blob(layer.bytes)])
-            .compactMap { $0.first?.cacheKey }
+        try cacheKeys("SELECT key FROM record_layers WHERE layer = ? ORDER BY key", [.blob(layer.bytes)])
     }
 
     /// Returns the keys of the records that were stored at or after `time`, in Unix seconds, newest first.
     package func keys(recordedSince time: Int64, atMost count: Int) throws(RecordStoreError) -> [CacheKey] {
         // A record's last use is never before its creation, so the query can use the index on `last_used`.
-        try rows(
+        try cacheKeys(
             "SELECT key FROM records WHERE last_used >= ?1 AND created >= ?1 ORDER BY created DESC, key LIMIT ?2",
-            [.integer(time), .integer(Int64(count))]
-        ).compactMap { $0.first?.cacheKey }
+            [.integer(time), .integer(Int64(count))])
     }
 
     func rows(
         _ sql: String, _ values: [SQLiteConnection.Value] = []
     ) throws(RecordStoreError) -> [[SQLiteConnection.Value]] {
         try state.withLock { (state) throws(RecordStoreError) in try state.connection.run(sql, values) }
+    }
+
+    /// Runs a query that selects one column of keys.
+    func cacheKeys(_ sql: String, _ values: [SQLiteConnection.Value] = []) throws(RecordStoreError) -> [CacheKey] {
+        try rows(sql, values).compactMap { $0.first?.cacheKey }
     }
 
     // MARK: Rows
@@ -351,4 +347,12 @@ extension SQLiteConnection.Value {
 
 extension CacheKey {
     var value: SQLiteConnection.Value { .blob(digest.bytes) }
+}
+
+extension MapEntry {
+    /// Reads the columns `key, cost, last_used`.
+    init?(row: [SQLiteConnection.Value]) {
+        guard let key = row[0].cacheKey, case .real(let cost) = row[1], let used = row[2].integer else { return nil }
+        self.init(key: key, cost: cost, lastUsed: used)
+    }
 }

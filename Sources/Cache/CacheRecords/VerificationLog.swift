@@ -43,7 +43,7 @@ package struct VerificationLog: Sendable {
 
     /// The keys of the steps that have read `layer` since it was last verified.
     package func readers(of layer: Digest) throws(RecordStoreError) -> [CacheKey] {
-        try digests("SELECT key FROM unverified_reads WHERE layer = ?", [.blob(layer.bytes)]).map(CacheKey.init)
+        try store.cacheKeys("SELECT key FROM unverified_reads WHERE layer = ?", [.blob(layer.bytes)])
     }
 
     /// The layers that steps have read since they were last verified.
@@ -111,7 +111,7 @@ package struct VerificationLog: Sendable {
 
     /// The keys whose revocation was scheduled and has not finished.
     package func pendingRevocations() throws(RecordStoreError) -> [CacheKey] {
-        try digests("SELECT key FROM pending_revocations").map(CacheKey.init)
+        try store.cacheKeys("SELECT key FROM pending_revocations")
     }
 
     /// Records that these keys have been revoked.
