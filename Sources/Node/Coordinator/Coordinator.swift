@@ -104,9 +104,8 @@ package struct Coordinator: Sendable {
         solver = SolverShell(
             dispatcher: dispatcher,
             sources: SourceIdentification(
-                images: executing.images, layouts: layouts, downloads: downloads,
-                repositories: executing.repositories, local: local, contents: contents, dialer: cluster,
-                records: executing.records, disk: executing.disk),
+                metadata: metadata, local: local, contents: contents, dialer: cluster, records: executing.records,
+                disk: executing.disk),
             leases: executing.leases, dialer: cluster, clock: clock, jobs: jobs, logger: logger)
     }
 

@@ -5,7 +5,7 @@ package struct Vertex: Sendable {
     package let digest: Digest
     /// The marshalled op as received: re-encoding would change its digest.
     package let bytes: [UInt8]
-    package let operation: Pb_Op
+    package var operation: Pb_Op
     package let inputs: [Edge]
     package let metadata: Pb_OpMetadata
 

@@ -33,9 +33,9 @@ extension SourceIdentification {
         }
         do {
             if let source = Self.repository(of: vertex) {
-                try await authorize(source, session, report)
+                _ = try await metadata.revision(of: source, session, report)
             } else if let source = vertex.source, let name = source.imageName {
-                _ = try await images.digest(
+                _ = try await metadata.images.digest(
                     of: try Reference(parsing: name),
                     mode: ImageResolveMode(attribute: source.attrs["image.resolvemode"]),
                     credentials: SessionCredentials(session), progress: report)
@@ -53,14 +53,12 @@ extension SourceIdentification {
         if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
         guard let name = vertex.source?.imageName, var reference = try? Reference(parsing: name),
             reference.digest == nil,
-            let digest = try? await images.digest(of: reference, credentials: SessionCredentials(session))
+            let digest = try? await metadata.images.digest(of: reference, credentials: SessionCredentials(session))
         else { return vertex }
         reference.digest = digest
-        var operation = vertex.operation
-        operation.source.identifier = Pb_SourceOp.registryScheme + reference.description
-        return Vertex(
-            digest: vertex.digest, bytes: vertex.bytes, operation: operation, inputs: vertex.inputs,
-            metadata: vertex.metadata)
+        var vertex = vertex
+        vertex.operation.source.identifier = Pb_SourceOp.registryScheme + reference.description
+        return vertex
     }
 }
 
@@ -71,27 +69,14 @@ extension SourceIdentification {
 extension SourceIdentification {
     static func repository(of vertex: Vertex) -> Pb_SourceOp? { vertex.source.flatMap { $0.isGit ? $0 : nil } }
 
-    /// Resolves the ref with the client's credentials, after fetching the bundle if the source names one.
-    func authorize(
-        _ source: Pb_SourceOp, _ session: (any ClientSession)?, _ progress: @escaping OperationContext.Progress
-    ) async throws {
-        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
-        if let bundle = request.bundle {
-            _ = try await BlobFetcher(images: images, layouts: layouts).receive(
-                bundle.identifier, store: source.attrs["oci.store"] ?? "", session, progress)
-        }
-        _ = try await repositories.resolve(
-            request, context: OperationContext(session: session, progress: progress))
-    }
-
     func repository(
         _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
-        let found = try await repositories.identify(
+        let found = try await metadata.repositories.identify(
             try GitRequest(identifier: source.identifier, attributes: source.attrs),
             context: OperationContext(session: reader.clients, progress: progress), sessions: reader.sessions)
         let key = try Self.key(of: found, source)
-        repositories.cache(found, as: "\(key)")
+        metadata.repositories.cache(found, as: "\(key)")
         return SourceIdentity(key: key)
     }
 
@@ -106,17 +91,16 @@ extension SourceIdentification {
     func pinned(
         _ vertex: Vertex, _ source: Pb_SourceOp, key: CacheKey, _ session: (any ClientSession)?
     ) async -> Vertex {
-        var revision = repositories.cachedRevision(as: "\(key)")
+        var revision = metadata.repositories.cachedRevision(as: "\(key)")
+        let context = OperationContext(session: session)
         if revision == nil, let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs),
-            let found = try? await repositories.identify(request, context: OperationContext(session: session)),
+            let found = try? await metadata.repositories.identify(request, context: context),
             (try? Self.key(of: found, source)) == key
         {
             revision = found
         }
-        var operation = vertex.operation
-        GitRevision.store(revision, in: &operation.source.attrs)
-        return Vertex(
-            digest: vertex.digest, bytes: vertex.bytes, operation: operation, inputs: vertex.inputs,
-            metadata: vertex.metadata)
+        var vertex = vertex
+        GitRevision.store(revision, in: &vertex.operation.source.attrs)
+        return vertex
     }
 }

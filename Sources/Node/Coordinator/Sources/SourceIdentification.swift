@@ -19,10 +19,7 @@ internal import Synchronization
 /// Directories, OCI layouts and downloads are read right away. Images are keyed by digest and pulled where they are
 /// needed.
 struct SourceIdentification: SourceResolver {
-    let images: RegistryImageSource
-    let layouts: OCILayoutSource
-    let downloads: HTTPSource
-    let repositories: GitSource
+    let metadata: SourceMetadata
     let local: LocalSources
     let contents: ContentDigests
     let dialer: any PeerDialer
@@ -72,7 +69,7 @@ struct SourceIdentification: SourceResolver {
         let reference = try Reference(parsing: name)
         let platform = vertex.platform ?? .host
         let limit = source.attrs["image.layerlimit"] ?? ""
-        let digest = try await images.digest(of: reference, credentials: SessionCredentials(session))
+        let digest = try await metadata.images.digest(of: reference, credentials: SessionCredentials(session))
         // Checked here, where the image still has the name from the definition.
         try ImageAttributes(attributes: source.attrs).check(digest, of: reference.description)
         let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
@@ -157,24 +154,24 @@ struct SourceIdentification: SourceResolver {
             throw VertexFailure("oci-layout://\(name) needs a client session and a digest after @")
         }
         let platform = vertex.platform ?? .host
-        let store = source.attrs["oci.store"] ?? ""
-        let blobs = SessionBlobs(session.contentStore("oci:" + store), name: "oci-layout://" + name)
+        let blobs = session.layout(of: source, named: source.identifier)
         // A client that does not have the image must not get it from the cache.
-        try await layouts.verifyAccess(digest, in: blobs)
+        try await metadata.layouts.verifyAccess(digest, in: blobs)
         let key = CacheKeyDerivation.sourceKey(
             kind: "oci-layout",
             identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])
         if let record = records.local(key) {
             for case let chain? in record.result.outputs {
-                await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
+                await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
             }
             return SourceIdentity(key: key, result: record.result)
         }
         let attributes = try ImageAttributes(attributes: source.attrs)
         let chain = try await pinnedSnapshot(for: reader, progress) {
-            try await layouts.fetch(digest, platform: platform, attributes: attributes, in: blobs, progress: progress)
+            try await metadata.layouts.fetch(
+                digest, platform: platform, attributes: attributes, in: blobs, progress: progress)
         }
-        await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
+        await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
         let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
         try await records.add(
             FoundRecord(canonicalKey: key, result: result), key: key, aliases: [], cost: 0, name: vertex.name)
@@ -185,15 +182,28 @@ struct SourceIdentification: SourceResolver {
         _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
         let isUpload = source.identifier.hasPrefix("http://buildkit-session/")
-        let file = try await downloads.resolve(
+        let file = try await metadata.downloads.resolve(
             source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
             context: OperationContext(session: isUpload ? reader.owner : reader.clients, progress: progress),
             sessions: reader.sessions)
-        let chain = try await pinnedSnapshot(for: reader, progress) { try await downloads.tree(of: file) }
+        let chain = try await pinnedSnapshot(for: reader, progress) { try await metadata.downloads.tree(of: file) }
         records.recordUse(of: chain, .regular, "http url \(source.identifier)")
         // The time is not content: a `COPY` of the same bytes still hits the cache, a use of the whole snapshot does
         // not.
         return try contentIdentity(of: chain, kind: "http", time: file.modified)
+    }
+
+    private func blob(
+        _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
+    ) async throws -> SourceIdentity {
+        let digest = try await metadata.receiveBlob(source.identifier, of: source, reader.owner, progress)
+        let attributes = try HTTPAttributes(attributes: source.attrs)
+        let file = HTTPFile(
+            digest: digest,
+            filename: HTTPFile.name(attribute: attributes.filename, disposition: nil, url: "file:///" + digest.hex),
+            mode: attributes.mode, uid: attributes.uid, gid: attributes.gid)
+        let chain = try await pinnedSnapshot(for: reader, progress) { try await metadata.downloads.tree(of: file) }
+        return try contentIdentity(of: chain, kind: "http")
     }
 
     private static func list(_ json: String?) throws -> [String] {
@@ -212,55 +222,6 @@ extension Vertex {
     var platform: Platform? {
         guard operation.hasPlatform, !operation.platform.architecture.isEmpty else { return nil }
         return Platform(operation.platform)
-    }
-}
-
-extension Reference {
-    /// Parses the digest in `NAME[:tag]@sha256:…`; a layout's name need not be a valid image name.
-    static func layoutDigest(_ text: String) -> Digest? {
-        text.split(separator: "@", maxSplits: 1).last.flatMap { Digest(String($0)) }
-    }
-}
-
-/// Fetches single blobs: `docker-image+blob://REPOSITORY@DIGEST` and `oci-layout+blob://STORE@DIGEST`.
-struct BlobFetcher: Sendable {
-    let images: RegistryImageSource
-    let layouts: OCILayoutSource
-
-    /// Fetches the blob into the content store, from a registry or from the client's layout `store`.
-    func receive(
-        _ identifier: String, store: String, _ session: (any ClientSession)?,
-        _ progress: @escaping OperationContext.Progress
-    ) async throws -> Digest {
-        let name = identifier.split(separator: "://", maxSplits: 1).last.map(String.init) ?? ""
-        guard let digest = Reference.layoutDigest(name) else {
-            throw VertexFailure("\(identifier) needs a digest after @")
-        }
-        if identifier.hasPrefix("oci-layout") {
-            guard let session else { throw VertexFailure("\(identifier) needs a client session") }
-            let blobs = SessionBlobs(session.contentStore("oci:" + store), name: identifier)
-            try await layouts.receive(digest, from: blobs, progress: progress)
-        } else {
-            try await images.receive(
-                digest, of: try Reference(parsing: name), credentials: SessionCredentials(session), progress: progress)
-        }
-        return digest
-    }
-}
-
-extension SourceIdentification {
-    func blob(
-        _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
-    ) async throws -> SourceIdentity {
-        let digest = try await BlobFetcher(images: images, layouts: layouts).receive(
-            source.identifier, store: source.attrs["oci.store"] ?? "", reader.owner, progress)
-        let attributes = try HTTPAttributes(attributes: source.attrs)
-        let file = HTTPFile(
-            digest: digest,
-            filename: HTTPFile.name(attribute: attributes.filename, disposition: nil, url: "file:///" + digest.hex),
-            mode: attributes.mode, uid: attributes.uid, gid: attributes.gid)
-        let chain = try await pinnedSnapshot(for: reader, progress) { try await downloads.tree(of: file) }
-        return try contentIdentity(of: chain, kind: "http")
     }
 }
 

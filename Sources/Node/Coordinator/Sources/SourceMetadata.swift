@@ -3,6 +3,7 @@ internal import ImageSource
 internal import Interfaces
 internal import LLB
 internal import OCI
+internal import Solver
 
 /// Resolves source metadata for frontends and clients without building: an image's digest and config, or a ref's
 /// commit.
@@ -33,8 +34,7 @@ struct SourceMetadata: Sendable {
             guard let session, let digest = Reference.layoutDigest(name) else {
                 throw BuildError("\(source.identifier): needs a client session and a digest after @")
             }
-            let store = session.contentStore("oci:" + (source.attrs["oci.store"] ?? ""))
-            let blobs = SessionBlobs(store, name: source.identifier)
+            let blobs = session.layout(of: source, named: source.identifier)
             try await layouts.verifyAccess(digest, in: blobs)
             let image = try await layouts.resolve(digest, platform: platform, in: blobs)
             return ResolvedSource(source: source, digest: image.digest, config: image.config)
@@ -56,13 +56,8 @@ struct SourceMetadata: Sendable {
         _ source: Pb_SourceOp, needsObjects: Bool, _ session: (any ClientSession)?,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> ResolvedSource {
-        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
+        let (request, revision) = try await revision(of: source, session, progress)
         let context = OperationContext(session: session, progress: progress)
-        if let bundle = request.bundle {
-            _ = try await BlobFetcher(images: images, layouts: layouts).receive(
-                bundle.identifier, store: source.attrs["oci.store"] ?? "", session, progress)
-        }
-        let revision = try await repositories.resolve(request, context: context)
         var commit = ResolvedSource.Commit(ref: revision.ref, object: revision.object, commit: revision.commit)
         var resolved = ResolvedSource(source: source, digest: nil, config: [])
         if needsObjects {
@@ -74,9 +69,38 @@ struct SourceMetadata: Sendable {
         resolved.commit = commit
         return resolved
     }
-}
 
-extension SourceMetadata {
+    /// Resolves a git ref with the client's credentials, after fetching the bundle if the source names one.
+    func revision(
+        of source: Pb_SourceOp, _ session: (any ClientSession)?, _ progress: @escaping OperationContext.Progress
+    ) async throws -> (GitRequest, GitRevision) {
+        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
+        if let bundle = request.bundle { _ = try await receiveBlob(bundle.identifier, of: source, session, progress) }
+        let context = OperationContext(session: session, progress: progress)
+        return (request, try await repositories.resolve(request, context: context))
+    }
+
+    /// Fetches a blob into the content store, from a registry or from the client's layout that `source` names.
+    ///
+    /// `identifier` is `docker-image+blob://REPOSITORY@DIGEST` or `oci-layout+blob://STORE@DIGEST`.
+    func receiveBlob(
+        _ identifier: String, of source: Pb_SourceOp, _ session: (any ClientSession)?,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> Digest {
+        let name = identifier.split(separator: "://", maxSplits: 1).last.map(String.init) ?? ""
+        guard let digest = Reference.layoutDigest(name) else {
+            throw VertexFailure("\(identifier) needs a digest after @")
+        }
+        if identifier.hasPrefix("oci-layout") {
+            guard let session else { throw VertexFailure("\(identifier) needs a client session") }
+            try await layouts.receive(digest, from: session.layout(of: source, named: identifier), progress: progress)
+        } else {
+            try await images.receive(
+                digest, of: try Reference(parsing: name), credentials: SessionCredentials(session), progress: progress)
+        }
+        return digest
+    }
+
     /// Adds the data for signature verification: an image's attestation chain, or another hash of a download.
     func addVerificationData(
         for query: SourceQuery, to resolved: inout ResolvedSource, session: (any ClientSession)?
@@ -107,5 +131,19 @@ extension SourceMetadata {
             resolved.modified = file.modified
             resolved.hash = try await downloads.hash(of: file, as: request)
         }
+    }
+}
+
+extension ClientSession {
+    /// The blobs of the client's OCI layout that a source names; `name` appears in errors.
+    func layout(of source: Pb_SourceOp, named name: String) -> SessionBlobs {
+        SessionBlobs(contentStore("oci:" + (source.attrs["oci.store"] ?? "")), name: name)
+    }
+}
+
+extension Reference {
+    /// Parses the digest in `NAME[:tag]@sha256:…`; a layout's name need not be a valid image name.
+    static func layoutDigest(_ text: String) -> Digest? {
+        text.split(separator: "@", maxSplits: 1).last.flatMap { Digest(String($0)) }
     }
 }
