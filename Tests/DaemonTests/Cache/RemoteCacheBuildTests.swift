@@ -60,9 +60,7 @@ import Testing
             let node = cluster.nodes[0]
             let build = try #require(try await node.builds.beginBuild(request) as? Build)
             let result = BuildResult(references: .single(try await build.load(try Self.definition())))
-            let keys = VertexKeys(
-                metadata: node.parts.metadata, snapshots: node.parts.snapshots, session: request.session)
-            let exports = try RemoteCacheExports(build: build, node: node.parts, keys: keys)
+            let exports = try RemoteCacheExports(build: build)
             let json = try #require(try await exports.inlining(result).metadata["containerimage.inlinecache"])
             let config = try CacheConfig(inlineRecords: json, layers: [Digest.of([1]), Digest.of([2])])
             // The content of the client's directory, the copy that is keyed by it, and the step on top.

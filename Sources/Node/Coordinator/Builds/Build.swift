@@ -10,6 +10,7 @@ internal import LLB
 internal import Logging
 internal import OCI
 internal import Provenance
+internal import RemoteCache
 internal import Snapshots
 internal import Solver
 internal import SourcePolicies
@@ -32,7 +33,7 @@ final class Build: BuildHandle {
     let debugSnapshots: DebugSnapshots
 
     let node: Coordinator
-    private let keys: VertexKeys
+    let keys: VertexKeys
     private let references = Mutex<[String: (graph: DefinitionGraph, definition: Pb_Definition)]>([:])
     private let count = Atomic(0)
     private let onEnd: @Sendable (Build) async -> Void
@@ -69,6 +70,7 @@ final class Build: BuildHandle {
     // MARK: Remote caches
 
     var imports: [RemoteCacheImports] { caches.withLock(\.imports) }
+    var cacheBackends: CacheBackends { CacheBackends(registry: node.exports.runner.registry, session: request.session) }
 
     /// Starts importing the caches that are new to the build; nil if there are none.
     ///
@@ -77,7 +79,7 @@ final class Build: BuildHandle {
         caches.withLock { caches in
             let new = options.filter { caches.options.insert($0).inserted }
             guard !new.isEmpty else { return nil }
-            let imports = node.imports(new, session: request.session, keys: keys, progress: progress)
+            let imports = RemoteCacheImports(new, for: self)
             caches.imports.append(imports)
             return imports
         }
@@ -348,8 +350,8 @@ final class Build: BuildHandle {
     func run(exporting result: BuildResult) async throws -> [String: String] {
         debugSnapshots.close()
         do {
-            let response = try await untilStopped { [node, keys] in
-                let caches = try RemoteCacheExports(build: self, node: node, keys: keys)
+            let response = try await untilStopped { [node] in
+                let caches = try RemoteCacheExports(build: self)
                 let scanned = try await SBOMScan(build: self, platform: node.platforms.first ?? .host)
                     .added(to: result, attributes: self.request.attributes)
                 let response = try await Export(build: self, node: node).run(try await caches.inlining(scanned))

@@ -7,16 +7,19 @@ internal import Exporters
 internal import ImageSource
 internal import Interfaces
 internal import LLB
+internal import Logging
 internal import OCI
+internal import Registry
 internal import RemoteCache
+internal import Scheduler
 internal import Snapshots
 internal import Solver
+internal import Tasks
 
 /// Exports a build's results as one remote cache (`--cache-to`), or as an inline cache in the image.
 struct RemoteCacheExport: Sendable {
     let build: Build
-    let node: Coordinator
-    let keys: VertexKeys
+    var node: Coordinator { build.node }
 
     /// A vertex with its keys and, if it is to be exported, its result.
     private struct Entry {
@@ -65,7 +68,9 @@ struct RemoteCacheExport: Sendable {
     func write(
         _ trees: [Build.Tree], to destination: CacheDestination, progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
-        let writer = try destination.open()
+        guard let writer = try build.cacheBackends.writer(to: destination.target) else {
+            throw BuildError("a cache of type \(destination.option.type) has no backend to write to")
+        }
         let preparing = "preparing build cache for export"
         progress(.started(preparing))
         let held = LayerPins(node.snapshots)
@@ -76,10 +81,8 @@ struct RemoteCacheExport: Sendable {
         }
         let wanted = Set(draft(entries) { $0.layers.map(\.id) }.config.layers.map(\.blob))
         progress(.done(preparing))
-        let layers = CacheLayerUpload(
-            build: build, node: node, cache: destination.option, isCoordinatorOnly: destination.isCoordinatorOnly)
-        let own = try await layers.write(
-            Self.layers(of: entries).filter { wanted.contains($0.layer.id) }, progress: progress)
+        let own = try await upload(
+            Self.layers(of: entries).filter { wanted.contains($0.layer.id) }, to: destination, progress)
         let imported = try await forwardBlobs(&entries, without: Set(own.values.map(\.digest)), to: writer, progress)
         // A holder that found corrupt data while it packed layers may have revoked some of these results.
         try await build.checkCurrent(trees)
@@ -96,7 +99,7 @@ struct RemoteCacheExport: Sendable {
     private static func layers(of entries: [Entry]) -> [(layer: LayerDescriptor, holders: [PeerID])] {
         var layers: [Digest: (layer: LayerDescriptor, holders: Set<PeerID>)] = [:]
         for result in entries.compactMap(\.result) {
-            for layer in result.outputs.compactMap(\.self).flatMap(\.layers) {
+            for layer in result.outputs.layers {
                 layers[layer.id, default: (layer, [])].holders.formUnion(result.holders)
             }
         }
@@ -104,6 +107,12 @@ struct RemoteCacheExport: Sendable {
     }
 
     // MARK: Imported results
+
+    /// The most concurrent uploads of imported blobs.
+    private static let forwardsMax = 4
+
+    /// An imported blob can no longer be read.
+    private struct Lost: Error {}
 
     /// Uploads the blobs that only imported caches have, and returns them.
     ///
@@ -114,18 +123,29 @@ struct RemoteCacheExport: Sendable {
     ) async throws -> [Descriptor] {
         let exporter = node.exports.runner.imageWriter(for: build.request.session, progress: progress)
         var seen = own
-        var pieces: [ForwardedBlob] = []
+        var pieces: [(blob: Descriptor, reader: any CacheReader)] = []
         for result in entries.flatMap(\.imported.values) {
             for var layer in result.layers where seen.insert(layer.digest).inserted {
                 layer.annotations = (layer.annotations ?? [:]).merging(result.reader.layerAnnotations) { $1 }
-                pieces.append(
-                    ForwardedBlob(descriptor: layer) { [layer] in
-                        try await exporter.source(of: layer, from: result.reader)
-                    })
+                pieces.append((layer, result.reader))
             }
         }
-        let lost = try await ForwardedBlob.write(pieces, to: writer, progress)
-        guard !lost.isEmpty else { return pieces.map(\.descriptor) }
+        let unread = try await pieces.concurrentMap(limit: Self.forwardsMax) { piece -> Digest? in
+            let id = "writing layer \(piece.blob.digest)"
+            progress(.started(id))
+            defer { progress(.done(id)) }
+            do {
+                try await writer.write(piece.blob) {
+                    do { return try await exporter.source(of: piece.blob, from: piece.reader) } catch { throw Lost() }
+                }
+                return nil
+            } catch is Lost {
+                try Task.checkCancellation()
+                return piece.blob.digest
+            }
+        }
+        let lost = Set(unread.compactMap(\.self))
+        guard !lost.isEmpty else { return pieces.map(\.blob) }
         build.progress.warn(
             "re-exporting imported caches",
             "\(lost.count) layers of an imported cache are missing; their steps are exported without a result")
@@ -134,7 +154,7 @@ struct RemoteCacheExport: Sendable {
                 $0.value.layers.allSatisfy { !lost.contains($0.digest) }
             }
         }
-        return pieces.map(\.descriptor).filter { !lost.contains($0.digest) }
+        return pieces.map(\.blob).filter { !lost.contains($0.digest) }
     }
 
     /// Loads the imported results whose layers must be recompressed.
@@ -156,7 +176,7 @@ struct RemoteCacheExport: Sendable {
                     view.id, name: view.vertex.name, at: node.dialer.selfID, otherwise: "it is not re-exported",
                     progress: progress)
                 guard let result = loaded?.result,
-                    held.hold(result.outputs.compactMap(\.self).flatMap(\.layers).map(\.id))
+                    held.hold(result.outputs.layers.map(\.id))
                 else { continue }
                 entries[index].result = result
                 break
@@ -218,8 +238,7 @@ struct RemoteCacheExport: Sendable {
             var entry = Entry(view: view, keys: VertexKeys.Keys())
             if view.isExported { entry.take(imported[view.id] ?? [:], from: trees) }
             if !everything { entry.keepLayers(of: trees) }
-            let inputs = views.inputs(of: view)
-            entry.keys = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories) { reading in
+            entry.keys = await build.keys.keys(of: view, among: views) { reading in
                 try? await node.fetcher.hold(reading, in: held)
             }
             entries.append(entry)
@@ -234,9 +253,7 @@ struct RemoteCacheExport: Sendable {
         for entry in entries {
             for output in entry.view.wantedOutputs.sorted() {
                 var result: CacheConfigBuilder.Result?
-                if let outputs = entry.result?.outputs, outputs.indices.contains(output), let chain = outputs[output],
-                    let layers = blobs(chain)
-                {
+                if let chain = entry.result?.input(output)?.chain, let layers = blobs(chain) {
                     result = CacheConfigBuilder.Result(blobs: layers, created: chain.layers.last?.created)
                 } else if let imported = entry.imported[output] {
                     result = CacheConfigBuilder.Result(blobs: imported.layers.map(\.digest), created: imported.created)
@@ -267,5 +284,90 @@ extension Solver.View {
     /// Whether its result may be exported; importers read sources themselves.
     fileprivate var isExported: Bool {
         !inputs.isEmpty && (!vertex.metadata.hasExportCache || vertex.metadata.exportCache.value)
+    }
+}
+
+/// Uploads the layers of a cache export, each from a node that holds it.
+extension RemoteCacheExport {
+    private var pushes: CachePushService { CachePushService(node.exports) }
+
+    /// Uploads the layers and returns their blobs.
+    ///
+    /// Layers that no node holds are omitted with a warning.
+    ///
+    /// Without a cluster key, this node uploads all layers, because peers may not use the client's credentials.
+    func upload(
+        _ layers: [(layer: LayerDescriptor, holders: [PeerID])], to destination: CacheDestination,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        let coordinator = node.dialer.selfID
+        let backend = destination.target.backend
+        let isCoordinatorOnly = backend.isClientDirectory || backend.isOnLoopback && !node.dialer.sharesLoopback
+        let isShared = node.hasClusterKey && !isCoordinatorOnly
+        let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
+        let shares = UploadAssignment.assign(
+            of: layers.map { layer, holders in
+                let isHere = node.snapshots.contains(layer.id)
+                return .init(
+                    id: layer.id, bytes: layer.bytes,
+                    holders: isHere || !isShared
+                        ? [coordinator] : holders.filter { $0 != coordinator && node.dialer.isLive($0) })
+            }, coordinator: coordinator)
+        let written = try await shares.sorted { $0.key < $1.key }.concurrentMap { share in
+            try await upload(share.value.compactMap { known[$0] }, from: share.key, to: destination.option, progress)
+        }
+        let blobs = Dictionary(written.joined().map { ($0.key, $0.value) }) { first, _ in first }
+        let lost = known.keys.count { blobs[$0] == nil }
+        if lost > 0 {
+            build.progress.warn(
+                "exporting layers to a cache",
+                "\(lost) layers are no longer on any node; their steps are exported without a result")
+        }
+        return blobs
+    }
+
+    private func upload(
+        _ share: [(layer: LayerDescriptor, holders: [PeerID])], from holder: PeerID, to cache: CacheOption,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        var blobs: [Digest: Descriptor] = [:]
+        var rest = share[...]
+        while !rest.isEmpty {
+            let part = rest.prefix(CachePushService.layersMax)
+            rest = rest.dropFirst(part.count)
+            var holders: [PeerID] = []
+            for holder in part.flatMap(\.holders) where !holders.contains(holder) { holders.append(holder) }
+            let request = CachePush.Request(
+                build: build.request.identity, cache: cache, layers: part.map(\.layer), holders: holders,
+                session: build.request.session)
+            blobs.merge(try await upload(request, from: holder, progress)) { first, _ in first }
+        }
+        return blobs
+    }
+
+    /// Has a holder upload its share, and uploads the rest from this node.
+    ///
+    /// The holder may be lost, lack a layer or be unable to reach the backend. Blobs that this node cannot find
+    /// afterwards are uploaded again, because `localhost` is another machine for the holder.
+    private func upload(
+        _ request: CachePush.Request, from holder: PeerID, _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        var blobs: [Digest: Descriptor] = [:]
+        if holder != node.dialer.selfID {
+            do {
+                let written = try await pushes.push(request, at: holder, progress: progress)
+                let there = try await pushes.push.present(Array(written.values), in: request)
+                blobs = written.filter { there.contains($0.value.digest) }
+            } catch {
+                try Task.checkCancellation()
+                node.logger.info(
+                    "cache export at a holder failed; retrying on this node",
+                    metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
+            }
+        }
+        var rest = request
+        rest.layers.removeAll { blobs[$0.id] != nil }
+        guard !rest.layers.isEmpty else { return blobs }
+        return blobs.merging(try await pushes.push.run(rest, progress: progress)) { first, _ in first }
     }
 }

@@ -11,19 +11,13 @@ internal import RemoteCache
 /// All remote cache exports of a build: each `--cache-to`, in order.
 struct RemoteCacheExports: Sendable {
     let build: Build
-    let node: Coordinator
-    let keys: VertexKeys
     private let destinations: [CacheDestination]
 
     /// Validates the options before any export runs.
-    init(build: Build, node: Coordinator, keys: VertexKeys) throws {
+    init(build: Build) throws {
         self.build = build
-        self.node = node
-        self.keys = keys
-        let stores = node.cacheStores(for: build.request.session)
         destinations = try build.request.cacheExports.compactMap { option in
-            do { return try CacheDestination(option, stores: stores, sharesLoopback: node.dialer.sharesLoopback) } catch
-            {
+            do { return try CacheDestination(option) } catch {
                 guard option.attributes["ignore-error"] == "true" else { throw error }
                 build.progress.warn("ignoring a failed cache export", "the cache will not be exported: \(error)")
                 return nil
@@ -34,7 +28,7 @@ struct RemoteCacheExports: Sendable {
         }
     }
 
-    private var export: RemoteCacheExport { RemoteCacheExport(build: build, node: node, keys: keys) }
+    private var export: RemoteCacheExport { RemoteCacheExport(build: build) }
 
     /// Adds the inline cache records to the result's metadata, if the client requested them.
     func inlining(_ result: BuildResult) async throws -> BuildResult {
@@ -75,9 +69,9 @@ struct RemoteCacheExports: Sendable {
     }
 
     private func run(_ destination: CacheDestination, _ result: BuildResult) async throws -> [String: String] {
-        try await build.progress.around(destination.title) { vertex in
+        try await build.progress.around(destination.target.backend.exportTitle) { vertex in
             try await CorruptDataError.retrying { isRetry in
-                let held = LayerPins(node.snapshots)
+                let held = LayerPins(build.node.snapshots)
                 defer { held.release() }
                 var trees = try await build.trees(of: result)
                 // Replaces quarantined layers, which would otherwise be omitted.
@@ -92,52 +86,20 @@ struct RemoteCacheExports: Sendable {
 struct CacheDestination: Sendable {
     let option: CacheOption
     let target: CacheTarget
-    /// Whether only this node reaches the backend: a client directory, or a server on loopback.
-    let isCoordinatorOnly: Bool
-    private let stores: CacheBackends
 
-    init(_ option: CacheOption, stores: CacheBackends, sharesLoopback: Bool) throws {
-        (self.option, self.stores) = (option, stores)
+    init(_ option: CacheOption) throws {
+        self.option = option
         target = try CacheTarget(exporting: option)
-        isCoordinatorOnly = target.backend.isClientDirectory || target.backend.isOnLoopback && !sharesLoopback
     }
 
-    /// The name of the export's vertex, as in BuildKit.
-    var title: String { target.backend.exportTitle }
     /// Whether the records go into the image configs, with nothing written elsewhere.
     var isInline: Bool { target.backend == .inline }
-
-    func open() throws -> any CacheWriter {
-        guard let writer = try stores.writer(to: target) else {
-            throw BuildError("a cache of type \(option.type) has no backend to write to")
-        }
-        return writer
-    }
-}
-
-extension Coordinator {
-    func cacheStores(for session: (any ClientSession)?) -> CacheBackends {
-        CacheBackends(registry: exports.runner.registry, session: session)
-    }
-
-    /// Creates the importer for these `--cache-from` options.
-    func imports(
-        _ options: [CacheOption], session: (any ClientSession)?, keys: VertexKeys, progress: BuildProgress
-    ) -> RemoteCacheImports {
-        let stores = cacheStores(for: session)
-        let backends = options.map { option in
-            RemoteCacheImports.Backend(
-                name: option.attributes["ref"] ?? option.attributes["src"] ?? option.type,
-                open: { try stores.reader(of: CacheTarget(importing: option)) })
-        }
-        return RemoteCacheImports(backends, keys: keys, node: self, progress: progress)
-    }
 }
 
 extension CacheTarget.Backend {
-    fileprivate var isClientDirectory: Bool { if case .directory = self { true } else { false } }
+    var isClientDirectory: Bool { if case .directory = self { true } else { false } }
 
-    fileprivate var isOnLoopback: Bool {
+    var isOnLoopback: Bool {
         switch self {
         case .registry(let reference, _): RegistryClient.isLoopback(reference.host)
         case .github(let place): RegistryClient.isLoopback(place.url)

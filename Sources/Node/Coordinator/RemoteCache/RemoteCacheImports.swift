@@ -9,18 +9,12 @@ internal import OCI
 internal import RemoteCache
 internal import Solver
 internal import Synchronization
+internal import Tasks
 
 /// The remote caches that a build imports (`--cache-from`).
 ///
 /// Looks results up in them and loads those that are needed.
 actor RemoteCacheImports {
-    /// One `--cache-from`.
-    struct Backend: Sendable {
-        /// The name in progress and reports.
-        let name: String
-        let open: @Sendable () throws -> any CacheReader
-    }
-
     private struct Cache {
         /// The backend's name.
         let backend: String
@@ -53,8 +47,8 @@ actor RemoteCacheImports {
 
     /// A snapshot that a cache has.
     private struct Offer {
-        let cache: Int
-        /// The blobs with their diff ids, lowest first.
+        let cache: Cache
+/// The blobs with their diff ids, lowest first.
         let layers: [(Descriptor, Digest)]
         /// The creation time of each layer.
         let times: [Int64?]
@@ -68,7 +62,8 @@ actor RemoteCacheImports {
     private static let sourcesTimeout = Duration.seconds(60)
     private static let sourcesPollInterval = Duration.milliseconds(250)
 
-    private let backends: [Backend]
+    private let options: [CacheOption]
+    private let backends: CacheBackends
     private let keys: VertexKeys
     private let loader: ImageLoader
     private let fetcher: LayerFetcher
@@ -91,11 +86,13 @@ actor RemoteCacheImports {
     /// The last computed set of needed vertices, with the request and failure counts at that time.
     private var wanted: (requests: Int, failures: Int, vertices: Set<VertexID>)?
 
-    init(_ backends: [Backend], keys: VertexKeys, node: Coordinator, progress: BuildProgress) {
-        self.backends = backends
-        self.keys = keys
+    init(_ options: [CacheOption], for build: Build) {
+        let node = build.node
+        self.options = options
+        backends = build.cacheBackends
+        keys = build.keys
         (loader, fetcher, invalidations) = (node.exports.runner.loader, node.fetcher, node.solver.records.invalidations)
-        self.progress = progress
+        progress = build.progress
     }
 
     /// The vertices whose inputs need not be matched again while they have these keys.
@@ -111,21 +108,15 @@ actor RemoteCacheImports {
     ///
     /// A failure is shown as an error, and the build continues without that backend.
     func read() async {
-        let found = await withTaskGroup(of: (Int, [Cache]).self) { group in
-            for (index, backend) in backends.enumerated() {
-                group.addTask { [progress] in
-                    let found = try? await progress.around("importing cache manifest from \(backend.name)") { _ in
-                        let reader = try backend.open()
-                        return try await reader.caches().map { Cache(backend: backend.name, reader: reader, found: $0) }
-                    }
-                    return (index, found ?? [])
-                }
+        let found = await options.concurrentMap { [progress, backends] option -> [Cache] in
+            let name = option.attributes["ref"] ?? option.attributes["src"] ?? option.type
+            let found = try? await progress.around("importing cache manifest from \(name)") { _ in
+                let reader = try backends.reader(of: CacheTarget(importing: option))
+                return try await reader.caches().map { Cache(backend: name, reader: reader, found: $0) }
             }
-            var all: [(Int, [Cache])] = []
-            for await found in group { all.append(found) }
-            return all
+            return found ?? []
         }
-        caches.fulfil(found.sorted { $0.0 < $1.0 }.flatMap(\.1))
+        caches.fulfil(found.flatMap(\.self))
     }
 
     /// Looks up the last vertex of `lineage`, whose key is `key`.
@@ -140,11 +131,11 @@ actor RemoteCacheImports {
         else { return nil }
         await match(lineage, key: key, in: caches)
         knownOnly[wanted.id] = nil
-        for (index, (cache, lookup)) in zip(caches, lookups).enumerated() {
+        for (cache, lookup) in zip(caches, lookups) {
             guard let match = lookup.vertices[wanted.id], !wanted.wantedOutputs.isEmpty,
                 wanted.wantedOutputs.allSatisfy({ match.records[$0]?.isEmpty == false }), await admits(match.lineage)
             else { continue }
-            let found = Self.offers(of: wanted, in: cache, index, lookup)
+            let found = Self.offers(of: wanted, in: cache, lookup)
             guard found.count == wanted.wantedOutputs.count else {
                 knownOnly[wanted.id] = knownOnly[wanted.id] ?? match.reads
                 continue
@@ -153,7 +144,7 @@ actor RemoteCacheImports {
             guard let current = match.lineage.current(in: invalidations.table, created: created) else { continue }
             (offers[wanted.id], lineages[wanted.id]) = (found, current)
             let hasInput = { (edge: LiveEdge) in
-                lookup.records(of: edge).contains { Self.offer($0, in: cache, index) != nil }
+                lookup.records(of: edge).contains { Self.offer($0, in: cache) != nil }
             }
             var offer = RemoteCacheHit(
                 place: cache.backend, bytes: ownBytes(of: found.values.map(\.layers)),
@@ -173,15 +164,12 @@ actor RemoteCacheImports {
         for view in lineage {
             let isLast = view.id == lineage.last?.id
             guard isLast || view.key == nil || matched.withLock({ $0[view.id] }) != view.key else { continue }
-            let inputs = views.inputs(of: view)
-            var known = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories)
+            var known = await keys.keys(of: view, among: views)
             // The files that a step reads are fetched from other nodes only if a cache has that operation at all.
             if lookups.contains(where: { lookup in
                 known.operations.contains { lookup.matches.has($0.record(output: 0)) }
             }) {
-                known = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories) { [fetcher] in
-                    try? await fetcher.hold($0, in: held)
-                }
+                known = await keys.keys(of: view, among: views) { [fetcher] in try? await fetcher.hold($0, in: held) }
             }
             for index in lookups.indices { lookups[index].add(view, key: isLast ? key : view.key, known) }
             matched.withLock { $0[view.id] = view.key }
@@ -202,10 +190,7 @@ actor RemoteCacheImports {
     private func known(_ graph: [Solver.View]) async -> [(view: Solver.View, keys: VertexKeys.Keys)] {
         let views = Dictionary(graph.map { ($0.id, $0) }) { first, _ in first }
         var known: [(view: Solver.View, keys: VertexKeys.Keys)] = []
-        for view in graph {
-            let inputs = views.inputs(of: view)
-            known.append((view, await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories)))
-        }
+        for view in graph { known.append((view, await keys.keys(of: view, among: views))) }
         return known
     }
 
@@ -250,8 +235,8 @@ actor RemoteCacheImports {
         let lookups = caches.map { Self.lookup(known, in: $0) }
         var wanted = Set(known.filter(\.view.isTarget).map(\.view.id))
         for (view, _) in known.reversed() where view.result == nil && wanted.contains(view.id) {
-            let isAvailable = caches.indices.contains {
-                Self.offers(of: view, in: caches[$0], $0, lookups[$0]).count == view.wantedOutputs.count
+            let isAvailable = zip(caches, lookups).contains {
+                Self.offers(of: view, in: $0, $1).count == view.wantedOutputs.count
             }
             if !isAvailable || failed.contains(view.id) { wanted.formUnion(view.inputs.map(\.vertex)) }
         }
@@ -264,24 +249,22 @@ actor RemoteCacheImports {
     }
 
     /// The requested outputs of a vertex that a cache has.
-    private static func offers(
-        of view: Solver.View, in cache: Cache, _ index: Int, _ lookup: CacheLookup
-    ) -> [Int: Offer] {
+    private static func offers(of view: Solver.View, in cache: Cache, _ lookup: CacheLookup) -> [Int: Offer] {
         var found: [Int: Offer] = [:]
         for output in view.wantedOutputs {
             let records = lookup.records(of: LiveEdge(vertex: view.id, output: output))
-            found[output] = records.sorted().lazy.compactMap { offer($0, in: cache, index) }.first
+            found[output] = records.sorted().lazy.compactMap { offer($0, in: cache) }.first
         }
         return found
     }
 
     /// The newest result of a record whose layers all have diff ids.
-    private static func offer(_ record: Int, in cache: Cache, _ index: Int) -> Offer? {
+    private static func offer(_ record: Int, in cache: Cache) -> Offer? {
         for result in cache.found.results(ofRecord: record) {
             let layers = result.layers.compactMap { blob in blob.diffID.map { (blob, $0) } }
             guard layers.count == result.layers.count else { continue }
             let times = zip(result.layers, Cache.names(of: result.layers)).map { cache.times[$1] ?? $0.created }
-            return Offer(cache: index, layers: layers, times: times, created: result.created)
+            return Offer(cache: cache, layers: layers, times: times, created: result.created)
         }
         return nil
     }
@@ -304,11 +287,11 @@ actor RemoteCacheImports {
         let known = await self.known(graph)
         var results: [VertexID: [Int: Result]] = [:]
         var seen: Set<VertexID> = []
-        for (index, cache) in caches.enumerated() {
+        for cache in caches {
             let lookup = Self.lookup(known, in: cache)
             for (view, keys) in known where !view.inputs.isEmpty && !seen.contains(view.id) {
                 let records = view.wantedOutputs.flatMap { lookup.records(of: LiveEdge(vertex: view.id, output: $0)) }
-                let found = Self.offers(of: view, in: cache, index, lookup)
+                let found = Self.offers(of: view, in: cache, lookup)
                 // A step that ran may have produced a different result.
                 guard !records.isEmpty, view.result == nil || view.isMade(of: found.mapValues(\.diffIDs)) else {
                     continue
@@ -334,16 +317,15 @@ actor RemoteCacheImports {
         _ id: VertexID, name: String, at node: PeerID, otherwise: String = "the step runs instead",
         progress show: @escaping OperationContext.Progress
     ) async -> (result: VertexResult, backend: String, bytes: Int64)? {
-        guard let outputs = offers[id], let caches = try? await caches.value else { return nil }
+        guard let outputs = offers[id] else { return nil }
         var backend = ""
         var bytes: Int64 = 0
         do {
             var chains = [LayerChain?](repeating: nil, count: (outputs.keys.max() ?? 0) + 1)
             for (output, offer) in outputs.sorted(by: { $0.key < $1.key }) {
-                let cache = caches[offer.cache]
-                backend = cache.backend
+                backend = offer.cache.backend
                 for blob in loader.missing(offer.layers) { bytes &+= blob.size }
-                var chain = try await loader.layers(offer.layers, from: cache.reader, progress: show)
+                var chain = try await loader.layers(offer.layers, from: offer.cache.reader, progress: show)
                 for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
                 chains[output] = chain
             }

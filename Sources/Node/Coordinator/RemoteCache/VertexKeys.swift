@@ -40,11 +40,11 @@ actor VertexKeys {
         self.session = session
     }
 
-    /// Returns the keys of a vertex; `trees` has the snapshots of its solved inputs.
+    /// Returns the keys of a vertex; `views` has its inputs.
     ///
     /// `fetch` pulls the selected files of a snapshot from another node, or returns nil.
     func keys(
-        of view: Solver.View, trees: [Int: Assignment.Input], directories: Set<Int>,
+        of view: Solver.View, among views: [VertexID: Solver.View],
         fetch: @Sendable (SnapshotSelection) async -> LayerChain? = { _ in nil }
     ) async -> Keys {
         var keys = Keys()
@@ -54,6 +54,8 @@ actor VertexKeys {
             keys.operations = await findOperations(of: view.vertex)
             operations[view.id] = keys.operations
         }
+        var trees: [Int: Assignment.Input] = [:]
+        for (index, edge) in view.inputs.enumerated() { trees[index] = views[edge.vertex]?.result?.input(edge.output) }
         var digests = (contents[view.id] ?? [:]).filter { [nil, $0.value.tree].contains(trees[$0.key]?.chain.id) }
         for (index, input) in (keys.operations.first?.inputs ?? []).enumerated() where digests[index] == nil {
             guard let read = input.content, let tree = trees[index] else { continue }
@@ -64,8 +66,8 @@ actor VertexKeys {
                     learned[view.id]?[index] == nil ? await fetch(SnapshotSelection(tree: tree, selections: read)) : nil
             }
             guard let part else { continue }
-            digests[index] = await digest(read, of: part, isLocalSource: directories.contains(index))
-                .map { (tree.chain.id, $0) }
+            let isLocalSource = views[view.inputs[index].vertex]?.isLocalSource == true
+            digests[index] = await digest(read, of: part, isLocalSource: isLocalSource).map { (tree.chain.id, $0) }
         }
         contents[view.id] = digests
         keys.contents = (learned[view.id] ?? [:]).mapValues { $0.sorted() }
@@ -177,18 +179,4 @@ extension Solver.View {
 
     /// Whether it is a client's directory.
     var isLocalSource: Bool { vertex.source?.identifier.hasPrefix("local://") == true }
-}
-
-extension [VertexID: Solver.View] {
-    /// The snapshots of a vertex's solved inputs, and the inputs that are client directories.
-    func inputs(of view: Solver.View) -> (trees: [Int: Assignment.Input], directories: Set<Int>) {
-        var trees: [Int: Assignment.Input] = [:]
-        var directories: Set<Int> = []
-        for (index, edge) in view.inputs.enumerated() {
-            guard let input = self[edge.vertex] else { continue }
-            if let tree = input.result?.input(edge.output) { trees[index] = tree }
-            if input.isLocalSource { directories.insert(index) }
-        }
-        return (trees, directories)
-    }
 }
