@@ -34,7 +34,7 @@ final class Build: BuildHandle {
 
     let node: Coordinator
     let keys: VertexKeys
-    private let references = Mutex<[String: (graph: DefinitionGraph, definition: Pb_Definition)]>([:])
+    private let references = Mutex<[String: DefinitionGraph]>([:])
     private let count = Atomic(0)
     private let onEnd: @Sendable (Build) async -> Void
     private let isOver = Atomic(false)
@@ -108,13 +108,13 @@ final class Build: BuildHandle {
         progress.announce(graph)
         let number = count.add(1, ordering: .relaxed).newValue
         let reference = BuildReference(id: "\(request.reference)-\(number)", definition: definition)
-        references.withLock { $0[reference.id] = (graph, definition) }
+        references.withLock { $0[reference.id] = graph }
         requests.record(reference: reference.id)
         return reference
     }
 
     /// The graphs of all its references, by id.
-    var graphs: [String: DefinitionGraph] { references.withLock { $0.mapValues(\.graph) } }
+    var graphs: [String: DefinitionGraph] { references.withLock(\.self) }
 
     func evaluate(_ reference: BuildReference) async throws {
         _ = try await untilStopped { try await self.tree(of: reference) }
@@ -123,7 +123,7 @@ final class Build: BuildHandle {
     /// Solves a reference and returns its snapshot, whose layers may be on other nodes.
     func tree(of reference: BuildReference) async throws -> Assignment.Input {
         guard !reference.isScratch else { return Assignment.Input(chain: .scratch, holders: [node.dialer.selfID]) }
-        guard let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target else {
+        guard let graph = graph(of: reference), let target = graph.target else {
             throw BuildError("no such ref: \(reference.id)")
         }
         do {
@@ -133,10 +133,8 @@ final class Build: BuildHandle {
         }
     }
 
-    /// The graph edge of a reference; nil for scratch and for a reference of another build.
-    func target(of reference: BuildReference) -> Edge? {
-        references.withLock { $0[reference.id]?.graph.target }
-    }
+    /// The graph of a reference; nil for scratch and for a reference of another build.
+    func graph(of reference: BuildReference) -> DefinitionGraph? { references.withLock { $0[reference.id] } }
 
     func untilStopped<Value: Sendable>(
         _ body: @escaping @Sendable () async throws -> Value
@@ -158,7 +156,7 @@ final class Build: BuildHandle {
 
     /// Converts a failure, adding the source locations of its vertex.
     private func buildError(_ failure: SolveFailure) -> BuildError {
-        let graphs = references.withLock { $0.values.map(\.graph) }
+        let graphs = graphs.values
         let sources =
             graphs.lazy.compactMap { graph in
                 graph.vertex(failure.vertex) == nil ? nil : graph.locations(of: failure.vertex)
@@ -196,15 +194,14 @@ final class Build: BuildHandle {
                 progress.addExport(moved)
                 // A holder that sent corrupt data may have revoked this result.
                 guard node.integrity.incidents == incidents else { continue }
-                if let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target {
-                    await node.solver.adopt(
-                        target, for: id, name: graph.vertex(target.vertex)?.name ?? "")
+                if let graph = graph(of: reference), let target = graph.target {
+                    await node.solver.adopt(target, for: id, name: graph.vertex(target.vertex)?.name ?? "")
                 }
                 return tree.chain
             } catch let error as LayersUnavailable {
                 // The holder died after the lookup: find another holder, or build the result again.
                 node.logger.warning("a result was lost; looking it up again", metadata: ["error": "\(error)"])
-                guard let target = references.withLock({ $0[reference.id]?.graph.target }) else { throw error }
+                guard let target = graph(of: reference)?.target else { throw error }
                 await node.solver.resultLost(target, for: id)
             }
         }
@@ -223,11 +220,6 @@ final class Build: BuildHandle {
 
     func readDirectory(_ reference: BuildReference, path: String, pattern: String?) async throws -> [FileStat] {
         try await reading(reference) { try $0.list(path, pattern: pattern, of: $1) }
-    }
-
-    /// The newest modification time of a result's files, in seconds since 1970; nil if it has none.
-    func newestFileTime(of reference: BuildReference) async throws -> Int64? {
-        try await reading(reference) { try $0.newestFileTime(of: $1) }
     }
 
     /// Runs `body` while the layers of a reference are pinned on this node.
@@ -327,9 +319,8 @@ final class Build: BuildHandle {
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
     ) async throws -> BuildResult {
         try await recordingFrontend(name, attributes: attributes, inputs: inputs) {
-            try await self.untilStopped { [node] in
-                try await FrontendRun(build: self, restrictions: node.frontends, platforms: node.platforms)
-                    .run(name, attributes: attributes, inputs: inputs)
+            try await self.untilStopped {
+                try await FrontendRun(build: self).run(name, attributes: attributes, inputs: inputs)
             }
         }
     }
@@ -352,8 +343,7 @@ final class Build: BuildHandle {
         do {
             let response = try await untilStopped { [node] in
                 let caches = try RemoteCacheExports(build: self)
-                let scanned = try await SBOMScan(build: self, platform: node.platforms.first ?? .host)
-                    .added(to: result, attributes: self.request.attributes)
+                let scanned = try await SBOMScan(build: self).added(to: result, attributes: self.request.attributes)
                 let response = try await Export(build: self, node: node).run(try await caches.inlining(scanned))
                 async let recorded: Void = self.startHistoryProvenance(of: result)
                 let cached = try await caches.run(result)
@@ -391,19 +381,12 @@ final class Build: BuildHandle {
         case .single(let reference):
             return [Tree(platform: "", reference: reference, tree: try await tree(of: reference))]
         case .platforms(let references):
-            return try await withThrowingTaskGroup(of: Tree.self) { group in
-                for (platform, reference) in references {
-                    group.addTask {
-                        Tree(platform: platform, reference: reference, tree: try await self.tree(of: reference))
-                    }
-                }
-                var trees: [Tree] = []
-                for try await tree in group { trees.append(tree) }
-                let order = result.platformOrder
-                return trees.sorted {
-                    (order[$0.platform] ?? .max, $0.platform) < (order[$1.platform] ?? .max, $1.platform)
-                }
+            let trees = try await references.concurrentMap { entry in
+                Tree(platform: entry.key, reference: entry.value, tree: try await self.tree(of: entry.value))
             }
+            let order = (try? ResultPlatforms(result.metadata).entries.map(\.id)) ?? []
+            let rank = { (tree: Tree) in (order.firstIndex(of: tree.platform) ?? .max, tree.platform) }
+            return trees.sorted { rank($0) < rank($1) }
         }
     }
 

@@ -8,15 +8,7 @@ struct CoordinatorDiskFullError: Error, CustomStringConvertible {
     /// With less free space than this, any error is attributed to the disk.
     private static let fullBytes: UInt64 = 1 << 20
 
-    var part: String
-    var path: String
-    var bytesFree: UInt64
-    var cause: String
-
-    var description: String {
-        "the coordinator has no disk space for \(part): the disk of \(path) has \(bytesFree) bytes free; "
-            + "run `peerbuild prune --node NODE`, free space there, or submit the build to another node (\(cause))"
-    }
+    let description: String
 
     /// Runs `body`, and converts its error if the disk of `path` is full.
     static func explaining<Value: Sendable>(
@@ -28,7 +20,9 @@ struct CoordinatorDiskFullError: Error, CustomStringConvertible {
             guard !(error is CancellationError || error is LayersUnavailable) else { throw error }
             let free = FileSystem.freeBytes(at: path) ?? .max
             guard FailureCause(of: error) == .node(.disk) || free < fullBytes else { throw error }
-            throw CoordinatorDiskFullError(part: part, path: path, bytesFree: free, cause: "\(error)")
+            throw CoordinatorDiskFullError(
+                description: "the coordinator has no disk space for \(part): the disk of \(path) has \(free) bytes free; "
+                    + "run `peerbuild prune --node NODE`, free space there, or submit the build to another node (\(error))")
         }
     }
 }

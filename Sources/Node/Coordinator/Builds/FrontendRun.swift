@@ -13,9 +13,6 @@ struct FrontendRun: Sendable {
     private static let builtIn = "dockerfile.v0"
 
     let build: Build
-    let restrictions: FrontendRestrictions
-    /// The platforms that this node runs.
-    let platforms: [Platform]
 
     func run(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
@@ -24,7 +21,7 @@ struct FrontendRun: Sendable {
         let image = attributes["source"] ?? ""
         let isBuiltIn = name == Self.builtIn || (name == "gateway.v0" && Self.isDockerfile(image))
         if name == "gateway.v0", !image.isEmpty { try checkAllowed(image) }
-        guard name != Self.builtIn || restrictions.allowsDockerfile else {
+        guard name != Self.builtIn || build.node.frontends.allowsDockerfile else {
             throw BuildError("the frontend \(name) is disabled on this node; see frontend.\"\(name)\" in its settings")
         }
         guard isBuiltIn else {
@@ -35,7 +32,7 @@ struct FrontendRun: Sendable {
             throw error
         }
         let output: FrontendOutput
-        let environment = Environment(build: build, buildPlatforms: platforms.isEmpty ? [.host] : platforms)
+        let environment = Environment(build: build)
         do {
             output = try await DockerfileBuild.run(attributes: attributes, environment: environment, inputs: inputs)
         } catch let error as DockerfileError {
@@ -58,16 +55,13 @@ struct FrontendRun: Sendable {
             } else {
                 .single(references[output.results[0].id] ?? .scratch)
             }
-        return try await SBOMScan(build: build, platform: platforms.first ?? .host).added(
+        return try await SBOMScan(build: build).added(
             to: BuildResult(references: form, metadata: output.metadata), attributes: attributes,
             targets: Dictionary(output.results.map { ($0.id, $0.scanTargets) }) { first, _ in first })
     }
 
     private func checkAllowed(_ image: String, at sources: [BuildError.SourceLocation] = []) throws {
-        guard let refusal = restrictions.refusal(ofImage: image) else { return }
-        var error = BuildError(refusal)
-        error.sources = sources
-        throw error
+        if let refusal = build.node.frontends.refusal(ofImage: image) { throw BuildError(refusal, sources: sources) }
     }
 
     private static func isDockerfile(_ image: String) -> Bool {
@@ -121,35 +115,17 @@ struct FrontendRun: Sendable {
     }
 }
 
-extension BuildResult {
-    private struct PlatformList: Decodable {
-        struct Entry: Decodable { var ID: String }
-        var Platforms: [Entry]
-    }
-
-    /// The position of each platform id in the frontend's platform list; empty if there is no list.
-    var platformOrder: [String: Int] {
-        guard let bytes = metadata["refs.platforms"],
-            let list = try? JSONDecoder().decode(PlatformList.self, from: Data(bytes))
-        else { return [:] }
-        return Dictionary(list.Platforms.enumerated().map { ($1.ID, $0) }) { first, _ in first }
-    }
-}
-
 /// Serves the Dockerfile frontend's requests from its build.
 private final class Environment: FrontendEnvironment {
     private let build: Build
-    let buildPlatforms: [Platform]
     /// An image reference resolves to one digest for the whole build, however often it is used.
     private let resolved = Mutex<[String: ResolvedSource]>([:])
     /// The deny messages of the client's policy, kept here because the frontend passes on only an error's text.
     private let denials = Mutex<[String]>([])
 
-    init(build: Build, buildPlatforms: [Platform]) {
-        self.build = build
-        self.buildPlatforms = buildPlatforms
-    }
+    init(build: Build) { self.build = build }
 
+    var buildPlatforms: [Platform] { build.node.platforms.isEmpty ? [.host] : build.node.platforms }
     var denyMessages: [String] { denials.withLock { $0 } }
     var sessionID: String { build.request.session?.id ?? "" }
 
@@ -169,7 +145,7 @@ private final class Environment: FrontendEnvironment {
     }
 
     func newestFileTime(in definition: Pb_Definition) async throws -> Int64? {
-        try await build.newestFileTime(of: try await build.load(definition, policies: []))
+        try await build.reading(try await build.load(definition, policies: [])) { try $0.newestFileTime(of: $1) }
     }
 
     func resolveImage(

@@ -3,6 +3,7 @@ internal import Interfaces
 internal import LLB
 internal import OCI
 internal import SourcePolicies
+internal import Tasks
 
 /// Applies a build's source policies: first the rules in the request, then the client's policy session.
 ///
@@ -24,19 +25,12 @@ struct SourcePolicyEvaluator: Sendable {
         let rules = SourcePolicyEngine(request.sourcePolicies + more)
         guard isNeeded(rules) else { return graph }
         let sources = graph.vertices.filter { $0.source != nil }
-        let replaced = try await withThrowingTaskGroup(of: (Vertex, Pb_SourceOp).self) { group in
-            var open = sources.makeIterator()
-            var replaced: [Digest: Pb_SourceOp] = [:]
-            for _ in 0..<Self.concurrentChecksMax {
-                guard let vertex = open.next() else { break }
-                group.addTask { (vertex, try await evaluate(vertex, in: graph, rules)) }
-            }
-            while let (vertex, source) = try await group.next() {
-                if source != vertex.operation.source { replaced[vertex.digest] = source }
-                guard let vertex = open.next() else { continue }
-                group.addTask { (vertex, try await evaluate(vertex, in: graph, rules)) }
-            }
-            return replaced
+        let ruled = try await sources.concurrentMap(limit: Self.concurrentChecksMax) {
+            try await evaluate($0, in: graph, rules)
+        }
+        var replaced: [Digest: Pb_SourceOp] = [:]
+        for (vertex, source) in zip(sources, ruled) where source != vertex.operation.source {
+            replaced[vertex.digest] = source
         }
         return replaced.isEmpty ? graph : try DefinitionGraph(try definition.replacing(replaced))
     }

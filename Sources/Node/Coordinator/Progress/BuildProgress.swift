@@ -24,10 +24,8 @@ package final class BuildProgress: Sendable {
     private static let linkPrefix = "[live] "
 
     let log = EventLog()
-    let started: Int64
+    let started = UnixTime.now()
     private let state = Mutex(State())
-
-    init() { started = UnixTime.now() }
 
     /// Announces the vertices of a graph, each only once.
     func announce(_ graph: DefinitionGraph) {
@@ -49,12 +47,7 @@ package final class BuildProgress: Sendable {
     /// Runs `body` and shows it as a vertex that is not an LLB operation, such as an export.
     func around<T: Sendable>(_ name: String, _ body: (Digest) async throws -> T) async throws -> T {
         let digest = Digest.of(Array("\(name)\(started)\(UUID().uuidString)".utf8))
-        let progress = VertexProgress(digest: digest, inputs: [], name: name)
-        state.withLock { state in
-            state.vertices[digest] = progress
-            state.order.append(digest)
-        }
-        begin(digest)
+        begin(digest, named: name)
         do {
             let value = try await Span.around(name, ["vertex": "\(digest)"]) { try await body(digest) }
             complete(digest, isCached: false)
@@ -68,13 +61,18 @@ package final class BuildProgress: Sendable {
     /// Shows a warning in a vertex of its own.
     func warn(_ name: String, _ text: String) {
         let digest = Digest.of(Array("\(name)\(started)".utf8))
+        begin(digest, named: name)
+        log.append(.warning(BuildWarning(vertex: digest, short: text)))
+        complete(digest, isCached: false)
+    }
+
+    /// Adds and starts a vertex that is not an LLB operation.
+    private func begin(_ digest: Digest, named name: String) {
         state.withLock { state in
             state.vertices[digest] = VertexProgress(digest: digest, inputs: [], name: name)
             state.order.append(digest)
         }
         begin(digest)
-        log.append(.warning(BuildWarning(vertex: digest, short: text)))
-        complete(digest, isCached: false)
     }
 
     /// Stores the URL of the build's dashboard page for `showLink`.

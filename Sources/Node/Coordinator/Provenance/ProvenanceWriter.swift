@@ -7,6 +7,7 @@ internal import LLB
 internal import OCI
 internal import Provenance
 internal import Solver
+internal import Tasks
 internal import Telemetry
 
 /// Writes the SLSA provenance of a build's results.
@@ -192,15 +193,10 @@ struct ProvenanceWriter: Sendable {
         guard outcomes.count <= Self.stepsMax else { return [:] }
         var results = outcomes.compactMapValues { $0.result ?? $0.key.flatMap(node.solver.recorded) }
         let missing = isRequested ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
-        await withTaskGroup(of: (Digest, VertexResult?).self) { group in
-            for (index, (vertex, key)) in missing.enumerated() {
-                if index >= Self.concurrentLookupsMax, let (done, result) = await group.next() {
-                    results[done] = result
-                }
-                group.addTask { (vertex, await node.solver.record(of: key)?.result) }
-            }
-            for await (done, result) in group { results[done] = result }
+        let found = await missing.concurrentMap(limit: Self.concurrentLookupsMax) {
+            ($0.key, await node.solver.record(of: $0.value)?.result)
         }
+        for (vertex, result) in found { results[vertex] = result }
         return results.mapValues { result in
             result.outputs.map { $0?.layers.map { BuildInvocation.Layer(name: $0.id, blob: $0.blob) } }
         }

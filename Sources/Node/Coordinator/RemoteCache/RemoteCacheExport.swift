@@ -212,7 +212,7 @@ struct RemoteCacheExport: Sendable {
         var views: [VertexID: Solver.View] = [:]
         var order: [VertexID] = []
         for tree in trees {
-            guard let target = build.target(of: tree.reference) else { continue }
+            guard let target = build.graph(of: tree.reference)?.target else { continue }
             for view in await node.solver.lineage(of: target.vertex, for: build.id)
             where views[view.id] == nil {
                 views[view.id] = view
