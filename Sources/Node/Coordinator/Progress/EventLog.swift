@@ -16,12 +16,6 @@ final class EventLog: Sendable {
     static let logBytesMax = 64 << 20
     static let truncationNotice = Array("[earlier output of this step was truncated]\n".utf8)
 
-    private struct Reader {
-        /// The index of its next event.
-        var next = 0
-        var waiter: CheckedContinuation<Void, Never>?
-    }
-
     private struct State {
         var events: [BuildEvent] = []
         var details = 0
@@ -29,12 +23,11 @@ final class EventLog: Sendable {
         /// The vertices whose earliest output was dropped.
         var truncatedVertices: Set<Digest> = []
         var isEnded = false
-        var readers: [UInt64: Reader] = [:]
+        /// The index of each reader's next event.
+        var readers: [UInt64: Int] = [:]
         var count: UInt64 = 0
-
-        mutating func takeWaiters() -> [CheckedContinuation<Void, Never>] {
-            readers.keys.compactMap { readers[$0]?.waiter.take() }
-        }
+        /// Fulfilled by the next event or the end; nil while no reader waits.
+        var change: Promise<Void>?
     }
 
     private let detailsMax: Int
@@ -47,22 +40,22 @@ final class EventLog: Sendable {
     }
 
     func append(_ event: BuildEvent) {
-        let waiters = state.withLock { state -> [CheckedContinuation<Void, Never>] in
-            guard !state.isEnded else { return [] }
+        let change = state.withLock { state -> Promise<Void>? in
+            guard !state.isEnded else { return nil }
             state.events.append(event)
             if case .vertex = event {} else { state.details += 1 }
             if case .log(let log) = event { state.logBytes += log.bytes.count }
             if state.details > detailsMax || state.logBytes > logBytesMax { trim(&state) }
-            return state.takeWaiters()
+            return state.change.take()
         }
-        for waiter in waiters { waiter.resume() }
+        change?.fulfil(())
     }
 
     /// Drops the older half of the logs and statuses, so that trimming is rare.
     private func trim(_ state: inout State) {
         var kept: [BuildEvent] = []
         var indexes: [Int: Int] = [:]
-        let wanted = Set(state.readers.values.map(\.next))
+        let wanted = Set(state.readers.values)
         for (index, event) in state.events.enumerated() {
             if wanted.contains(index) { indexes[index] = kept.count }
             let isFull = state.details > detailsMax / 2 || state.logBytes > logBytesMax / 2
@@ -82,26 +75,23 @@ final class EventLog: Sendable {
             default: kept.append(event)
             }
         }
-        for number in state.readers.keys {
-            let next = state.readers[number]?.next ?? 0
-            state.readers[number]?.next = indexes[next] ?? kept.count
-        }
+        state.readers = state.readers.mapValues { indexes[$0] ?? kept.count }
         state.events = kept
     }
 
     func end() {
-        let waiters = state.withLock { state in
+        let change = state.withLock { state in
             state.isEnded = true
-            return state.takeWaiters()
+            return state.change.take()
         }
-        for waiter in waiters { waiter.resume() }
+        change?.fulfil(())
     }
 
     /// Streams all events from the first one, and ends with the build.
     func events() -> AsyncStream<BuildEvent> {
         let number = state.withLock { state in
             state.count += 1
-            state.readers[state.count] = Reader()
+            state.readers[state.count] = 0
             return state.count
         }
         return AsyncStream { await self.next(for: number) }
@@ -109,8 +99,8 @@ final class EventLog: Sendable {
 
     private enum Step {
         case event(BuildEvent)
-        case wait
-        case end
+        case wait(Promise<Void>)
+case end
     }
 
     private func next(for number: UInt64) async -> BuildEvent? {
@@ -118,7 +108,7 @@ final class EventLog: Sendable {
             switch step(of: number) {
             case .event(let event): return event
             case .end: return nil
-            case .wait: await wait(number)
+            case .wait(let change): try? await change.value
             }
         }
         state.withLock { $0.readers[number] = nil }
@@ -127,32 +117,18 @@ final class EventLog: Sendable {
 
     private func step(of number: UInt64) -> Step {
         state.withLock { state in
-            guard let next = state.readers[number]?.next else { return .end }
+            guard let next = state.readers[number] else { return .end }
             if next < state.events.count {
-                state.readers[number]?.next += 1
+                state.readers[number] = next + 1
                 return .event(state.events[next])
             }
-            guard state.isEnded else { return .wait }
+            guard state.isEnded else {
+                let change = state.change ?? Promise()
+                state.change = change
+                return .wait(change)
+            }
             state.readers[number] = nil
             return .end
-        }
-    }
-
-    /// Waits for an event, the end, or cancellation.
-    private func wait(_ number: UInt64) async {
-        await withTaskCancellationHandler {
-            await withCheckedContinuation { continuation in
-                let isReady = state.withLock { state in
-                    guard let reader = state.readers[number], reader.next == state.events.count, !state.isEnded,
-                        !Task.isCancelled
-                    else { return true }
-                    state.readers[number]?.waiter = continuation
-                    return false
-                }
-                if isReady { continuation.resume() }
-            }
-        } onCancel: {
-            state.withLock { $0.readers[number]?.waiter.take() }?.resume()
         }
     }
 }
