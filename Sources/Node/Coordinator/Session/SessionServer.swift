@@ -41,10 +41,16 @@ package struct SessionServer: Sendable {
         switch (request.kind, session as? any ClientSession) {
         case (.sshAgent(let id), _): return try await forward(try await session.connectSSHAgent(id), stream)
         case (.fileOutput(let index), let client?):
-            return await OutputRelay(session: client, stream: stream).file(exporter: index, metadata: request.metadata)
+            return await relayExport(on: stream) {
+                try await client.sendFile(exporter: Int(index), metadata: request.metadata) { sink in
+                    while let bytes = try await stream.receive() { try await sink.write(bytes) }
+                }
+            }
         case (.directoryOutput(let index), let client?):
-            return await OutputRelay(session: client, stream: stream)
-                .directory(exporter: index, metadata: request.metadata)
+            return await relayExport(on: stream) {
+                try await client.relayDirectory(
+                    exporter: Int(index), metadata: request.metadata, from: Packets(stream: stream))
+            }
         default: break
         }
         var reply = Peerbuild_Peer_V1_SessionReply()
@@ -82,47 +88,8 @@ package struct SessionServer: Sendable {
         return reply
     }
 
-    private func forward(_ agent: any ByteDuplex, _ stream: any PeerStream) async throws {
-        defer {
-            agent.close()
-            stream.reset()
-        }
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask {
-                while let bytes = try await stream.receive() { try await agent.write(bytes) }
-                await agent.finishWriting()
-            }
-            group.addTask {
-                while let bytes = try await agent.read() { try await stream.send(bytes) }
-                await stream.finish()
-            }
-            try await group.waitForAll()
-        }
-    }
-}
-
-/// Relays to the client an export that another node produces.
-struct OutputRelay: Sendable {
-    let session: any ClientSession
-    let stream: any PeerStream
-
-    func file(exporter index: UInt32, metadata: [String: String]) async {
-        await reply {
-            try await session.sendFile(exporter: Int(index), metadata: metadata) { [stream] sink in
-                while let bytes = try await stream.receive() { try await sink.write(bytes) }
-            }
-        }
-    }
-
-    func directory(exporter index: UInt32, metadata: [String: String]) async {
-        await reply {
-            try await session.relayDirectory(
-                exporter: Int(index), metadata: metadata, from: Packets(stream: stream))
-        }
-    }
-
-    /// Reports the outcome to the exporting node.
-    private func reply(_ body: () async throws -> Void) async {
+    /// Relays to the client an export that another node produces, and reports the outcome to that node.
+    private func relayExport(on stream: any PeerStream, _ body: () async throws -> Void) async {
         var reply = Peerbuild_Peer_V1_SessionReply()
         do { try await body() } catch { reply.error = "\(error)" }
         do {
@@ -143,5 +110,23 @@ struct OutputRelay: Sendable {
         func write(_ bytes: [UInt8]) async throws { try await stream.send([OutputFrameType.packet] + bytes) }
         func finishWriting() async {}
         func close() { stream.reset() }
+    }
+
+    private func forward(_ agent: any ByteDuplex, _ stream: any PeerStream) async throws {
+        defer {
+            agent.close()
+            stream.reset()
+        }
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask {
+                while let bytes = try await stream.receive() { try await agent.write(bytes) }
+                await agent.finishWriting()
+            }
+            group.addTask {
+                while let bytes = try await agent.read() { try await stream.send(bytes) }
+                await stream.finish()
+            }
+            try await group.waitForAll()
+        }
     }
 }
