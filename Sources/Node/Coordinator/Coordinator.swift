@@ -18,8 +18,6 @@ package struct Coordinator: Sendable {
     package let solver: SolverShell
     /// Moves steps from this node's queue to free slots elsewhere, whichever node coordinates them.
     package let rebalancer: Rebalancer
-    /// Shares step durations with other nodes.
-    package let times: DurationSharing
     let snapshots: SnapshotStore
     let blobs: ContentStore
     var fetcher: LayerFetcher
@@ -41,7 +39,6 @@ package struct Coordinator: Sendable {
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
     package let scheduler: SchedulerShell
-    private let unplacedWaiter: UnplacedStepWaiter
     let disk: GarbageCollector
     let jobs: TaskRegistry
     /// Creates the checkpoint replicator for a build reference; nil if replication is disabled.
@@ -100,17 +97,16 @@ package struct Coordinator: Sendable {
         let dispatcher = Dispatcher(
             scheduler: scheduler, executor: executor, dialer: cluster, clock: clock, hasClusterKey: hasClusterKey,
             placementTimeout: placementTimeout, jobs: jobs, logger: logger)
-        (unplacedWaiter, times) = (dispatcher.unplacedWaiter, dispatcher.times)
         solver = SolverShell(
             dispatcher: dispatcher,
             sources: SourceIdentification(
                 metadata: metadata, local: local, contents: contents, dialer: cluster, records: executing.records,
                 disk: executing.disk),
-            leases: executing.leases, dialer: cluster, clock: clock, jobs: jobs, logger: logger)
+            leases: executing.leases)
     }
 
     /// The steps of this node's builds that wait for a node, by the architecture that they need.
-    package var unplacedSteps: [String: Int] { unplacedWaiter.waiting }
+    package var unplacedSteps: [String: Int] { solver.dispatcher.unplacedWaiter.waiting }
 
     /// Serves the sessions of this node's clients to steps on other nodes.
     package var sessions: SessionServer {

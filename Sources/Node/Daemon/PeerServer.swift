@@ -42,7 +42,6 @@ struct PeerServer: Sendable {
     let sessions: SessionServer
     let contents: ContentDigests
     let copies: ContextReplicator
-    let times: DurationSharing
     let scheduler: SchedulerShell
     let history: HistoryServer
     let dashboard: DashboardService
@@ -69,7 +68,7 @@ struct PeerServer: Sendable {
             executor: executing.executor, dialer: peers.cluster,
             clients: { [solver = coordinator.solver] in await solver.session(of: $0) })
         (exports, sessions, contents) = (executing.exports, coordinator.sessions, coordinator.contents)
-        (copies, times, scheduler) = (coordinator.contextReplicator, coordinator.times, coordinator.scheduler)
+        (copies, scheduler) = (coordinator.contextReplicator, coordinator.scheduler)
         self.history = history
         self.spans = spans
         self.dashboard = dashboard
@@ -86,7 +85,7 @@ struct PeerServer: Sendable {
         services.register(.echo) { await stalls.serve($0, from: $1) }
 
         services.register(unary: .offer) { request, _ in try await scheduler.serve(request) }
-        services.register(unary: .times) { request, _ in try await times.serve(request) }
+        services.register(unary: .times) { request, _ in try await scheduler.serveTimes(request) }
         services.register(.claim) { try await executing.claimServer.serve($0, from: $1) }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.export) { stream, _ in try await exports.serve(stream) }

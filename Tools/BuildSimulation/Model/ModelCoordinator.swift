@@ -5,7 +5,7 @@ internal import OCI
 internal import Scheduler
 internal import Solver
 
-/// A model of `SolverShell`, `SchedulerShell`, `DurationSharing` and `Dispatcher`.
+/// A model of `SolverShell`, `SchedulerShell` and `Dispatcher`.
 final class ModelCoordinator {
     /// The cancellable work on a vertex.
     private final class Job {

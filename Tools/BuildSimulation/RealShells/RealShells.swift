@@ -27,7 +27,7 @@ final class RealShells: NodeShells, @unchecked Sendable {
     private let runner: SimulatedRunner
     private let claimServer = ClaimServer()
     private let executor: Executor
-    private let dispatcher: Dispatcher
+    private let scheduler: SchedulerShell
     private let solver: SolverShell
     private var services = PeerServiceRegistry()
     /// The number of calls from peers in progress, and of those that delay a drain.
@@ -48,20 +48,19 @@ final class RealShells: NodeShells, @unchecked Sendable {
             slots: Slots(count: settings.slots, spare: SlotQueue.spareSlots(beside: settings.slots), clock: clock),
             claimServer: claimServer, dialer: dialer, clock: clock, counters: RuntimeCounters(), jobs: jobs,
             logger: logger)
-        let scheduler = SchedulerShell(executor: executor, dialer: dialer, clock: clock)
-        dispatcher = Dispatcher(
+        scheduler = SchedulerShell(executor: executor, dialer: dialer, clock: clock)
+        let dispatcher = Dispatcher(
             scheduler: scheduler, executor: executor, dialer: dialer, clock: clock, hasClusterKey: true,
             placementTimeout: .zero, jobs: jobs, logger: logger)
         solver = SolverShell(
             dispatcher: dispatcher, sources: cache,
-            leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger),
-            dialer: dialer, clock: clock, jobs: jobs, logger: logger)
+            leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger))
 
         let execution = ExecutionService(executor: executor, dialer: dialer) { _ in nil }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.claim) { [claimServer] in try await claimServer.serve($0, from: $1) }
-        services.register(unary: .offer) { request, _ in try await scheduler.serve(request) }
-        services.register(unary: .times) { [dispatcher] request, _ in try await dispatcher.times.serve(request) }
+        services.register(unary: .offer) { [scheduler] request, _ in try await scheduler.serve(request) }
+        services.register(unary: .times) { [scheduler] request, _ in try await scheduler.serveTimes(request) }
         services.register(unary: .lease) { (request: Peerbuild_Peer_V1_LeaseRequest, _) in
             _ = cache.lease(layers: try request.layers.map(PeerMessage.digest), to: request.owner, releasing: [])
             return Peerbuild_Peer_V1_LeaseResponse()
@@ -122,7 +121,7 @@ final class RealShells: NodeShells, @unchecked Sendable {
     }
 
     func recordRunTime(of name: String, seconds: Double) {
-        jobs.start { [dispatcher] in _ = try? await dispatcher.times.serve(.with { $0.observed = [name: seconds] }) }
+        jobs.start { [scheduler] in _ = try? await scheduler.serveTimes(.with { $0.observed = [name: seconds] }) }
     }
 
     func refreshNeededLayers() async {

@@ -82,7 +82,7 @@ package struct Dispatcher: Sendable {
 
     let scheduler: SchedulerShell
     let unplacedWaiter: UnplacedStepWaiter
-    package let times: DurationSharing
+    let jobs: TaskRegistry
     let executor: Executor
     let dialer: any PeerDialer
     /// Without a cluster key anybody may be a member, so steps that use secrets, agents or credentials stay here.
@@ -104,7 +104,7 @@ package struct Dispatcher: Sendable {
         self.hasClusterKey = hasClusterKey
         self.logger = logger
         unplacedWaiter = UnplacedStepWaiter(timeout: placementTimeout, scheduler: scheduler, clock: clock)
-        times = DurationSharing(scheduler: scheduler, dialer: dialer, jobs: jobs)
+        self.jobs = jobs
         admission = AdmissionControl(clock: clock)
     }
 
@@ -301,7 +301,9 @@ package struct Dispatcher: Sendable {
             if !merged {
                 await scheduler.ran(work.vertex.name, seconds: seconds)
                 await work.timed(seconds)
-                if case .exec = work.vertex.operation.op { times.publish(work.vertex.name, seconds: seconds) }
+                if case .exec = work.vertex.operation.op {
+                    jobs.start { [name = work.vertex.name] in await scheduler.publish(name, seconds: seconds) }
+                }
             }
             if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
                 await scheduler.downloaded(bytes: moved.registry, seconds: seconds)

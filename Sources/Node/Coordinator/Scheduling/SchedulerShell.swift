@@ -7,9 +7,10 @@ internal import LLB
 internal import OCI
 internal import Scheduler
 internal import Solver
+internal import SwiftProtobuf
 package import Tasks
 
-/// Chooses nodes for segments; the shell of `PlacementQueue`.
+/// Chooses nodes for segments; the shell of `PlacementQueue` and `EstimateOwners`.
 package actor SchedulerShell {
     private let dialer: any ClusterMembership
     private let clock: any NodeClock
@@ -18,6 +19,7 @@ package actor SchedulerShell {
     private let slots: Slots
     private let steps: WaitingSteps
     private var queue: PlacementQueue
+    private var owners = EstimateOwners()
     private var count = 0
     /// Recent negative results of `canPlace`, because hundreds of waiting steps check the same against hundreds of
     /// nodes.
@@ -105,8 +107,6 @@ package actor SchedulerShell {
         queue.expected(of: graph)
     }
 
-    /// The known durations of these coarse names.
-    func known(_ names: [String]) -> [String: Double] { queue.known(names) }
     /// The estimated duration of a step with this name; nil if it is unknown.
     func expectedSeconds(of name: String) -> Double? { queue.knownSeconds(of: name) }
 
@@ -164,13 +164,7 @@ package actor SchedulerShell {
         of query: OfferQuery, _ dialer: any PeerDialer, within limit: Duration
     ) async -> [Candidate] {
         let calls = PeerClient(dialer: dialer)
-        let answers = await withTaskGroup(of: (Int, Candidate?).self) { group in
-            for (index, peer) in query.peers.enumerated() {
-                group.addTask { (index, await Self.offer(of: peer, query, calls, limit)) }
-            }
-            return await group.reduce(into: [(Int, Candidate?)]()) { $0.append($1) }
-        }
-        return answers.sorted { $0.0 < $1.0 }.compactMap(\.1)
+        return await query.peers.concurrentMap { await offer(of: $0, query, calls, limit) }.compactMap(\.self)
     }
 
     /// Returns this node's offer for a step whose first `primary` layers are its primary input.
@@ -229,5 +223,34 @@ package actor SchedulerShell {
         candidate.offersSpareSlot = offer.offersSpareSlot
         if offer.hasWaitSeconds { candidate.waitSeconds = DurationEstimate.clamped(offer.waitSeconds) }
         return candidate
+    }
+}
+
+/// Shares step durations with the nodes that own their estimates.
+extension SchedulerShell {
+    /// Sends a step's duration to its owner, without retries.
+    nonisolated func publish(_ name: String, seconds: Double) async {
+        let (name, members) = (RunTimeEstimates.normalize(name), dialer.livePeers.map(\.id) + [dialer.selfID])
+        guard let owner = EstimateOwners.owner(of: name, among: members), owner != dialer.selfID else { return }
+        _ = try? await PeerClient(dialer: dialer).times(observed: [name: seconds], wanted: [], at: owner)
+    }
+
+    /// Fetches the estimates of these coarse names from their owners; false if none responds with one in time.
+    func learn(_ names: [String]) async -> Bool {
+        let calls = PeerClient(dialer: dialer)
+        let queries = owners.queries(for: names, coordinator: dialer.selfID, peers: dialer.livePeers.map(\.id))
+        return await queries.concurrentMap { query in
+            let known = (try? await calls.times(observed: [:], wanted: query.names, at: query.owner)) ?? [:]
+            for name in query.names { if let seconds = known[name] { await self.ran(name, seconds: seconds) } }
+            return !known.isEmpty
+        }.contains(true)
+    }
+
+    /// Serves the peer service `times`.
+    package func serveTimes(_ request: Peerbuild_Peer_V1_TimesRequest) throws -> Peerbuild_Peer_V1_TimesResponse {
+        let count = request.observed.count + request.wanted.count
+        guard count <= EstimateOwners.namesMax else { throw PeerCallError.malformed("\(count) names of steps") }
+        for (name, seconds) in request.observed { ran(name, seconds: seconds) }
+        return .with { $0.known = queue.known(request.wanted) }
     }
 }

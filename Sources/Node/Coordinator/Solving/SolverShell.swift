@@ -1,17 +1,17 @@
 package import CacheMap
-package import Cluster
+internal import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import Execution
 package import Interfaces
 package import LLB
-package import Logging
+internal import Logging
 package import OCI
 internal import Provenance
 internal import Scheduler
 internal import Snapshots
 package import Solver
-package import Tasks
+internal import Tasks
 internal import Telemetry
 
 /// Drives a coordinator's solver: performs its effects and feeds their results back as events.
@@ -27,26 +27,20 @@ package actor SolverShell {
     let records: any RecordProvider
     let layers: any LayerStore
     let sources: any SourceResolver
-    let clock: any NodeClock
     let dispatcher: Dispatcher
-    let jobs: TaskRegistry
-    let dialer: any PeerDialer
     let leases: LeaseRenewal
-    let logger: Logger
     private var isRenewingLeases = false
 
-    package init(
-        dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal, dialer: any PeerDialer,
-        clock: any NodeClock, jobs: TaskRegistry, logger: Logger
-    ) {
+    var clock: any NodeClock { dispatcher.clock }
+    var jobs: TaskRegistry { dispatcher.jobs }
+    var dialer: any PeerDialer { dispatcher.dialer }
+    var logger: Logger { dispatcher.logger }
+
+    package init(dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal) {
         (records, layers) = (dispatcher.executor.records, dispatcher.executor.layers)
         self.sources = sources
-        self.clock = clock
         self.dispatcher = dispatcher
-        self.jobs = jobs
-        self.dialer = dialer
         self.leases = leases
-        self.logger = logger
     }
 
     /// The numbers of live vertices and builds; both 0 when no build runs.
@@ -81,7 +75,10 @@ package actor SolverShell {
     /// lasts.
     private func renewLeasesWhileBuilding() async {
         while !clients.isEmpty, (try? await clock.sleep(for: leases.interval)) != nil {
-            await renewLeases()
+            // Computed for each holder, so that a build that ends meanwhile gets no new leases.
+            for holder in neededLayers.keys.sorted() {
+                await leases.renew(neededLayers[holder]?.sorted() ?? [], at: [holder], owner: leaseOwner)
+            }
         }
         isRenewingLeases = false
     }
@@ -93,16 +90,14 @@ package actor SolverShell {
         let hasRefreshed = clients[build]?.refreshes == true
         let holders = leaseHolders(of: build)
         clients[build]?.crashes.close()
-        apply(solver.handle(.released(build: build)))
+        handle(.released(build: build))
         if let client = clients.removeValue(forKey: build) {
             for broadcaster in broadcasters.values { broadcaster.leave(client.progress) }
             for imports in client.imports { imports.close() }
         }
         broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
-        for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
-            for continuation in continuations { continuation.resume(throwing: CancellationError()) }
-        }
+        failRequests(of: build, with: CancellationError())
         if hasRefreshed { await records.invalidations.flush() }
         if let holders { await releaseLeases(of: build, at: holders) }
     }
@@ -119,14 +114,11 @@ package actor SolverShell {
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
             waiting[build, default: [:]][edge, default: []].append(continuation)
-            apply(
-                solver.handle(
-                    .requested(build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge])
-                ))
+            handle(.requested(build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge]))
             handle(.expected(build: build, seconds))
             guard !unknown.isEmpty else { return }
             jobs.start { [dispatcher] in
-                guard await dispatcher.times.learn(unknown) else { return }
+                guard await dispatcher.scheduler.learn(unknown) else { return }
                 await self.handle(.expected(build: build, dispatcher.scheduler.expected(of: graph).seconds))
             }
         }
@@ -179,7 +171,7 @@ package actor SolverShell {
     /// Looks up or rebuilds what builds still need from a peer that has crashed or, with `hasLeft`, was stopped.
     package func nodeLost(_ peer: PeerID, hasLeft: Bool) {
         for client in clients.values { client.crashes.nodeLost(peer, hasLeft: hasLeft) }
-        apply(solver.handle(.nodeLost(peer)))
+        handle(.nodeLost(peer))
     }
 
     /// Applies new invalidations to the running builds.
@@ -188,9 +180,11 @@ package actor SolverShell {
     /// Records that no holder serves a result's layers.
     ///
     /// The next request looks it up again, and rebuilds it if necessary.
-    func resultLost(_ edge: Edge, for build: BuildID) { apply(solver.handle(.resultLost(build: build, edge))) }
+    func resultLost(_ edge: Edge, for build: BuildID) { handle(.resultLost(build: build, edge)) }
 
-    func handle(_ event: SolverEvent) { apply(solver.handle(event)) }
+    func handle(_ event: SolverEvent) {
+        for effect in solver.handle(event) { apply(effect) }
+    }
 
     /// The builds that share the vertex, in the order in which they joined.
     func owners(of id: VertexID) -> [(BuildID, Client)] {
@@ -204,10 +198,6 @@ package actor SolverShell {
         for (_, client) in owners(of: id) { broadcaster.join(client.progress) }
         broadcasters[id] = broadcaster
         return broadcaster
-    }
-
-    private func apply(_ effects: [SolverEffect]) {
-        for effect in effects { apply(effect) }
     }
 
     private func apply(_ effect: SolverEffect) {
@@ -246,11 +236,12 @@ package actor SolverShell {
         case .fulfilled(let build, let edge, let tree):
             for continuation in waiting[build]?.removeValue(forKey: edge) ?? [] { continuation.resume(returning: tree) }
         case .buildFailed(let build, let id, let failure):
-            let error = SolveFailure(vertex: id.digest, failure: failure)
-            for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
-                for continuation in continuations { continuation.resume(throwing: error) }
-            }
+            failRequests(of: build, with: SolveFailure(vertex: id.digest, failure: failure))
         }
+    }
+
+    private func failRequests(of build: BuildID, with error: any Error) {
+        for request in (waiting.removeValue(forKey: build) ?? [:]).values.joined() { request.resume(throwing: error) }
     }
 
     static func name(of id: VertexID) -> String { "\(id.digest)/\(id.salt)" }
@@ -267,7 +258,11 @@ package actor SolverShell {
         broadcaster.complete(isCached: isCached)
         // A source that the coordinator read itself was never placed.
         let isLoaded = solver.vertex(id)?.isReadByCoordinator == true
-        if case .executed = outcome, !isLoaded { countSharing(of: id) }
+        if case .executed = outcome, !isLoaded {
+            // Every further build that shared the vertex has saved an execution.
+            let others = UInt64(clamping: owners(of: id).count - 1)
+            records.meters.update { $0.stepsSavedByDeduplication += others }
+        }
         broadcaster.updateReport { report in
             report.node = dialer.name(of: outcome.node)
             switch outcome {
@@ -292,6 +287,11 @@ package actor SolverShell {
     }
 
     // MARK: Work
+
+    /// Starts a span for a vertex, with BuildKit's name and attribute.
+    func beginSpan(_ prefix: String, of id: VertexID) -> Span? {
+        Span.begin(prefix + (solver.vertex(id)?.name ?? ""), ["vertex": "\(id.digest)"])
+    }
 
     private func identifySource(_ id: VertexID) async {
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
@@ -392,16 +392,53 @@ extension SolverShell.Client {
     package init(identity: BuildIdentity) { self.init(identity: identity, session: nil, progress: BuildProgress()) }
 }
 
+/// Leases on the layers that other nodes keep for this node's builds.
+///
+/// A lookup or a step leases its result to the build that asked. The coordinator renews the results that are still needed under
+/// its own name, because builds share them.
 extension SolverShell {
-    /// Starts a span for a vertex, with BuildKit's name and attribute.
-    func beginSpan(_ prefix: String, of id: VertexID) -> Span? {
-        Span.begin(prefix + (solver.vertex(id)?.name ?? ""), ["vertex": "\(id.digest)"])
+    /// The longest time that the end of a build waits for holders; the leases at a slower holder end a little later.
+    private static let releaseTimeout = Duration.seconds(1)
+
+    private var leaseOwner: String { "coordinator \(dialer.selfID)" }
+
+    /// The layers that running builds still need, by the peer that holds them.
+    private var neededLayers: [PeerID: Set<Digest>] {
+        var layers: [PeerID: Set<Digest>] = [:]
+        for result in solver.neededResults {
+            let chains = result.outputs.layers.map(\.id)
+            for holder in result.holders where holder != dialer.selfID { layers[holder, default: []].formUnion(chains) }
+        }
+        for client in clients.values {
+            for (holder, trees) in client.debugSnapshots.awaited(from: dialer.selfID) {
+                layers[holder, default: []].formUnion(trees)
+            }
+        }
+        return layers
     }
 
-    /// Counts the executions saved because several builds shared the vertex.
-    func countSharing(of id: VertexID) {
-        let others = UInt64(clamping: owners(of: id).count - 1)
-        records.meters.update { $0.stepsSavedByDeduplication += others }
+    /// The peers at which a running build may have leases; nil if it continues at another coordinator and keeps them.
+    private func leaseHolders(of build: BuildID) -> Set<PeerID>? {
+        guard let client = clients[build], client.link?.isLost != true else { return nil }
+        let holders = solver.outcomes(for: build).values.flatMap { $0.result?.holders ?? [] }
+        return client.executors.union(holders).subtracting([dialer.selfID])
+    }
+
+    /// Releases the leases of a build that has ended, and the coordinator's leases on what no other build needs.
+    private func releaseLeases(of build: BuildID, at holders: Set<PeerID>) async {
+        let buildOwner = BuildScope(build: build.rawValue, spans: nil).build
+        _ = records.lease(layers: [], to: "", releasing: [buildOwner])
+        guard !holders.isEmpty else { return }
+        let (needed, done) = (neededLayers, Promise<Void>())
+        // A job, because the task of a cancelled build can make no calls.
+        jobs.start { [leases, owner = leaseOwner] in
+            _ = await holders.sorted().concurrentMap { holder in
+                await leases.renew(
+                    needed[holder]?.sorted() ?? [], at: [holder], owner: owner, releasing: [buildOwner, owner])
+            }
+            done.fulfil(())
+        }
+        _ = try? await withTimeout(Self.releaseTimeout, clock: clock) { try await done.value }
     }
 }
 
