@@ -1,7 +1,6 @@
 package import CacheMap
 package import ClusterModel
 package import OCI
-package import Solver
 
 /// Identifies a live vertex.
 ///

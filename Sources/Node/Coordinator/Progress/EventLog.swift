@@ -100,7 +100,7 @@ final class EventLog: Sendable {
     private enum Step {
         case event(BuildEvent)
         case wait(Promise<Void>)
-case end
+        case end
     }
 
     private func next(for number: UInt64) async -> BuildEvent? {

@@ -1,17 +1,26 @@
 internal import Cluster
 internal import ClusterCache
+internal import ClusterModel
 internal import ContentStore
 internal import Execution
 internal import Exporters
+internal import ImageSource
 internal import Interfaces
+internal import LLB
+internal import Logging
 internal import OCI
 internal import Registry
 internal import RemoteCache
+internal import Scheduler
+internal import Snapshots
+internal import Solver
+internal import Tasks
 
 /// All remote cache exports of a build: each `--cache-to`, in order.
 struct RemoteCacheExports: Sendable {
     let build: Build
     private let destinations: [CacheDestination]
+    private var node: Coordinator { build.node }
 
     /// Validates the options before any export runs.
     init(build: Build) throws {
@@ -28,15 +37,13 @@ struct RemoteCacheExports: Sendable {
         }
     }
 
-    private var export: RemoteCacheExport { RemoteCacheExport(build: build) }
-
     /// Adds the inline cache records to the result's metadata, if the client requested them.
     func inlining(_ result: BuildResult) async throws -> BuildResult {
         guard destinations.contains(where: \.isInline) else { return result }
         var result = result
         for tree in try await build.trees(of: result) {
             let records = try await build.progress.around("preparing layers for inline cache") { _ in
-                try await export.inlineRecords(of: tree)
+                try await inlineRecords(of: tree)
             }
             guard let records else { continue }
             let key = ExportInput.inlineCacheKey
@@ -71,14 +78,365 @@ struct RemoteCacheExports: Sendable {
     private func run(_ destination: CacheDestination, _ result: BuildResult) async throws -> [String: String] {
         try await build.progress.around(destination.target.backend.exportTitle) { vertex in
             try await CorruptDataError.retrying { isRetry in
-                let held = LayerPins(build.node.snapshots)
+                let held = LayerPins(node.snapshots)
                 defer { held.release() }
                 var trees = try await build.trees(of: result)
                 // Replaces quarantined layers, which would otherwise be omitted.
                 if isRetry { trees = try await build.fetch(trees, in: held) }
-                return try await export.write(trees, to: destination, progress: build.progress.reporter(for: vertex))
+                return try await write(trees, to: destination, progress: build.progress.reporter(for: vertex))
             }
         }
+    }
+}
+
+/// Exports a build's results as one remote cache (`--cache-to`), or as an inline cache in the image.
+extension RemoteCacheExports {
+    /// A vertex with its keys and, if it is to be exported, its result.
+    private struct Entry {
+        var view: Solver.View
+        var keys: VertexKeys.Keys
+        var result: VertexResult?
+        /// The outputs that exist only in an imported cache.
+        var imported: [Int: RemoteCacheImports.Offer] = [:]
+
+        /// Uses the vertex's own result, or else an imported one.
+        ///
+        /// Its layers are in the cluster if they are a prefix of a tree.
+        mutating func take(_ results: [Int: RemoteCacheImports.Offer], from trees: [Build.Tree]) {
+            result = view.result
+            for (output, found) in results.sorted(by: { $0.key < $1.key }) {
+                let parts = trees.lazy.compactMap { tree in
+                    tree.tree.chain.beginning(with: found.blobs.map(\.diffID)).map { (tree.tree.holders, $0) }
+                }
+                guard let (holders, chain) = parts.first else {
+                    imported[output] = found
+                    continue
+                }
+                var part = result ?? VertexResult(outputs: [], holders: holders)
+                while part.outputs.count <= output { part.outputs.append(nil) }
+                part.outputs[output] = chain
+                result = part
+            }
+        }
+
+        /// Drops results that are not a prefix of one of the trees.
+        mutating func keepLayers(of trees: [Build.Tree]) {
+            imported = [:]
+            let outputs = result?.outputs ?? []
+            result?.outputs = outputs.map { chain in
+                let layers = chain?.layers.map(\.id) ?? []
+                return trees.contains { $0.tree.chain.layers.map(\.id).starts(with: layers) } ? chain : nil
+            }
+        }
+    }
+
+    /// Writes the records and layers of a result to a backend, and returns the additions to the exporter response.
+    ///
+    /// `mode=max` exports the results of all steps; `mode=min` only those whose layers are in the result. Each layer is
+    /// uploaded by a node that holds it. Layers of imported caches pass through this node, and are read only if the
+    /// backend lacks them.
+    private func write(
+        _ trees: [Build.Tree], to destination: CacheDestination, progress: @escaping OperationContext.Progress
+    ) async throws -> [String: String] {
+        guard let writer = try build.cacheBackends.writer(to: destination.target) else {
+            throw BuildError("a cache of type \(destination.option.type) has no backend to write to")
+        }
+        let preparing = "preparing build cache for export"
+        progress(.started(preparing))
+        let held = LayerPins(node.snapshots)
+        defer { held.release() }
+        var entries = try await entries(of: trees, everything: destination.target.mode == .max, in: held)
+        if destination.target.isCompressionForced {
+            await load(&entries, unless: destination.target.compression, in: held, progress)
+        }
+        let wanted = Set(draft(entries) { $0.layers.map(\.id) }.config.layers.map(\.blob))
+        progress(.done(preparing))
+        let own = try await upload(
+            Self.layers(of: entries).filter { wanted.contains($0.layer.id) }, to: destination, progress)
+        let imported = try await forwardBlobs(&entries, without: Set(own.values.map(\.digest)), to: writer, progress)
+        // A holder that found corrupt data while it packed layers may have revoked some of these results.
+        try await build.checkCurrent(trees)
+        // A result with a missing layer is omitted.
+        let config = draft(entries) { chain in
+            let digests = chain.layers.compactMap { own[$0.id]?.digest }
+            return digests.count == chain.layers.count ? digests : nil
+        }.config
+        return try await writer.finish(
+            config, blobs: Dictionary((own.values + imported).map { ($0.digest, $0) }) { first, _ in first })
+    }
+
+    /// The distinct layers of the results with their holders, sorted by id.
+    private static func layers(of entries: [Entry]) -> [(layer: LayerDescriptor, holders: [PeerID])] {
+        var layers: [Digest: (layer: LayerDescriptor, holders: Set<PeerID>)] = [:]
+        for result in entries.compactMap(\.result) {
+            for layer in result.outputs.layers {
+                layers[layer.id, default: (layer, [])].holders.formUnion(result.holders)
+            }
+        }
+        return layers.values.sorted { $0.layer.id < $1.layer.id }.map { ($0.layer, $0.holders.sorted()) }
+    }
+
+    // MARK: Imported results
+
+    /// The most concurrent uploads of imported blobs.
+    private static let forwardsMax = 4
+
+    /// An imported blob can no longer be read.
+    private struct Lost: Error {}
+
+    /// Uploads the blobs that only imported caches have, and returns them.
+    ///
+    /// A result with a missing blob is omitted.
+    private func forwardBlobs(
+        _ entries: inout [Entry], without own: Set<Digest>, to writer: any CacheWriter,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Descriptor] {
+        let exporter = node.exports.runner.imageWriter(for: build.request.session, progress: progress)
+        var seen = own
+        var pieces: [(blob: Descriptor, reader: any CacheReader)] = []
+        for result in entries.flatMap(\.imported.values) {
+            for var layer in result.blobs where seen.insert(layer.digest).inserted {
+                layer.annotations = (layer.annotations ?? [:]).merging(result.cache.reader.layerAnnotations) { $1 }
+                pieces.append((layer, result.cache.reader))
+            }
+        }
+        let unread = try await pieces.concurrentMap(limit: Self.forwardsMax) { piece -> Digest? in
+            let id = "writing layer \(piece.blob.digest)"
+            progress(.started(id))
+            defer { progress(.done(id)) }
+            do {
+                try await writer.write(piece.blob) {
+                    do { return try await exporter.source(of: piece.blob, from: piece.reader) } catch { throw Lost() }
+                }
+                return nil
+            } catch is Lost {
+                try Task.checkCancellation()
+                return piece.blob.digest
+            }
+        }
+        let lost = Set(unread.compactMap(\.self))
+        guard !lost.isEmpty else { return pieces.map(\.blob) }
+        build.progress.warn(
+            "re-exporting imported caches",
+            "\(lost.count) layers of an imported cache are missing; their steps are exported without a result")
+        for index in entries.indices {
+            entries[index].imported = entries[index].imported.filter {
+                $0.value.blobs.allSatisfy { !lost.contains($0.digest) }
+            }
+        }
+        return pieces.map(\.blob).filter { !lost.contains($0.digest) }
+    }
+
+    /// Loads the imported results whose layers must be recompressed.
+    ///
+    /// A result that cannot be loaded is omitted.
+    private func load(
+        _ entries: inout [Entry], unless compression: LayerCompression, in held: LayerPins,
+        _ progress: @escaping OperationContext.Progress
+    ) async {
+        for index in entries.indices {
+            let layers = entries[index].imported.values.flatMap(\.blobs)
+            guard
+                layers.contains(where: { LayerCompression.algorithm(of: $0) != compression.algorithm })
+            else { continue }
+            let view = entries[index].view
+            entries[index].imported = [:]
+            for imports in build.imports {
+                let loaded = await imports.load(
+                    view.id, name: view.vertex.name, at: node.dialer.selfID, otherwise: "it is not re-exported",
+                    progress: progress)
+                guard let result = loaded?.result, held.hold(result.outputs.layers.map(\.id)) else { continue }
+                entries[index].result = result
+                break
+            }
+        }
+    }
+
+    // MARK: Inline cache
+
+    /// Returns the records whose results are layers of the tree, as JSON for the image config; nil if there are none.
+    private func inlineRecords(of tree: Build.Tree) async throws -> [UInt8]? {
+        let image = tree.tree.chain.layers.map(\.id)
+        // The image may be pushed by another node, so its layers are not fetched. The files that steps read are
+        // fetched, so that every node writes the same records and the same image.
+        let held = LayerPins(node.snapshots)
+        defer { held.release() }
+        let entries = try await entries(of: [tree], everything: false, in: held)
+        var config = draft(entries) { $0.layers.map(\.id) }.config
+        for index in config.records.indices {
+            config.records[index].results = config.records[index].results.compactMap { result in
+                let layers = config.chain(to: result.layer).map { config.layers[$0].blob }
+                guard image.starts(with: layers) else { return nil }
+                return CacheConfig.Result(layer: layers.count - 1, created: result.created)
+            }
+        }
+        return config.records.contains { !$0.results.isEmpty } ? config.inlineRecords : nil
+    }
+
+    // MARK: Graph
+
+    /// Returns the vertices that the trees depend on, inputs first, and fetches the files that they read.
+    private func entries(of trees: [Build.Tree], everything: Bool, in held: LayerPins) async throws -> [Entry] {
+        var views: [VertexID: Solver.View] = [:]
+        var order: [VertexID] = []
+        for tree in trees {
+            guard let target = build.graph(of: tree.reference)?.target else { continue }
+            for view in await node.solver.lineage(of: target.vertex, for: build.id)
+            where views[view.id] == nil {
+                views[view.id] = view
+                order.append(view.id)
+            }
+            // The build has solved its target and no longer requests it.
+            if let last = views.values.first(where: { $0.vertex.digest == target.vertex })?.id {
+                views[last]?.wantedOutputs.insert(target.output)
+            }
+        }
+        for id in order {
+            guard let view = views[id], view.result == nil, !view.inputs.isEmpty, let key = view.key else { continue }
+            let found = await node.solver.record(of: key)
+            views[id]?.result = found?.result
+        }
+        var imported: [VertexID: [Int: RemoteCacheImports.Offer]] = [:]
+        for imports in build.imports {
+            let results = await imports.results(in: order.compactMap { views[$0] })
+            imported.merge(results) { first, _ in first }
+        }
+        var entries: [Entry] = []
+        for view in order.compactMap({ views[$0] }) {
+            var entry = Entry(view: view, keys: VertexKeys.Keys())
+            if view.isExported { entry.take(imported[view.id] ?? [:], from: trees) }
+            if !everything { entry.keepLayers(of: trees) }
+            entry.keys = await build.keys.keys(of: view, among: views) { reading in
+                try? await node.fetcher.hold(reading, in: held)
+            }
+            entries.append(entry)
+        }
+        return entries
+    }
+
+    /// Builds the records of all vertices; `blobs` maps a snapshot to its blobs.
+    private func draft(_ entries: [Entry], blobs: (LayerChain) -> [Digest]?) -> CacheConfigBuilder {
+        var draft = CacheConfigBuilder()
+        var records: [LiveEdge: [Int]] = [:]
+        for entry in entries {
+            for output in entry.view.wantedOutputs.sorted() {
+                var result: CacheConfigBuilder.Result?
+                if let chain = entry.result?.input(output)?.chain, let layers = blobs(chain) {
+                    result = CacheConfigBuilder.Result(blobs: layers, created: chain.layers.last?.created)
+                } else if let imported = entry.imported[output] {
+                    result = .init(blobs: imported.blobs.map(\.digest), created: imported.times.last ?? nil)
+                }
+                records[LiveEdge(vertex: entry.view.id, output: output)] = entry.keys.operations.compactMap {
+                    key -> Int? in
+                    let inputs = zip(entry.view.inputs, key.inputs).enumerated().map {
+                        index, input -> [CacheConfig.Input] in
+                        var links = (records[input.0] ?? []).map {
+                            CacheConfig.Input(selector: input.1.selector?.description ?? "", link: $0)
+                        }
+                        for content in entry.keys.contents[index] ?? [] {
+                            links.append(.init(link: draft.add(content)))
+                        }
+                        return links
+                    }
+                    // A record whose input has no portable key is useless to importers.
+                    guard inputs.allSatisfy({ !$0.isEmpty }) else { return nil }
+                    return draft.add(key.record(output: output), inputs: inputs, result: result)
+                }
+            }
+        }
+        return draft
+    }
+}
+
+extension Solver.View {
+    /// Whether its result may be exported; importers read sources themselves.
+    fileprivate var isExported: Bool {
+        !inputs.isEmpty && (!vertex.metadata.hasExportCache || vertex.metadata.exportCache.value)
+    }
+}
+
+/// Uploads the layers of a cache export, each from a node that holds it.
+extension RemoteCacheExports {
+    private var pushes: CachePushService { CachePushService(node.exports) }
+
+    /// Uploads the layers and returns their blobs.
+    ///
+    /// Layers that no node holds are omitted with a warning.
+    ///
+    /// Without a cluster key, this node uploads all layers, because peers may not use the client's credentials.
+    private func upload(
+        _ layers: [(layer: LayerDescriptor, holders: [PeerID])], to destination: CacheDestination,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        let coordinator = node.dialer.selfID
+        let backend = destination.target.backend
+        let isCoordinatorOnly = backend.isClientDirectory || backend.isOnLoopback && !node.dialer.sharesLoopback
+        let isShared = node.hasClusterKey && !isCoordinatorOnly
+        let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
+        let shares = UploadAssignment.assign(
+            of: layers.map { layer, holders in
+                let isHere = node.snapshots.contains(layer.id)
+                return .init(
+                    id: layer.id, bytes: layer.bytes,
+                    holders: isHere || !isShared
+                        ? [coordinator] : holders.filter { $0 != coordinator && node.dialer.isLive($0) })
+            }, coordinator: coordinator)
+        let written = try await shares.sorted { $0.key < $1.key }.concurrentMap { share in
+            try await upload(share.value.compactMap { known[$0] }, from: share.key, to: destination.option, progress)
+        }
+        let blobs = Dictionary(written.joined().map { ($0.key, $0.value) }) { first, _ in first }
+        let lost = known.keys.count { blobs[$0] == nil }
+        if lost > 0 {
+            build.progress.warn(
+                "exporting layers to a cache",
+                "\(lost) layers are no longer on any node; their steps are exported without a result")
+        }
+        return blobs
+    }
+
+    private func upload(
+        _ share: [(layer: LayerDescriptor, holders: [PeerID])], from holder: PeerID, to cache: CacheOption,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        var blobs: [Digest: Descriptor] = [:]
+        var rest = share[...]
+        while !rest.isEmpty {
+            let part = rest.prefix(CachePushService.layersMax)
+            rest = rest.dropFirst(part.count)
+            var holders: [PeerID] = []
+            for holder in part.flatMap(\.holders) where !holders.contains(holder) { holders.append(holder) }
+            let request = CachePush.Request(
+                build: build.request.identity, cache: cache, layers: part.map(\.layer), holders: holders,
+                session: build.request.session)
+            blobs.merge(try await upload(request, from: holder, progress)) { first, _ in first }
+        }
+        return blobs
+    }
+
+    /// Has a holder upload its share, and uploads the rest from this node.
+    ///
+    /// The holder may be lost, lack a layer or be unable to reach the backend. Blobs that this node cannot find
+    /// afterwards are uploaded again, because `localhost` is another machine for the holder.
+    private func upload(
+        _ request: CachePush.Request, from holder: PeerID, _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        var blobs: [Digest: Descriptor] = [:]
+        if holder != node.dialer.selfID {
+            do {
+                let written = try await pushes.push(request, at: holder, progress: progress)
+                let there = try await pushes.push.present(Array(written.values), in: request)
+                blobs = written.filter { there.contains($0.value.digest) }
+            } catch {
+                try Task.checkCancellation()
+                node.logger.info(
+                    "cache export at a holder failed; retrying on this node",
+                    metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
+            }
+        }
+        var rest = request
+        rest.layers.removeAll { blobs[$0.id] != nil }
+        guard !rest.layers.isEmpty else { return blobs }
+        return blobs.merging(try await pushes.push.run(rest, progress: progress)) { first, _ in first }
     }
 }
 
@@ -97,9 +455,9 @@ struct CacheDestination: Sendable {
 }
 
 extension CacheTarget.Backend {
-    var isClientDirectory: Bool { if case .directory = self { true } else { false } }
+    fileprivate var isClientDirectory: Bool { if case .directory = self { true } else { false } }
 
-    var isOnLoopback: Bool {
+    fileprivate var isOnLoopback: Bool {
         switch self {
         case .registry(let reference, _): RegistryClient.isLoopback(reference.host)
         case .github(let place): RegistryClient.isLoopback(place.url)

@@ -15,7 +15,7 @@ internal import Tasks
 ///
 /// Looks results up in them and loads those that are needed.
 actor RemoteCacheImports {
-    private struct Cache {
+    struct Cache: Sendable {
         /// The backend's name.
         let backend: String
         let reader: any CacheReader
@@ -45,16 +45,17 @@ actor RemoteCacheImports {
         }
     }
 
-    /// A snapshot that a cache has.
-    private struct Offer {
+    /// A snapshot that a cache has; its blobs are still in the backend.
+    struct Offer: Sendable {
         let cache: Cache
-/// The blobs with their diff ids, lowest first.
+        /// The blobs with their diff ids, lowest first.
         let layers: [(Descriptor, Digest)]
         /// The creation time of each layer.
         let times: [Int64?]
         /// The end of the step, which is later than the top layer's time if the step's own layer is empty.
         let created: Int64?
 
+        var blobs: [Descriptor] { layers.map(\.0) }
         var diffIDs: [Digest] { layers.map(\.1) }
     }
 
@@ -269,23 +270,14 @@ actor RemoteCacheImports {
         return nil
     }
 
-    /// An imported result as its blobs, which are still in the backend.
-    struct Result: Sendable {
-        /// With diff ids and times, lowest first.
-        let layers: [Descriptor]
-        /// Nanoseconds since 1970; nil if unknown.
-        let created: Int64?
-        let reader: any CacheReader
-    }
-
     /// Returns the imported results of vertices that the build has no result of, so that they can be re-exported
     /// without loading them.
     ///
     /// It also passes the content digests of their inputs to `VertexKeys`, because no node has those files.
-    func results(in graph: [Solver.View]) async -> [VertexID: [Int: Result]] {
+    func results(in graph: [Solver.View]) async -> [VertexID: [Int: Offer]] {
         guard let caches = try? await caches.value, !caches.isEmpty else { return [:] }
         let known = await self.known(graph)
-        var results: [VertexID: [Int: Result]] = [:]
+        var results: [VertexID: [Int: Offer]] = [:]
         var seen: Set<VertexID> = []
         for cache in caches {
             let lookup = Self.lookup(known, in: cache)
@@ -301,9 +293,7 @@ actor RemoteCacheImports {
                     lookup.matches.contents(of: records, inputs: keys.operations.first?.inputs ?? []), of: view.id)
                 guard view.result == nil, !found.isEmpty, !failed.contains(view.id) else { continue }
                 offers[view.id] = found
-                results[view.id] = found.mapValues {
-                    Result(layers: $0.layers.map(\.0), created: $0.times.last ?? nil, reader: cache.reader)
-                }
+                results[view.id] = found
             }
         }
         return results
