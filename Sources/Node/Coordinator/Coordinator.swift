@@ -10,6 +10,7 @@ package import OCI
 package import Provenance
 internal import Registry
 internal import Snapshots
+internal import Synchronization
 internal import Worker
 
 /// The components of a node that coordinate the builds of its own clients.
@@ -106,7 +107,7 @@ package struct Coordinator: Sendable {
     }
 
     /// The steps of this node's builds that wait for a node, by the architecture that they need.
-    package var unplacedSteps: [String: Int] { solver.dispatcher.unplacedWaiter.waiting }
+    package var unplacedSteps: [String: Int] { solver.dispatcher.unplacedSteps.withLock { $0 } }
 
     /// Serves the sessions of this node's clients to steps on other nodes.
     package var sessions: SessionServer {

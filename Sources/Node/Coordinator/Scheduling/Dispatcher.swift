@@ -14,11 +14,12 @@ internal import Registry
 internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
+internal import Synchronization
 package import Tasks
 internal import Worker
 
 /// Places a vertex and runs it there, on this node or a peer.
-package struct Dispatcher: Sendable {
+package final class Dispatcher: Sendable {
     struct Work: Sendable {
         var assignment: Assignment
         var vertex: Vertex
@@ -58,22 +59,15 @@ package struct Dispatcher: Sendable {
         var crashes: [StepCrashes] = []
         /// Receives its duration in seconds.
         var timed: @Sendable (Double) async -> Void = { _ in }
-    }
+        /// Receives each node on which it is placed.
+        var placed: @Sendable (PeerID) async -> Void = { _ in }
 
-    enum Outcome: Sendable {
-        case finished(VertexResult, VertexOutcome)
-        case failed(VertexFailure)
-        case lost(PeerID)
-        /// The step failed for a reason that may be the node's.
-        case refused(Refusal)
-        /// No node can run it; the text names the unmet requirements, if any.
-        case unplaceable(String?)
-        case inputLost(Int)
+        var id: VertexID { assignment.vertex }
     }
 
     /// The outcome of one placement.
     private enum Attempt {
-        case ended(Outcome)
+        case ended(SolverEvent)
         /// The step has not started and that node has a free slot; or that node had the step and is draining.
         case requeued(for: PeerID)
         /// As in `StepRequest.Outcome`.
@@ -81,7 +75,6 @@ package struct Dispatcher: Sendable {
     }
 
     let scheduler: SchedulerShell
-    let unplacedWaiter: UnplacedStepWaiter
     let jobs: TaskRegistry
     let executor: Executor
     let dialer: any PeerDialer
@@ -89,7 +82,11 @@ package struct Dispatcher: Sendable {
     let hasClusterKey: Bool
     let logger: Logger
     let clock: any NodeClock
-    let admission: AdmissionControl
+    let placementTimeout: Duration
+    /// Has no queue limit, because the builds and their graphs bound the waiting vertices.
+    let admission: Slots
+    /// The steps that wait for a node, by the architecture that they need, for autoscalers.
+    let unplacedSteps = Mutex<[String: Int]>([:])
 
     /// A step waits up to `placementTimeout` for a node that can run it.
     package init(
@@ -103,46 +100,47 @@ package struct Dispatcher: Sendable {
         self.clock = clock
         self.hasClusterKey = hasClusterKey
         self.logger = logger
-        unplacedWaiter = UnplacedStepWaiter(timeout: placementTimeout, scheduler: scheduler, clock: clock)
+        self.placementTimeout = placementTimeout
         self.jobs = jobs
-        admission = AdmissionControl(clock: clock)
+        admission = Slots(
+            count: Self.verticesMax, spare: SlotQueue.spareSlots(beside: Self.verticesMax), waitingMax: .max,
+            clock: clock)
     }
 
-    func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+    /// Returns the event that tells the solver how the work has ended.
+    func run(_ work: Work) async -> SolverEvent {
         var activity = StepActivity()
         (activity.build, activity.key, activity.queued) = (
             work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds
         )
         activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
         work.broadcaster.updateActivity { $0 = activity }
-        do { return try await admission.admitting(work) { await dispatch(work, placed: placed) } } catch {
-            return .failed(VertexFailure("\(error)"))
+        do { return try await admitting(work) { await self.dispatch(work) } } catch {
+            return .failed(work.id, VertexFailure("\(error)"))
         }
     }
 
-    private func dispatch(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+    private func dispatch(_ work: Work) async -> SolverEvent {
         let hasSecrets = hasClusterKey ? false : await usesSecrets(work)
         let choices: [PlacementConstraints]
-        do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(error) }
-        var outcome = Outcome.unplaceable(nil)
-        var wait = await unplacedWaiter.wait(for: work, choices)
+        do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(work.id, error) }
+        var outcome = SolverEvent.unplaceable(work.id)
+        var wait = await waitForNode(work, choices)
         repeat {
             for constraints in choices {
-                outcome = await run(work, within: constraints, placed: placed)
+                outcome = await run(work, within: constraints)
                 guard case .unplaceable = outcome else { break }
             }
             // The last suitable node may have begun to drain since.
             guard case .unplaceable = outcome, wait != .timedOut else { break }
-            wait = await unplacedWaiter.wait(for: work, choices)
+            wait = await waitForNode(work, choices)
         } while wait == .nodeAppeared
-        guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(let refusal) = outcome else { return outcome }
-        return .failed(refusal.failure.pinnedToCoordinator)
+        guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(_, let refusal) = outcome else { return outcome }
+        return .failed(work.id, refusal.failure.pinnedToCoordinator)
     }
 
     /// Places the vertex, and places it again whenever a node requeues or rejects it.
-    private func run(
-        _ work: Work, within constraints: PlacementConstraints, placed: @Sendable (PeerID) async -> Void
-    ) async -> Outcome {
+    private func run(_ work: Work, within constraints: PlacementConstraints) async -> SolverEvent {
         var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
         request.step = SlotRequest(build: work.build.id, priority: work.build.priority, estimate: work.estimate)
         request.sharedMounts = work.vertex.operation.sharedCacheMounts
@@ -152,23 +150,23 @@ package struct Dispatcher: Sendable {
         var work = work
         var reported: [PeerID: NodeCapabilities] = [:]
         while let decision = await place(moves.request, avoiding: antiAffinity, reported) {
-            await placed(decision.node)
+            await work.placed(decision.node)
             report(decision, of: work)
             work.excludedNodes = moves.placed(on: decision.node)
             if decision.isPinned { work.excludedNodes = nil }
             work.constraints = decision.constraints
             let attempt = await execute(work, on: decision.node)
-            if !request.sharedMounts.isEmpty { await scheduler.releaseMounts(of: work.assignment.vertex) }
+            if !request.sharedMounts.isEmpty { await scheduler.releaseMounts(of: work.id) }
             await scheduler.ended(on: decision.node)
             let free: PeerID
             switch attempt {
             case .ended(let outcome):
                 if decision.node != dialer.selfID, retriesAtCoordinator(work, after: outcome) {
-                    return await run(work, within: coordinatorOnly, placed: placed)
+                    return await run(work, within: coordinatorOnly)
                 }
                 return await explaining(outcome, of: work, wanted: constraints, reported)
             case .rejected(let capabilities):
-                guard !Task.isCancelled else { return .lost(decision.node) }
+                guard !Task.isCancelled else { return .lost(work.id, on: decision.node) }
                 // A node that rejects the vertex twice does so for a reason that its capabilities do not show.
                 if reported.updateValue(capabilities, forKey: decision.node) != nil { moves.exclude(decision.node) }
                 let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
@@ -177,17 +175,17 @@ package struct Dispatcher: Sendable {
             case .requeued(let node): free = node
             }
             if free == decision.node {
-                guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
+                guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(work.id, on: free) }
                 antiAffinity.append(free)
                 let line = "node \(dialer.name(of: free)) is draining: restarting the step on another node"
                 work.broadcaster.status(.done(line))
                 continue
             }
-            guard !Task.isCancelled, moves.requeued(for: free) else { return .lost(decision.node) }
+            guard !Task.isCancelled, moves.requeued(for: free) else { return .lost(work.id, on: decision.node) }
             let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
             work.broadcaster.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
         }
-        return .unplaceable(await scheduler.explain(moves.request.constraints, reported: reported))
+        return .unplaceable(work.id, reason: await scheduler.explain(moves.request.constraints, reported: reported))
     }
 
     private func place(
@@ -240,7 +238,7 @@ package struct Dispatcher: Sendable {
         // Computed as late as possible; later results are announced to the node as they appear.
         let prefetch = await work.prefetch()
         var execution = StepRequest(
-            requester: .vertex(work.assignment.vertex), build: work.build,
+            requester: .vertex(work.id), build: work.build,
             coordinator: dialer.selfID, operation: work.vertex.operation,
             resources: work.vertex.metadata.hasLinuxResources ? work.vertex.metadata.linuxResources : nil,
             name: work.vertex.name, key: work.assignment.key, aliases: work.assignment.aliases,
@@ -264,7 +262,7 @@ package struct Dispatcher: Sendable {
             return await finish(work, outcome, on: node)
         } catch {
             guard node != dialer.selfID else {
-                return .ended(failed(VertexFailure("\(error)", cause: .unknown), on: node))
+                return .ended(failed(VertexFailure("\(error)", cause: .unknown), of: work, on: node))
             }
             logger.info(
                 "remote execution of a step failed",
@@ -272,7 +270,7 @@ package struct Dispatcher: Sendable {
             if !Task.isCancelled, dialer.livePeers.contains(where: { $0.id == node && !$0.load.isDraining }) {
                 lost = node
             }
-            return .ended(.lost(node))
+            return .ended(.lost(work.id, on: node))
         }
     }
 
@@ -286,15 +284,15 @@ package struct Dispatcher: Sendable {
         }
     }
 
-    private func failed(_ failure: VertexFailure, on node: PeerID) -> Outcome {
-        guard failure.cause != .work else { return .failed(failure) }
-        return .refused(Refusal(node: node, name: dialer.name(of: node), failure: failure))
+    private func failed(_ failure: VertexFailure, of work: Work, on node: PeerID) -> SolverEvent {
+        guard failure.cause != .work else { return .failed(work.id, failure) }
+        return .refused(work.id, Refusal(node: node, name: dialer.name(of: node), failure: failure))
     }
 
     private func finish(_ work: Work, _ outcome: StepRequest.Outcome, on node: PeerID) async -> Attempt {
         switch outcome {
-        case .failed(let failure): return .ended(failed(failure, on: node))
-        case .inputLost(let index): return .ended(.inputLost(index))
+        case .failed(let failure): return .ended(failed(failure, of: work, on: node))
+        case .inputLost(let index): return .ended(.inputLost(work.id, input: index))
         case .requeued(let free): return .requeued(for: free)
         case .rejected(let capabilities): return .rejected(capabilities)
         case .finished(let record, let merged, let moved, let seconds):
@@ -302,7 +300,7 @@ package struct Dispatcher: Sendable {
                 await scheduler.ran(work.vertex.name, seconds: seconds)
                 await work.timed(seconds)
                 if case .exec = work.vertex.operation.op {
-                    jobs.start { [name = work.vertex.name] in await scheduler.publish(name, seconds: seconds) }
+                    jobs.start { [scheduler, name = work.vertex.name] in await scheduler.publish(name, seconds: seconds) }
                 }
             }
             if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
@@ -314,14 +312,14 @@ package struct Dispatcher: Sendable {
             }
             let holder = record.result.holders.first ?? node
             if merged, holder != node { work.broadcaster.place(on: dialer.name(of: holder)) }
-            return .ended(.finished(record.result, merged ? .merged(with: holder) : .executed(on: node)))
+            return .ended(.finished(work.id, record.result, merged ? .merged(with: holder) : .executed(on: node)))
         }
     }
 
     private func observer(of work: Work) -> StepRequest.Observer {
         let broadcaster = work.broadcaster
         return StepRequest.Observer(
-            started: {
+            started: { [clock] in
                 broadcaster.updateActivity { $0.ran = clock.unixNanoseconds }
                 broadcaster.begin()
             }, log: { broadcaster.log($0, $1) },
@@ -404,28 +402,28 @@ extension Dispatcher {
     /// Whether the coordinator repeats an image pull that failed on a peer.
     ///
     /// The coordinator has resolved the image. The peer may lack the route, the name or the certificate of its registry.
-    func retriesAtCoordinator(_ work: Work, after outcome: Outcome) -> Bool {
+    func retriesAtCoordinator(_ work: Work, after outcome: SolverEvent) -> Bool {
         guard work.vertex.operation.imageReference != nil, !work.assignment.excluded.contains(dialer.selfID) else {
             return false
         }
         return switch outcome {
         case .failed: true
-        case .refused(let refusal): refusal.failure.cause == .unknown
-        case .finished, .lost, .unplaceable, .inputLost: false
+        case .refused(_, let refusal): refusal.failure.cause == .unknown
+        default: false
         }
     }
 
     /// Adds to a step's failure that it ran without a platform or network that no node offers.
     func explaining(
-        _ outcome: Outcome, of work: Work, wanted: PlacementConstraints, _ reported: [PeerID: NodeCapabilities]
-    ) async -> Outcome {
-        guard case .failed(var failure) = outcome, case .exec = work.vertex.operation.op else { return outcome }
+        _ outcome: SolverEvent, of work: Work, wanted: PlacementConstraints, _ reported: [PeerID: NodeCapabilities]
+    ) async -> SolverEvent {
+        guard case .failed(_, var failure) = outcome, case .exec = work.vertex.operation.op else { return outcome }
         let lackedPlatform = wanted.platform?.os == "linux" && work.constraints.platform == nil
         let lackedNetwork = wanted.needsNetwork && !work.constraints.needsNetwork && failure.exitCode != nil
         guard lackedPlatform || lackedNetwork, let reason = await scheduler.explain(wanted, reported: reported) else {
             return outcome
         }
         failure.message += "; " + reason
-        return .failed(failure)
+        return .failed(work.id, failure)
     }
 }

@@ -63,9 +63,9 @@ package actor SchedulerShell {
 
     /// Whether some node satisfies the constraints.
     ///
-    /// A negative result is cached for `UnplacedStepWaiter.pollInterval`.
+    /// A negative result is cached for `Dispatcher.pollInterval`.
     func canPlace(_ constraints: PlacementConstraints) -> Bool {
-        if clock.elapsed - unplaceable.since >= UnplacedStepWaiter.pollInterval { unplaceable = ([], clock.elapsed) }
+        if clock.elapsed - unplaceable.since >= Dispatcher.pollInterval { unplaceable = ([], clock.elapsed) }
         guard !unplaceable.constraints.contains(constraints) else { return false }
         if constraints.canBePlaced(among: [coordinator] + peers([:])) { return true }
         unplaceable.constraints.insert(constraints)

@@ -48,36 +48,35 @@ extension SolverShell {
         // Only a revocation can be newer than the build and still apply to its own results.
         let generationMin = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
         work.generation = max(generationMin, refreshes ? client.generation : 0)
-        let outcome: Dispatcher.Outcome =
+        work.placed = { await self.placed(id, on: $0) }
+        var outcome: SolverEvent =
             if let record = await prepareForFailover(&work, client) {
-                .finished(record.result, .merged(with: record.result.holders.first ?? dialer.selfID))
+                .finished(id, record.result, .merged(with: record.result.holders.first ?? dialer.selfID))
             } else {
-                await dispatcher.run(work) { node in await self.placed(id, on: node) }
+                await dispatcher.run(work)
             }
-        if refreshes, case .finished(let result, _) = outcome, let refresh = result.refresh(of: assignment.key) {
+        if refreshes, case .finished(_, let result, _) = outcome, let refresh = result.refresh(of: assignment.key) {
             await records.invalidations.publish([refresh])
         }
         guard !Task.isCancelled else { return }
         switch outcome {
-        case .finished(let result, let outcome):
-            handle(.finished(id, result, outcome))
-            // A revocation may have arrived before the result.
-            if let entry = records.invalidations.table[assignment.key], entry.holder == nil { invalidated([entry]) }
-        case .failed(var failure):
+        case .failed(_, var failure):
             failure.inputs = assignment.inputs
-            handle(.failed(id, failure))
-        case .lost(let node):
+            outcome = .failed(id, failure)
+        case .lost(_, let node):
             logger.warning(
                 "a step lost its node; rescheduling it",
                 metadata: ["step": "\(vertex.name)", "node": "\(dialer.name(of: node))"])
-            handle(.lost(id, on: node))
-        case .refused(let refusal):
+        case .refused(_, let refusal):
             logger.warning(
                 "a node could not run a step; rescheduling it",
                 metadata: ["step": "\(vertex.name)", "node": "\(refusal.name)", "error": "\(refusal.failure)"])
-            handle(.refused(id, refusal))
-        case .unplaceable(let reason): handle(.unplaceable(id, reason: reason))
-        case .inputLost(let index): handle(.inputLost(id, input: index))
+        default: break
+        }
+        handle(outcome)
+        // A revocation may have arrived before the result.
+        if case .finished = outcome, let entry = records.invalidations.table[assignment.key], entry.holder == nil {
+            invalidated([entry])
         }
     }
 }

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Execution
 internal import Gossip
 internal import Interfaces
 internal import LLB
@@ -8,8 +9,13 @@ internal import Solver
 internal import Synchronization
 internal import Tasks
 
-/// Lets steps wait for a node that can run them (`--placement-timeout`), and counts them for autoscalers.
-final class UnplacedStepWaiter: Sendable {
+/// The waits of a vertex before it is placed: for admission, and for a node that can run it (`--placement-timeout`).
+///
+/// Admission limits the vertices that a coordinator dispatches at once, in total and per build. The others wait here,
+/// where builds share the capacity as they share slots, and not in the nodes' queues.
+extension Dispatcher {
+    /// Together with the spare slots, this is below the stream limit of one link and `SlotQueue.waitingMaxDefault`.
+    static let verticesMax = 512
     /// The interval between checks of a waiting step.
     static let pollInterval = Duration.milliseconds(250)
     /// A node that failed the step and has crashed is declared dead within this time.
@@ -17,7 +23,7 @@ final class UnplacedStepWaiter: Sendable {
     /// If it is still alive afterwards, the step stops waiting and reports that failure.
     private static let failureDetectionTimeout = Duration.seconds(15)
 
-    enum Outcome {
+    enum NodeWait {
         /// The step did not wait: a node can run it, or it is not a step that waits.
         case notNeeded
         case nodeAppeared
@@ -25,22 +31,30 @@ final class UnplacedStepWaiter: Sendable {
         case timedOut
     }
 
-    private let timeout: Duration
-    private let scheduler: SchedulerShell
-    private let clock: any NodeClock
-    private let counts = Mutex<[String: Int]>([:])
-
-    init(timeout: Duration, scheduler: SchedulerShell, clock: any NodeClock) {
-        self.clock = clock
-        self.timeout = timeout
-        self.scheduler = scheduler
+    /// Runs `body` once the work is admitted; throws `CancellationError` if the task is cancelled before.
+    func admitting<T: Sendable>(_ work: Work, _ body: @Sendable () async -> T) async throws -> T {
+        var request = SlotRequest(build: work.parallelism.build, priority: work.build.priority)
+        // Only `RUN` steps count against the build's limit.
+        if case .exec = work.vertex.operation.op {
+            request.stepsMax = work.parallelism.stepsMax
+        } else {
+            request.build = "\(request.build) files"
+        }
+        let notice: Slots.Notice = { [broadcaster = work.broadcaster] wait, _, isOver in
+            let line =
+                if case .limit(let steps) = wait {
+                    "waiting for another step of this build, whose max-parallelism is \(steps)"
+                } else {
+                    "waiting: the coordinator has reached its limit of \(Self.verticesMax) steps in progress"
+                }
+            broadcaster.status(ProgressStatus(line, isDone: isOver))
+        }
+        return try await admission.withSlot(request, notice: notice) { _ in await body() }
     }
 
-    /// The steps that wait now, by the architecture of the node that they need.
-    var waiting: [String: Int] { counts.withLock { $0 } }
-
     /// Returns when some node satisfies one of the `choices`, or after the timeout.
-    func wait(for work: Dispatcher.Work, _ choices: [PlacementConstraints]) async -> Outcome {
+    func waitForNode(_ work: Work, _ choices: [PlacementConstraints]) async -> NodeWait {
+        let timeout = placementTimeout
         // A step does not wait for optional devices, or if it must stay at its coordinator.
         guard timeout > .zero, case .exec = work.vertex.operation.op, !work.assignment.requiresOptionalDevices,
             let first = choices.first, first.coordinator == nil, (first.platform ?? .host).os == "linux"
@@ -52,9 +66,9 @@ final class UnplacedStepWaiter: Sendable {
 
         let line = "waiting up to \(timeout.components.seconds) s for a node with a slot for \(first.summary)"
         work.broadcaster.status(.started(line))
-        counts.withLock { $0[architecture, default: 0] += 1 }
+        unplacedSteps.withLock { $0[architecture, default: 0] += 1 }
         defer {
-            counts.withLock { $0[architecture, default: 0] -= 1 }
+            unplacedSteps.withLock { $0[architecture, default: 0] -= 1 }
             work.broadcaster.status(.done(line))
         }
         let start = clock.elapsed
