@@ -17,8 +17,6 @@ internal import Worker
 package struct Coordinator: Sendable {
     let dialer: any PeerDialer
     package let solver: SolverShell
-    /// Moves steps from this node's queue to free slots elsewhere, whichever node coordinates them.
-    package let rebalancer: Rebalancer
     let snapshots: SnapshotStore
     let blobs: ContentStore
     var fetcher: LayerFetcher
@@ -93,7 +91,6 @@ package struct Coordinator: Sendable {
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)
         let (executor, clock) = (executing.executor, cluster.clock)
-        rebalancer = Rebalancer(executor: executor, dialer: cluster, clock: clock)
         scheduler = SchedulerShell(executor: executor, dialer: cluster, clock: clock)
         let dispatcher = Dispatcher(
             scheduler: scheduler, executor: executor, dialer: cluster, clock: clock, hasClusterKey: hasClusterKey,

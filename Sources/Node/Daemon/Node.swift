@@ -209,7 +209,7 @@ package final class Node: Sendable {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await self.peers.cluster.run(seeds: addresses, listener: self.listener()) }
             group.addTask { await self.watchLoad() }
-            group.addTask { await self.coordinator.rebalancer.run() }
+            group.addTask { await self.coordinator.scheduler.rebalance() }
             group.addTask { await self.maintainLayerMetadata() }
             group.addTask { await self.executing.disk.run() }
             group.addTask { await self.peers.keys.run() }

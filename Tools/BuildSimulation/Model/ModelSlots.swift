@@ -2,7 +2,7 @@ internal import ClusterModel
 internal import Scheduler
 internal import Solver
 
-/// A model of `Slots`, `WaitingSteps` and `Rebalancer`.
+/// A model of `Slots`, `WaitingSteps` and `SchedulerShell.rebalance`.
 final class ModelSlots {
     private unowned let node: SimulatedNode
     private var queue: SlotQueue

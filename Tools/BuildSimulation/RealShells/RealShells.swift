@@ -11,7 +11,7 @@ internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
 
-/// A node's real `SolverShell`, `Dispatcher`, `SchedulerShell`, `Rebalancer` and `Executor`, on a simulated machine.
+/// A node's real `SolverShell`, `Dispatcher`, `SchedulerShell` and `Executor`, on a simulated machine.
 ///
 /// They exchange their real protobuf messages over `BuildNetwork`.
 ///
@@ -68,10 +68,7 @@ final class RealShells: NodeShells, @unchecked Sendable {
         services.register(unary: .prefetch) { (_: Peerbuild_Peer_V1_Prefetch, _) in Google_Protobuf_Empty() }
 
         runner.beforeGC = { [unowned self] in await refreshNeededLayers() }
-        if settings.rebalances {
-            let rebalancer = Rebalancer(executor: executor, dialer: dialer, clock: clock)
-            jobs.start { await rebalancer.run() }
-        }
+        if settings.rebalances { jobs.start { [scheduler] in await scheduler.rebalance() } }
     }
 
     var load: (running: Int, queued: Int) { executor.slots.current }

@@ -140,7 +140,7 @@ package actor SchedulerShell {
         return node
     }
 
-    static func known(_ member: Member) -> NodeInfo {
+    private static func known(_ member: Member) -> NodeInfo {
         var platforms = member.platforms.compactMap { Platform($0) }
         if platforms.indices.contains(Int(member.load.platform)) { platforms.swapAt(0, Int(member.load.platform)) }
         var node = NodeInfo(
@@ -156,15 +156,24 @@ package actor SchedulerShell {
         let here =
             query.includesCoordinator
             ? [await ownOffer(query.layers, primary: query.primary, step: query.step, estimate: query.estimate)] : []
-        return here + (await Self.offers(of: query, dialer, within: PeerClient.offerTimeout))
+        return here + (await peerOffers(query, within: PeerClient.offerTimeout))
     }
 
-    /// Collects the peers' offers that arrive within `limit`, in the order of the query.
-    static func offers(
-        of query: OfferQuery, _ dialer: any PeerDialer, within limit: Duration
-    ) async -> [Candidate] {
+    /// Collects the offers that arrive within `limit` from peers that are not draining, in the order of the query.
+    private nonisolated func peerOffers(_ query: OfferQuery, within limit: Duration) async -> [Candidate] {
         let calls = PeerClient(dialer: dialer)
-        return await query.peers.concurrentMap { await offer(of: $0, query, calls, limit) }.compactMap(\.self)
+        return await query.peers.concurrentMap { peer -> Candidate? in
+            guard let offer = try? await calls.offer(query, at: peer, within: limit), !offer.draining else {
+                return nil
+            }
+            var candidate = Candidate(
+                peer: peer, slots: max(1, Int(offer.slots)), running: Int(offer.running), queued: Int(offer.queued),
+                bytesToPull: max(0, offer.missingBytes), holdsPrimaryInput: offer.holdsPrimary,
+                isRebalancing: offer.isRebalancing)
+            candidate.offersSpareSlot = offer.offersSpareSlot
+            if offer.hasWaitSeconds { candidate.waitSeconds = DurationEstimate.clamped(offer.waitSeconds) }
+            return candidate
+        }.compactMap(\.self)
     }
 
     /// Returns this node's offer for a step whose first `primary` layers are its primary input.
@@ -207,23 +216,6 @@ package actor SchedulerShell {
         if let wait = offer.waitSeconds { response.waitSeconds = wait }
         return response
     }
-
-    /// Requests a peer's offer; nil if it does not respond in time or is draining.
-    private static func offer(
-        of peer: PeerID, _ query: OfferQuery, _ calls: PeerClient, _ limit: Duration
-    ) async -> Candidate? {
-        guard
-            let offer = try? await calls.offer(query, at: peer, within: limit),
-            !offer.draining
-        else { return nil }
-        var candidate = Candidate(
-            peer: peer, slots: max(1, Int(offer.slots)), running: Int(offer.running), queued: Int(offer.queued),
-            bytesToPull: max(0, offer.missingBytes),
-            holdsPrimaryInput: offer.holdsPrimary, isRebalancing: offer.isRebalancing)
-        candidate.offersSpareSlot = offer.offersSpareSlot
-        if offer.hasWaitSeconds { candidate.waitSeconds = DurationEstimate.clamped(offer.waitSeconds) }
-        return candidate
-    }
 }
 
 /// Shares step durations with the nodes that own their estimates.
@@ -252,5 +244,45 @@ extension SchedulerShell {
         guard count <= EstimateOwners.namesMax else { throw PeerCallError.malformed("\(count) names of steps") }
         for (name, seconds) in request.observed { ran(name, seconds: seconds) }
         return .with { $0.known = queue.known(request.wanted) }
+    }
+}
+
+/// Looks for free slots on other nodes while steps wait in this node's queue; the shell of `RebalancePolicy`.
+extension SchedulerShell {
+    /// Runs until the task is cancelled.
+    ///
+    /// It sends no queries while the queue is empty.
+    package nonisolated func rebalance() async {
+        var policy = RebalancePolicy(node: dialer.selfID)
+        for await _ in steps.arrivals {
+            while steps.hasMovable, (try? await clock.sleep(for: RebalancePolicy.interval)) != nil {
+                let peers = dialer.livePeers.filter { $0.slots > 0 }.map(Self.known)
+                var event: RebalancePolicy.Event? = .due(steps.movable, peers: peers)
+                while let next = event { event = await perform(policy.handle(next, at: steps.now)) }
+            }
+        }
+    }
+
+    /// Performs the effects and returns the next event of the round; nil when the round is over.
+    private nonisolated func perform(_ effects: [RebalancePolicy.Effect]) async -> RebalancePolicy.Event? {
+        for effect in effects {
+            switch effect {
+            case .requeue(let number, let node): steps.requeue(number, to: node)
+            case .ask(let query):
+                let others = await peerOffers(query, within: RebalancePolicy.queryTimeout)
+                return .offered(await waitOffer(query) + others)
+            }
+        }
+        return nil
+    }
+
+    /// This node's offer with the step's remaining wait, if the query includes this node.
+    private nonisolated func waitOffer(_ query: OfferQuery) async -> [Candidate] {
+        guard query.includesCoordinator, let step = query.estimate else { return [] }
+        let load = slots.current
+        var offer = Candidate(
+            peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued, bytesToPull: 0)
+        offer.waitSeconds = await steps.expectedWait(of: step, for: slots, isWaiting: true)
+        return [offer]
     }
 }
