@@ -83,11 +83,7 @@ package actor LocalSources {
         }
         await lock(name)
         let directory = root + "/" + name
-        defer {
-            PersistentDirectory(path: directory).recordUse(
-                "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
-            unlock(name)
-        }
+        defer { unlock(name, after: request) }
         let isNew = !FileManager.default.fileExists(atPath: directory)
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         let replicaName = Digest.of(Array(name.utf8))
@@ -188,9 +184,7 @@ package actor LocalSources {
         var stays = false
         defer {
             if stays {
-                PersistentDirectory(path: directory).recordUse(
-                    "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
-                unlock(name)
+                unlock(name, after: request)
             } else {
                 // Anything that cannot be removed now is removed at the next start.
                 FileTree.remove(directory)
@@ -226,7 +220,9 @@ package actor LocalSources {
         }
     }
 
-    private func unlock(_ name: String) {
+    private func unlock(_ name: String, after request: DirectoryRequest) {
+        PersistentDirectory(path: root + "/" + name).recordUse(
+            "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
         uses += 1
         directories[name]?.lastUsed = uses
         guard directories[name]?.waiting.isEmpty == false else {

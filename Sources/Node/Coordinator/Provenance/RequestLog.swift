@@ -31,10 +31,7 @@ final class RequestLog: Sendable {
     }
 
     /// A scope of one log.
-    private struct Position: Sendable {
-        let log: RequestLog
-        let number: Int
-    }
+    private typealias Position = (log: RequestLog, number: Int)
 
     /// The scope of the current task; nil outside frontends.
     @TaskLocal private static var position: Position?
@@ -51,7 +48,7 @@ final class RequestLog: Sendable {
             scopes.append(Scope(call: call, parent: current))
             return scopes.count - 1
         }
-        return try await Self.$position.withValue(Position(log: self, number: number), operation: body)
+        return try await Self.$position.withValue((self, number), operation: body)
     }
 
     /// The index of the current scope.

@@ -13,20 +13,11 @@ struct CacheConfigBuilder: Sendable {
         var created: Int64?
     }
 
-    private struct LayerName: Hashable {
-        var blob: Digest
-        var parent: Int?
-    }
-
-    private struct RecordName: Hashable {
-        var digest: Digest
-        var inputs: [[CacheConfig.Input]]
-    }
-
     private var layers: [CacheConfig.Layer] = []
-    private var layerIndexes: [LayerName: Int] = [:]
+    private var layerIndexes: [CacheConfig.Layer: Int] = [:]
     private var records: [CacheConfig.Record] = []
-    private var recordIndexes: [RecordName: Int] = [:]
+    /// By the record without its results.
+    private var recordIndexes: [CacheConfig.Record: Int] = [:]
 
     /// Adds a record and returns its index.
     ///
@@ -36,11 +27,11 @@ struct CacheConfigBuilder: Sendable {
         let sorted = inputs.map { keys in
             Set(keys).sorted { ($0.link, $0.selector) < ($1.link, $1.selector) }
         }
-        let name = RecordName(digest: digest, inputs: sorted)
-        let index = recordIndexes[name] ?? records.count
+        let record = CacheConfig.Record(digest: digest, inputs: sorted)
+        let index = recordIndexes[record] ?? records.count
         if index == records.count {
-            records.append(CacheConfig.Record(digest: digest, inputs: sorted))
-            recordIndexes[name] = index
+            records.append(record)
+            recordIndexes[record] = index
         }
         if let result, let layer = layer(of: result.blobs), records[index].results.isEmpty {
             records[index].results = [CacheConfig.Result(layer: layer, created: result.created)]
@@ -52,11 +43,11 @@ struct CacheConfigBuilder: Sendable {
     private mutating func layer(of blobs: [Digest]) -> Int? {
         var parent: Int?
         for blob in blobs {
-            let name = LayerName(blob: blob, parent: parent)
-            let index = layerIndexes[name] ?? layers.count
+            let layer = CacheConfig.Layer(blob: blob, parent: parent)
+            let index = layerIndexes[layer] ?? layers.count
             if index == layers.count {
-                layers.append(CacheConfig.Layer(blob: blob, parent: parent))
-                layerIndexes[name] = index
+                layers.append(layer)
+                layerIndexes[layer] = index
             }
             parent = index
         }
