@@ -106,7 +106,7 @@ package enum VertexOutcome: Hashable, Sendable {
 
 /// Identifies a segment: a maximal chain of vertices with one consumer each, which is placed as a unit.
 package struct SegmentID: Hashable, Sendable {
-    var number: Int
+    package var number: Int
 }
 
 /// A vertex whose inputs are available, ready to be placed and run.

@@ -1,4 +1,3 @@
-internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Foundation

@@ -300,7 +300,7 @@ package final class Dispatcher: Sendable {
                 await scheduler.ran(work.vertex.name, seconds: seconds)
                 await work.timed(seconds)
                 if case .exec = work.vertex.operation.op {
-                    jobs.start { [scheduler, name = work.vertex.name] in await scheduler.publish(name, seconds: seconds) }
+                    jobs.start { [name = work.vertex.name] in await self.scheduler.publish(name, seconds: seconds) }
                 }
             }
             if !merged, moved.registry > 0, case .source = work.vertex.operation.op {

@@ -68,7 +68,7 @@ package actor SolverShell {
     /// Garbage collection reads this each time, so nothing stays pinned for a finished build.
     package var neededLocalLayers: Set<Digest> {
         let results = solver.neededResults.filter { $0.holders.contains(dialer.selfID) }
-        return Set(results.flatMap(\.outputs).flatMap { $0?.layers.map(\.id) ?? [] })
+        return Set(results.flatMap(\.outputs.layers).map(\.id))
     }
 
     /// Renews the leases on peers while builds run, because a result may wait for another branch longer than a lease
@@ -394,8 +394,8 @@ extension SolverShell.Client {
 
 /// Leases on the layers that other nodes keep for this node's builds.
 ///
-/// A lookup or a step leases its result to the build that asked. The coordinator renews the results that are still needed under
-/// its own name, because builds share them.
+/// A lookup or a step leases its result to the build that asked. The coordinator renews the results that are still
+/// needed under its own name, because builds share them.
 extension SolverShell {
     /// The longest time that the end of a build waits for holders; the leases at a slower holder end a little later.
     private static let releaseTimeout = Duration.seconds(1)

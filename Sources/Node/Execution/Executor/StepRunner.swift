@@ -4,6 +4,7 @@ package import ClusterModel
 package import Interfaces
 package import OCI
 package import Scheduler
+package import Solver
 package import Worker
 
 /// The part of running a step that touches the machine: `WorkerStepRunner`, or a simulated machine.
