@@ -1,5 +1,4 @@
 internal import CacheMap
-internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution

@@ -4,7 +4,7 @@ package import Interfaces
 internal import Logging
 package import OCI
 internal import Snapshots
-internal import Solver
+package import Solver
 internal import Synchronization
 
 /// Fetches the inputs of a segment's later steps while an earlier one runs: one snapshot at a time, at low priority.

@@ -1,4 +1,3 @@
-package import Cluster
 package import ClusterCache
 package import ClusterModel
 package import Interfaces

@@ -11,7 +11,7 @@ internal import Logging
 package import OCI
 package import Scheduler
 internal import Snapshots
-internal import Solver
+package import Solver
 package import Worker
 
 /// Runs steps with this node's containers, file operations and sources.

@@ -1,4 +1,3 @@
-internal import Cluster
 package import ClusterCache
 package import ClusterModel
 package import Exporters
