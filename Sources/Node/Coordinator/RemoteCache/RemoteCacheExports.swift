@@ -357,7 +357,7 @@ extension Solver.View {
 
 /// Uploads the layers of a cache export, each from a node that holds it.
 extension RemoteCacheExports {
-    private var pushes: CachePushService { CachePushService(node.exports) }
+    private var pushes: CachePush { CachePush(node.exports) }
 
     /// Uploads the layers and returns their blobs.
     ///
@@ -401,7 +401,7 @@ extension RemoteCacheExports {
         var blobs: [Digest: Descriptor] = [:]
         var rest = share[...]
         while !rest.isEmpty {
-            let part = rest.prefix(CachePushService.layersMax)
+            let part = rest.prefix(CachePush.layersMax)
             rest = rest.dropFirst(part.count)
             var holders: [PeerID] = []
             for holder in part.flatMap(\.holders) where !holders.contains(holder) { holders.append(holder) }
@@ -424,7 +424,7 @@ extension RemoteCacheExports {
         if holder != node.dialer.selfID {
             do {
                 let written = try await pushes.push(request, at: holder, progress: progress)
-                let there = try await pushes.push.present(Array(written.values), in: request)
+                let there = try await pushes.present(Array(written.values), in: request)
                 blobs = written.filter { there.contains($0.value.digest) }
             } catch {
                 try Task.checkCancellation()
@@ -436,7 +436,7 @@ extension RemoteCacheExports {
         var rest = request
         rest.layers.removeAll { blobs[$0.id] != nil }
         guard !rest.layers.isEmpty else { return blobs }
-        return blobs.merging(try await pushes.push.run(rest, progress: progress)) { first, _ in first }
+        return blobs.merging(try await pushes.run(rest, progress: progress)) { first, _ in first }
     }
 }
 
