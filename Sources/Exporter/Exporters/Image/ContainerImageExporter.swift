@@ -3,6 +3,7 @@ internal import ImageSource
 internal import Interfaces
 internal import OCI
 internal import Registry
+internal import Tasks
 
 /// The `image` exporter: assembles an image, and pushes it if `push` is set.
 struct ContainerImageExporter: Exporter {
@@ -57,7 +58,7 @@ extension ImageWriter {
             let origins = image.origins
             let blobs = image.blobs.filter { $0.kind == "layer" || $0.kind == "config" }.map(\.descriptor)
                 .filter { !ForeignLayer.isType($0.mediaType) }
-            _ = try await ImageLoader.parallel(blobs) { blob in
+            _ = try await blobs.concurrentMap(limit: ImageLoader.parallelMax) { blob in
                 try await upload(blob, origins: origins[blob.digest] ?? [], to: repository)
             }
             progress(.done("pushing layers"))

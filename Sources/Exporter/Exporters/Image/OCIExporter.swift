@@ -4,6 +4,7 @@ internal import GoFormats
 internal import ImageSource
 internal import Interfaces
 internal import OCI
+internal import Tasks
 
 /// The `oci` and `docker` exporters: send an image to the client as an OCI layout.
 struct OCIExporter: Exporter {
@@ -75,7 +76,7 @@ extension ImageWriter {
     /// - Throws: `ExportError.missingBlob` if no peer or registry has a blob; `assemble` then packs its layer again.
     func requireAll(_ image: AssembledImage) async throws {
         let origins = image.origins
-        _ = try await ImageLoader.parallel(image.blobs.map(\.descriptor)) { blob in
+        _ = try await image.blobs.map(\.descriptor).concurrentMap(limit: ImageLoader.parallelMax) { blob in
             try await require(blob, origins: origins[blob.digest] ?? [])
         }
     }

@@ -36,11 +36,10 @@ struct LayerPacker: Sendable {
     /// image.
     func pack(_ chain: LayerChain, epoch: Int64?, base: [Digest]) async throws -> [Packed] {
         let baseCount = zip(chain.layers, base).prefix { $0.diffID == $1 }.count
-        let packed = try await ImageLoader.parallel(Array(chain.layers.indices)) { index in
+        return try await chain.layers.indices.concurrentMap(limit: ImageLoader.parallelMax) { index in
             try Task.checkCancellation()
-            return (index: index, layer: try await pack(chain.layers[index], epoch: index < baseCount ? nil : epoch))
+            return try await pack(chain.layers[index], epoch: index < baseCount ? nil : epoch)
         }
-        return packed.sorted { $0.index < $1.index }.map(\.layer)
     }
 
     private func pack(_ layer: LayerDescriptor, epoch: Int64?) async throws -> Packed {

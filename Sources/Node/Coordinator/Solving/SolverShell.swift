@@ -1,5 +1,5 @@
 package import CacheMap
-internal import Cluster
+package import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import Execution

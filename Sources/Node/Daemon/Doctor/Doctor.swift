@@ -7,6 +7,7 @@ internal import Foundation
 internal import Gossip
 internal import Interfaces
 internal import Synchronization
+internal import Tasks
 internal import Wire
 internal import Worker
 
@@ -114,15 +115,7 @@ final class Doctor: Sendable {
     static func collect(
         _ members: [Member], _ check: @escaping @Sendable (Member) async -> [Finding]
     ) async -> [Finding] {
-        await withTaskGroup(of: (Int, [Finding]).self) { group in
-            var results: [(Int, [Finding])] = []
-            for (index, member) in members.enumerated() {
-                if index >= concurrentChecksMax, let result = await group.next() { results.append(result) }
-                group.addTask { (index, await check(member)) }
-            }
-            for await result in group { results.append(result) }
-            return results.sorted { $0.0 < $1.0 }.flatMap(\.1)
-        }
+        await members.concurrentMap(limit: concurrentChecksMax, check).flatMap(\.self)
     }
 
     // MARK: The peer service

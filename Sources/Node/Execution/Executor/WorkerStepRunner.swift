@@ -1,5 +1,5 @@
 internal import CacheRecords
-package import Cluster
+internal import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import Files

@@ -8,6 +8,7 @@ package import OCI
 internal import RemoteCache
 internal import Solver
 internal import SwiftProtobuf
+internal import Tasks
 
 /// Writes layers to a remote cache, on a node that holds them.
 ///
@@ -63,28 +64,20 @@ package struct CachePush: Sendable {
         defer { held.release() }
         let fetcher = runner.fetcher
         let exporter = runner.imageWriter(for: request.session, progress: progress)
-        return try await withThrowingTaskGroup(of: (Digest, Descriptor)?.self) { group in
-            var blobs: [Digest: Descriptor] = [:]
-            for (index, layer) in request.layers.enumerated() {
-                if index >= Self.concurrentLayersMax, let (id, blob) = try await group.next() ?? nil {
-                    blobs[id] = blob
-                }
-                group.addTask {
-                    let chain = LayerChain([layer])
-                    do {
-                        try await fetcher.hold(chain, from: request.holders, in: held)
-                    } catch is LayersUnavailable {
-                        return nil
-                    }
-                    let blob = try await fetcher.integrity.checking {
-                        try await Self.write(chain, to: writer, as: target, by: exporter, progress)
-                    }
-                    return blob.map { (layer.id, $0) }
-                }
+        let blobs = try await request.layers.concurrentMap(limit: Self.concurrentLayersMax) {
+            layer -> (Digest, Descriptor)? in
+            let chain = LayerChain([layer])
+            do {
+                try await fetcher.hold(chain, from: request.holders, in: held)
+            } catch is LayersUnavailable {
+                return nil
             }
-            for try await case let (id, blob)? in group { blobs[id] = blob }
-            return blobs
+            let blob = try await fetcher.integrity.checking {
+                try await Self.write(chain, to: writer, as: target, by: exporter, progress)
+            }
+            return blob.map { (layer.id, $0) }
         }
+        return Dictionary(blobs.compactMap(\.self)) { _, last in last }
     }
 
     /// Packs a single layer and writes its blob.
@@ -107,17 +100,10 @@ package struct CachePush: Sendable {
     package func present(_ blobs: [Descriptor], in request: Request) async throws -> Set<Digest> {
         let stores = CacheBackends(registry: runner.registry, session: request.session)
         guard let writer = try stores.writer(to: try CacheTarget(exporting: request.cache)) else { return [] }
-        return try await withThrowingTaskGroup(of: Digest?.self) { group in
-            var present: Set<Digest> = []
-            for (index, blob) in blobs.enumerated() {
-                if index >= Self.concurrentChecksMax, let digest = try await group.next() ?? nil {
-                    present.insert(digest)
-                }
-                group.addTask { try await writer.has(blob) ? blob.digest : nil }
-            }
-            for try await case let digest? in group { present.insert(digest) }
-            return present
+        let present = try await blobs.concurrentMap(limit: Self.concurrentChecksMax) {
+            try await writer.has($0) ? $0.digest : nil
         }
+        return Set(present.compactMap(\.self))
     }
 
     private static func annotatedDescriptor(_ blob: ImageWriter.Blob) -> Descriptor {

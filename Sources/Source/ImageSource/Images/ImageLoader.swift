@@ -183,8 +183,8 @@ package struct ImageLoader: Sendable {
         defer { snapshots.unpin(held) }
         let missing = zip(wanted, found).filter { $1 == nil }.map(\.0.0)
         var seen: Set<Digest> = []
-        _ = try await Self.parallel(missing.filter { seen.insert($0.digest).inserted }) { blob in
-            try await fetch(blob, from: provider, blobFetcher: blobFetcher, progress: progress)
+        _ = try await missing.filter { seen.insert($0.digest).inserted }.concurrentMap(limit: Self.parallelMax) {
+            try await fetch($0, from: provider, blobFetcher: blobFetcher, progress: progress)
         }
         var chain = LayerChain.scratch
         for (index, (blob, diffID)) in wanted.enumerated() {
@@ -322,24 +322,5 @@ package struct ImageLoader: Sendable {
         }
         try writer.commit(expected: blob.digest)
         progress(ProgressStatus(id, current: blob.size, total: blob.size, isDone: true))
-    }
-
-    /// Runs `body` for all items, at most `parallelMax` at once; the results are unordered.
-    package static func parallel<Item: Sendable, Result: Sendable>(
-        _ items: [Item], _ body: @escaping @Sendable (Item) async throws -> Result
-    ) async throws -> [Result] {
-        try await withThrowingTaskGroup(of: Result.self) { group in
-            var results: [Result] = []
-            var rest = items[...]
-            for _ in 0..<Self.parallelMax {
-                guard let item = rest.popFirst() else { break }
-                group.addTask { try await body(item) }
-            }
-            while let result = try await group.next() {
-                results.append(result)
-                if let item = rest.popFirst() { group.addTask { try await body(item) } }
-            }
-            return results
-        }
     }
 }
