@@ -1,3 +1,5 @@
+internal import ClusterModel
+
 /// The pages of a digest, indexed for lookups.
 ///
 /// All Golomb-Rice values are stored in one array, so a lookup touches two or three cache lines.

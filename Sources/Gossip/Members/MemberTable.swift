@@ -177,9 +177,6 @@ struct MemberTable: Sendable {
     /// All IDs, in an order that depends only on the order of insertion.
     var ids: [PeerID] { chunks.joined().compactMap { $0?.member.id } }
 
-    /// The index of a member in `up`.
-    func place(of id: PeerID) -> Int? { up.place(of: id) }
-
     /// Evicts the oldest tombstone if the table is full, and returns whether another member fits.
     mutating func evictTombstoneIfFull(at now: MonotonicInstant) -> Bool {
         guard isFull else { return true }
@@ -300,28 +297,14 @@ extension MemberTable {
 /// A sorted list of distinct members.
 extension [PeerID] {
     mutating func insertSorted(_ id: PeerID) {
-        let place = firstPlace(notBelow: id)
+        let place = partitioningIndex { $0 >= id }
         if place < count, self[place] == id { return }
         insert(id, at: place)
     }
 
     mutating func removeSorted(_ id: PeerID) {
-        let place = firstPlace(notBelow: id)
+        let place = partitioningIndex { $0 >= id }
         if place < count, self[place] == id { remove(at: place) }
-    }
-
-    func place(of id: PeerID) -> Int? {
-        let place = firstPlace(notBelow: id)
-        return place < count && self[place] == id ? place : nil
-    }
-
-    private func firstPlace(notBelow id: PeerID) -> Int {
-        var (low, high) = (0, count)
-        while low < high {
-            let middle = (low + high) / 2
-            if self[middle] < id { low = middle + 1 } else { high = middle }
-        }
-        return low
     }
 }
 

@@ -1,3 +1,4 @@
+internal import ClusterModel
 package import OCI
 
 /// The canonical description of a layer.
@@ -68,13 +69,7 @@ package struct LayerManifest: Sendable {
     package func lowerBound(of path: [UInt8]) -> Int { Self.lowerBound(of: path, in: entries[...]) }
 
     static func lowerBound(of path: [UInt8], in entries: ArraySlice<LayerEntry>) -> Int {
-        var low = entries.startIndex
-        var high = entries.endIndex
-        while low < high {
-            let middle = (low + high) / 2
-            if entries[middle].path.lexicographicallyPrecedes(path) { low = middle + 1 } else { high = middle }
-        }
-        return low
+        entries.partitioningIndex { !$0.path.lexicographicallyPrecedes(path) }
     }
 }
 

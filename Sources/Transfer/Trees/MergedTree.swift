@@ -1,3 +1,4 @@
+internal import ClusterModel
 package import OCI
 internal import Synchronization
 
@@ -27,12 +28,7 @@ package struct MergedTree: Sendable {
 
         /// Finds a child by binary search.
         package func child(_ name: some RandomAccessCollection<UInt8>) -> Node? {
-            var low = 0
-            var high = children.count
-            while low < high {
-                let middle = (low + high) / 2
-                if children[middle].name.lexicographicallyPrecedes(name) { low = middle + 1 } else { high = middle }
-            }
+            let low = children.partitioningIndex { !$0.name.lexicographicallyPrecedes(name) }
             return low < children.count && children[low].name.elementsEqual(name) ? children[low].node : nil
         }
 

@@ -2,7 +2,8 @@ extension RandomAccessCollection where Index == Int {
     /// Returns the index of the first element that satisfies `predicate`, or `endIndex`, by binary search.
     ///
     /// All elements that do not satisfy it must precede all that do.
-    func partitioningIndex(where predicate: (Element) -> Bool) -> Int {
+    @inlinable
+    package func partitioningIndex(where predicate: (Element) -> Bool) -> Int {
         var (low, high) = (startIndex, endIndex)
         while low < high {
             let middle = (low + high) / 2
