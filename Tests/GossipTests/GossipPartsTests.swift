@@ -211,11 +211,11 @@ struct GossipPartsTests {
     // MARK: User records
 
     @Test func `each sequence number is admitted once, in any order within the window`() {
-        var window = DeduplicationWindow()
+        var window = ReplayWindow(width: MemberTable.userWindowWidth)
         var random = SplitMix64(seed: 4)
-        var seen: Set<UInt32> = []
-        for base in stride(from: UInt32(1), to: 5_000, by: 3) {
-            let number = base + UInt32(random.next() % 120)
+        var seen: Set<UInt64> = []
+        for base in stride(from: UInt64(1), to: 5_000, by: 3) {
+            let number = base + random.next() % 120
             let isAdmitted = window.admit(number)
             #expect(isAdmitted == seen.insert(number).inserted)
         }
@@ -227,10 +227,10 @@ struct GossipPartsTests {
     }
 
     @Test func `the deduplication window covers 256 sequence numbers`() {
-        var window = DeduplicationWindow()
+        var window = ReplayWindow(width: MemberTable.userWindowWidth)
         var admitted = [300, 45, 44].map { window.admit($0) }
         #expect(admitted == [true, true, false])
-        window = DeduplicationWindow()
+        window = ReplayWindow(width: MemberTable.userWindowWidth)
         // What was seen at the far end of the window is still known.
         admitted = [1, 256, 1].map { window.admit($0) }
         #expect(admitted == [true, true, false])

@@ -139,7 +139,7 @@ import Testing
         _ seed: UInt64
     ) {
         var random = SplitMix64(seed: seed)
-        var window = ReplayWindow()
+        var window = ReplayWindow(width: ReplayGuard.windowWidth)
         var seen: Set<UInt64> = []
         var newest: UInt64 = UInt64.random(in: 0...70, using: &random)
         var isFirst = true
@@ -165,7 +165,7 @@ import Testing
     }
 
     @Test func `a sender's first counter may be zero, and a large jump clears the window`() {
-        var window = ReplayWindow()
+        var window = ReplayWindow(width: ReplayGuard.windowWidth)
         let zero = [window.admit(0), window.admit(0)]
         #expect(zero == [true, false])
         // 17 words later, in the same slot of the window's memory.

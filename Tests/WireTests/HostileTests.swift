@@ -77,7 +77,7 @@ import UVLoop
     }
 
     @Test func `replay windows admit each counter once, in any order`() {
-        var window = ReplayWindow()
+        var window = ReplayWindow(width: ReplayGuard.windowWidth)
         var random = SplitMix64(seed: 4)
         var seen: Set<UInt64> = []
         var newest: UInt64 = 0
@@ -85,7 +85,7 @@ import UVLoop
             let counter =
                 newest &+ UInt64.random(in: 0...8, using: &random)
                 &- min(newest, UInt64.random(in: 0...1_200, using: &random))
-            let isTooOld = newest >= ReplayWindow.width && counter <= newest - ReplayWindow.width
+            let isTooOld = newest >= ReplayGuard.windowWidth && counter <= newest - ReplayGuard.windowWidth
             let isAdmitted = window.admit(counter)
             #expect(isAdmitted == (!isTooOld && !seen.contains(counter)))
             seen.insert(counter)

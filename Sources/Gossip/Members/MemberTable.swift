@@ -18,7 +18,8 @@ struct MemberTable: Sendable {
         var downSince: MonotonicInstant?
         /// The address that answered last, or else the advertised one.
         var address: PeerAddress { member.metadata.address(at: Int(addressIndex)) }
-        var userWindow = DeduplicationWindow()
+        /// Its recent user records, so that each is delivered and forwarded once.
+        var userWindow = ReplayWindow(width: MemberTable.userWindowWidth)
         /// The version of this node's cache summary that was last sent to the member.
         var cacheSummarySent: UInt32 = 0
     }
@@ -27,6 +28,7 @@ struct MemberTable: Sendable {
     ///
     /// A further member evicts the oldest tombstone, or is ignored if there is none.
     static let membersMax = 16_384
+    static let userWindowWidth: UInt64 = 256
 
     /// The entries in chunks, so that simulated nodes that start from one table share the unchanged chunks.
     private var chunks: [[Entry?]] = []
@@ -167,7 +169,7 @@ struct MemberTable: Sendable {
     /// Marks a user record as seen and returns whether it was new.
     mutating func admitUserRecord(_ sequence: UInt32, from id: PeerID) -> Bool {
         var isNew = false
-        update(id) { isNew = $0.userWindow.admit(sequence) }
+        update(id) { isNew = sequence > 0 && $0.userWindow.admit(UInt64(sequence)) }
         return isNew
     }
 
