@@ -18,7 +18,7 @@ extension Membership {
         /// The kernel or the network refused a datagram to this address; that counts as a failed attempt.
         case sendFailed(to: PeerAddress)
         /// The result of `.connect`.
-        case connectFinished(token: UInt64, ConnectOutcome)
+        case connectFinished(token: UInt64, TCPProbeResult)
         /// The result of `.exchange`.
         case exchangeAnswered(ExchangeID, [UInt8])
         /// The stream for `.exchange` could not be opened, broke, or ended without an answer.
@@ -85,20 +85,6 @@ extension Membership {
         case bootIDNeeded(above: UInt64)
         /// The leave has been broadcast; the process may exit.
         case leaveFinished
-    }
-
-    /// The result of a TCP probe of a member, which gives evidence that UDP cannot.
-    package enum ConnectOutcome: Hashable, Sendable {
-        /// The host refused the connection (RST), so the process is gone.
-        case refused
-        /// The kernel accepted but the process did not answer in time, so it is stopped or overloaded.
-        case accepted
-        /// The process answered, so only UDP is blocked.
-        case answered(bootID: UInt64)
-        /// There was no response in time.
-        case silent
-        /// The network reported the host as unreachable (ICMP).
-        case unreachable
     }
 
     /// Identifies one outgoing exchange.

@@ -94,9 +94,9 @@ struct AccusationTests {
         #expect(said.isEmpty && looks(bench).count == 1)
     }
 
-    @Test(arguments: [nil, .accepted, .refused] as [Membership.ConnectOutcome?])
+    @Test(arguments: [nil, .accepted, .refused] as [TCPProbeResult?])
     func `a failed confirmation probe is reported to all requesters without a new accusation`(
-        outcome: Membership.ConnectOutcome?
+        outcome: TCPProbeResult?
     ) throws {
         var bench = try Bench(peers: [2, 3, 4, 5])
         _ = bench.receive([.accuse(Self.accuse(2))], from: 3)

@@ -22,7 +22,7 @@ struct FinalProbeTests {
     private func suspicion(_ bench: Bench) -> Suspicion? { bench.node.local.table.suspicions[Self.two] }
 
     /// Runs a final probe that gets no answer, and returns what is sent when it fails.
-    private func looksInVain(_ bench: inout Bench, _ outcome: Membership.ConnectOutcome) throws -> [Membership.Effect] {
+    private func looksInVain(_ bench: inout Bench, _ outcome: TCPProbeResult) throws -> [Membership.Effect] {
         bench.startProbe(of: Self.two, for: .final, at: bench.now)
         let look = try #require(bench.node.detector.prober.probes.first { $0.purpose == .final })
         _ = bench.handle(.connectFinished(token: UInt64(look.number), outcome))

@@ -155,7 +155,7 @@ struct ProbeTests {
     {
         for (nacks, outcome, isDoubtful) in [
             (0, nil, true), (1, nil, false), (0, .accepted, false),
-        ] as [(Int, Membership.ConnectOutcome?, Bool)] {
+        ] as [(Int, TCPProbeResult?, Bool)] {
             var (bench, begun) = try probing()
             _ = advance(&bench, 100)
             for _ in 0..<nacks { _ = bench.receive([.nack(number: begun.number)], from: 3) }
@@ -176,7 +176,7 @@ struct ProbeTests {
         throws
     {
         var (bench, begun) = try probing()
-        _ = bench.handle(.connectFinished(token: UInt64(begun.number), .answered(bootID: 10)))
+        _ = bench.handle(.connectFinished(token: UInt64(begun.number), .answered(peer: Self.two, bootID: 10)))
         #expect(probe(bench) == nil && bench.node.counters.probesByStream == 1)
         #expect(bench.node.member(Self.two)?.condition == .well)
         #expect(bench.node.detector.prober.followUps == [Self.two])
@@ -185,7 +185,7 @@ struct ProbeTests {
         bench.node.startRound(at: bench.now)
         #expect(bench.node.detector.prober.followUps.isEmpty)
         let again = try #require(bench.node.detector.prober.probes.last { $0.subject == Self.two })
-        let effects = bench.handle(.connectFinished(token: UInt64(again.number), .answered(bootID: 10)))
+        let effects = bench.handle(.connectFinished(token: UInt64(again.number), .answered(peer: Self.two, bootID: 10)))
         #expect(bench.node.member(Self.two)?.condition == .udpBlocked && bench.node.detector.prober.followUps.isEmpty)
         #expect(effects.contains { if case .report(let change) = $0 { change.kind == .condition } else { false } })
         // A datagram from the member clears the condition and resets the count.
@@ -203,9 +203,15 @@ struct ProbeTests {
 
     @Test func `a TCP probe that finds another boot ID starts a state exchange`() throws {
         var (bench, begun) = try probing()
-        let effects = bench.handle(.connectFinished(token: UInt64(begun.number), .answered(bootID: 11)))
+        let effects = bench.handle(.connectFinished(token: UInt64(begun.number), .answered(peer: Self.two, bootID: 11)))
         #expect(effects.contains { if case .exchange(_, Bench.address(2), Self.two, _) = $0 { true } else { false } })
         #expect(probe(bench) == nil && bench.node.counters.probesByStream == 0)
+    }
+
+    @Test func `an answer from another node at the address counts as a refused connection`() throws {
+        var (bench, begun) = try probing()
+        _ = bench.handle(.connectFinished(token: UInt64(begun.number), .answered(peer: Bench.id, bootID: 10)))
+        #expect(probe(bench)?.evidence == .refused && bench.node.counters.probesByStream == 0)
     }
 
     @Test func `three TCP-only answers mark this node's UDP as blocked until a datagram is answered`() throws {
@@ -215,7 +221,7 @@ struct ProbeTests {
             let id = PeerID(rawValue: UInt64(turn) + 1)
             bench.startProbe(of: id, for: .challenge, at: bench.now)
             let number = try #require(bench.node.detector.prober.probes.first { $0.subject == id }?.number)
-            let effects = bench.handle(.connectFinished(token: UInt64(number), .answered(bootID: 10)))
+            let effects = bench.handle(.connectFinished(token: UInt64(number), .answered(peer: id, bootID: 10)))
             if effects.contains(.notice(.datagramsBlocked)) { notices.append(turn) }
             #expect(bench.node.own.load.flags.contains(.udpBlocked) == (turn >= 3))
         }
@@ -255,9 +261,9 @@ struct ProbeTests {
     @Test(
         arguments: [
             (UInt32(0), nil, Member.State.dead), (1, nil, .alive), (0, .accepted, .alive), (0, .refused, .dead),
-        ] as [(UInt32, Membership.ConnectOutcome?, Member.State)])
+        ] as [(UInt32, TCPProbeResult?, Member.State)])
     func `a failed probe accepts a peer's verdict on this incarnation unless the kernel answered`(
-        incarnation: UInt32, outcome: Membership.ConnectOutcome?, after: Member.State
+        incarnation: UInt32, outcome: TCPProbeResult?, after: Member.State
     ) throws {
         var bench = try Bench(peers: Array(2...8))
         _ = bench.receive([Bench.claim(.dead, 2, by: 3)], from: 3)

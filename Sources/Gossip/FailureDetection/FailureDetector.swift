@@ -120,7 +120,7 @@ struct FailureDetector: Sendable {
     ///
     /// Returns a member whose table entry is outdated, so that the caller exchanges states with it.
     mutating func connectFinished(
-        _ token: UInt64, _ outcome: Membership.ConnectOutcome, at now: MonotonicInstant, as local: inout LocalNode
+        _ token: UInt64, _ outcome: TCPProbeResult, at now: MonotonicInstant, as local: inout LocalNode
     ) -> PeerID? {
         switch prober.connectFinished(token, outcome, at: now, as: &local) {
         case .undecided: return nil

@@ -216,7 +216,7 @@ struct Prober: Sendable {
     }
 
     mutating func connectFinished(
-        _ token: UInt64, _ outcome: Membership.ConnectOutcome, at now: MonotonicInstant, as local: inout LocalNode
+        _ token: UInt64, _ outcome: TCPProbeResult, at now: MonotonicInstant, as local: inout LocalNode
     ) -> Connection {
         guard let index = probes.firstIndex(where: { UInt64($0.number) == token }) else { return .undecided }
         let probe = probes[index]
@@ -225,11 +225,7 @@ struct Prober: Sendable {
         case .accepted:
             probes[index].evidence = .accepted
             return .undecided
-        case .refused:
-            probes[index].evidence = .refused
-            guard probe.stage == .moreRelayed, let entry = local.table[probe.subject] else { return .undecided }
-            return .failed(probes.remove(at: index), entry)
-        case .answered(let boot):
+        case .answered(probe.subject, let boot):
             guard boot == probe.bootID else {
                 probes.remove(at: index)
                 return .otherBoot(probe.subject)
@@ -238,6 +234,11 @@ struct Prober: Sendable {
             local.outbox.counters.probesByStream += 1
             answeredByStream(probe.subject, at: now, as: &local)
             return .answered(probe, incarnation: entry.member.incarnation)
+        case .refused, .answered:
+            // If another node has the address now, the member itself is gone.
+            probes[index].evidence = .refused
+            guard probe.stage == .moreRelayed, let entry = local.table[probe.subject] else { return .undecided }
+            return .failed(probes.remove(at: index), entry)
         }
     }
 

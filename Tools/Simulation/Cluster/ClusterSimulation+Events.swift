@@ -178,7 +178,7 @@ extension ClusterSimulation {
     mutating func connect(_ token: UInt64, from requester: Int, to target: Int?, within limit: Duration) {
         let delay = network.connectDelay()
         nodes[requester].wireBytes += Self.connectionBytes / 2
-        var outcome = Membership.ConnectOutcome.silent
+        var outcome = TCPProbeResult.silent
         if let target, network.connects(requester, to: target), network.connects(target, to: requester), delay <= limit,
             !nodes[target].isHostDown, !nodes[target].isFrozen
         {
@@ -187,7 +187,7 @@ extension ClusterSimulation {
             } else if nodes[target].pausedUntil != nil || !handshake(requester, target) {
                 outcome = .accepted
             } else {
-                outcome = .answered(bootID: nodes[target].boots)
+                outcome = .answered(peer: Self.id(of: target), bootID: nodes[target].boots)
             }
         }
         // The shell waits for the process's reply until the timeout.

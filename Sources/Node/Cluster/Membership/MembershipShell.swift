@@ -134,8 +134,8 @@ package actor MembershipShell {
         case .send(let bytes, let address): send(bytes, to: address)
         case .wake(let instant): wake(at: instant)
         case .lookUpSeeds: dependencies.start { await self.lookUpSeeds() }
-        case .connect(let token, let address, let peer, let within):
-            dependencies.start { await self.connect(token, address, peer, within) }
+        case .connect(let token, let address, _, let within):
+            dependencies.start { await self.connect(token, address, within) }
         case .exchange(let id, let address, let peer, let message):
             dependencies.start { await self.exchange(id, address, peer, message) }
         case .answerExchange(let token, let answer): answers.removeValue(forKey: token)?.resume(returning: answer)
@@ -221,17 +221,8 @@ package actor MembershipShell {
     private func lookUpSeeds() async { handle(.seedsResolved(await dependencies.lookUpSeeds())) }
 
     /// Probes a member that does not answer datagrams over TCP.
-    private func connect(_ token: UInt64, _ address: PeerAddress, _ peer: PeerID, _ within: Duration) async {
-        let outcome: Membership.ConnectOutcome =
-            switch await links.probeTCP(at: address, within: within) {
-            case .refused: .refused
-            case .accepted: .accepted
-            // If another node has the address now, the member itself is gone.
-            case .answered(let found, let bootID): found == peer ? .answered(bootID: bootID) : .refused
-            case .silent: .silent
-            case .unreachable: .unreachable
-            }
-        handle(.connectFinished(token: token, outcome))
+    private func connect(_ token: UInt64, _ address: PeerAddress, _ within: Duration) async {
+        handle(.connectFinished(token: token, await links.probeTCP(at: address, within: within)))
     }
 
     // MARK: Time

@@ -1,20 +1,6 @@
 package import ClusterModel
 internal import UVLoop
 
-/// The result of a TCP probe, which is evidence about a member that does not answer datagrams.
-package enum TCPProbeResult: Sendable, Hashable {
-    /// The host refused the connection, so the process is gone.
-    case refused
-    /// The kernel accepted but no handshake arrived in time, so the process is stopped or overloaded.
-    case accepted
-    /// A node answered the handshake, so only UDP is blocked.
-    case answered(peer: PeerID, bootID: UInt64)
-    /// There was no response in time.
-    case silent
-    /// The network reported the host as unreachable.
-    case unreachable
-}
-
 extension PeerLinks {
     /// The maximum number of concurrent probes.
     ///
@@ -34,7 +20,8 @@ extension PeerLinks {
             let probe = TCPProbe(number: number, machine: machine, connection: connection, timer: timer)
             probes[number] = probe
             try probe.dial(address, within: wait, in: self)
-            return await withCheckedContinuation { probe.notify($0) }
+            // The probe's callbacks run on this thread, so none of them precedes this line.
+            return await withCheckedContinuation { probe.waiter = $0 }
         } catch {
             probes[number] = nil
             return .unreachable
@@ -57,8 +44,7 @@ final class TCPProbe {
     private var connection: TCPConnection?
     private var timer: LoopTimer?
     private var isConnected = false
-    private var waiter: CheckedContinuation<TCPProbeResult, Never>?
-    private var outcome: TCPProbeResult?
+    var waiter: CheckedContinuation<TCPProbeResult, Never>?
 
     /// `timer` ends the probe without an outcome.
     init(number: UInt64, machine: LinkMachine, connection: consuming TCPConnection, timer: consuming LoopTimer) {
@@ -107,19 +93,11 @@ final class TCPProbe {
         }
     }
 
-    /// Resumes `continuation` with the outcome, now or when there is one.
-    func notify(_ continuation: CheckedContinuation<TCPProbeResult, Never>) {
-        if let outcome { return continuation.resume(returning: outcome) }
-        waiter = continuation
-    }
-
     /// Closes the connection; a nil outcome means that the probe timed out.
     func finish(_ outcome: TCPProbeResult?) {
-        let outcome = outcome ?? (isConnected ? .accepted : .silent)
         connection = nil
         timer = nil
-        self.outcome = outcome
-        waiter?.resume(returning: outcome)
+        waiter?.resume(returning: outcome ?? (isConnected ? .accepted : .silent))
         waiter = nil
     }
 }
