@@ -27,13 +27,10 @@ package struct GossipCounters: Hashable, Sendable, Codable {
     package var sentBytes = Classes()
     package var dropped = Drops()
 
-    package init() {}
-
     package struct Datagrams: Hashable, Sendable, Codable {
         package var datagrams: UInt64 = 0
         /// Plaintext bytes.
         package var bytes: UInt64 = 0
-        package init() {}
     }
 
     /// Differences between two tables, by repair method.
@@ -42,7 +39,6 @@ package struct GossipCounters: Hashable, Sendable, Codable {
         package var byDatagrams: UInt64 = 0
         package var byStream: UInt64 = 0
         package var mapRootDifferences: UInt64 = 0
-        package init() {}
     }
 
     /// Plaintext bytes by traffic class.
@@ -53,7 +49,6 @@ package struct GossipCounters: Hashable, Sendable, Codable {
         package var user: UInt64 = 0
         package var repair: UInt64 = 0
         package var direct: UInt64 = 0
-        package init() {}
     }
 
     /// Dropped input and output, by cause.
@@ -80,7 +75,6 @@ package struct GossipCounters: Hashable, Sendable, Codable {
         package var directs: UInt64 = 0
         /// Datagrams that the kernel refused.
         package var sendsFailed: UInt64 = 0
-        package init() {}
     }
 }
 
@@ -106,8 +100,6 @@ extension Membership {
             membershipBroadcasts: updates[0], loadBroadcasts: updates[1], userBroadcasts: updates[2])
     }
 
-    /// The maximum number of members in a table.
-    package static var membersMax: Int { MemberTable.membersMax }
     /// The maximum number of queued user records.
     package static var userBroadcastsMax: Int { Dissemination.userItemsMax }
     /// The maximum number of concurrent relayed probes.

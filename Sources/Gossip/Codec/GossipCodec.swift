@@ -71,7 +71,10 @@ package enum GossipCodec {
             if let seenAt { writer.append(seenAt) }
             return .ack
         case .echo(let number, let incarnation, let seenAt):
-            return encodeEcho(number, incarnation, seenAt, into: &writer)
+            writer.append(number)
+            writer.append(incarnation)
+            if let seenAt { writer.append(seenAt) }
+            return .echo
         case .indirectProbe(let number, let subject):
             writer.append(number)
             writer.append(subject.rawValue)
@@ -88,8 +91,15 @@ package enum GossipCodec {
             alive.encode(into: &writer)
             return .alive
         case .claim(let claim):
-            encode(claim, into: &writer)
-            return type(of: claim.kind)
+            encode(claim.subject, claim.bootID, claim.incarnation, into: &writer)
+            writer.append(claim.accuser.rawValue)
+            writer.append(claim.evidence.rawValue)
+            writer.append(claim.accusers)
+            switch claim.kind {
+            case .suspect: return .suspect
+            case .dead: return .dead
+            case .left: return .left
+            }
         case .accuse(let accusation):
             encode(accusation, into: &writer)
             return .accuse
@@ -108,7 +118,10 @@ package enum GossipCodec {
         case .bucket(let index, let count, let statuses):
             writer.append(index)
             writer.append(count)
-            for status in statuses { encode(status, into: &writer) }
+            for status in statuses {
+                encode(status.id, status.bootID, status.incarnation, into: &writer)
+                writer.append(status.state.rawValue)
+            }
             return .bucket
         case .want(let ids):
             ids.forEach { writer.append($0.rawValue) }
@@ -120,7 +133,8 @@ package enum GossipCodec {
             load.encode(into: &writer)
             return .load
         case .user(let user):
-            encode(user, into: &writer)
+            encode(user.origin, user.bootID, user.sequence, into: &writer)
+            writer.append(contentsOf: user.bytes)
             return user.isUrgent ? .user : .batchedUser
         case .cacheSummary(let cacheSummary):
             cacheSummary.encode(into: &writer)
@@ -136,7 +150,10 @@ package enum GossipCodec {
     ) throws(CodecError) -> GossipRecord {
         switch type {
         case .ping: return .ping(try ProbePayload(from: &reader))
-        case .ack: return try decodeAck(from: &reader)
+        case .ack:
+            return .ack(
+                incarnation: try reader.read(), try ProbePayload(from: &reader), seenAt: try decodeSeenAt(from: &reader)
+            )
         case .echo:
             return .echo(
                 number: try reader.read(), incarnation: try reader.read(), seenAt: try decodeSeenAt(from: &reader))
@@ -203,66 +220,20 @@ package enum GossipCodec {
         }
     }
 
-    private static func encodeEcho(
-        _ number: UInt32, _ incarnation: UInt32, _ seenAt: PeerAddress?, into writer: inout ByteWriter
-    ) -> RecordType {
-        writer.append(number)
-        writer.append(incarnation)
-        if let seenAt { writer.append(seenAt) }
-        return .echo
-    }
-
-    private static func decodeAck(from reader: inout ByteReader) throws(CodecError) -> GossipRecord {
-        let incarnation: UInt32 = try reader.read()
-        let payload = try ProbePayload(from: &reader)
-        return .ack(incarnation: incarnation, payload, seenAt: try decodeSeenAt(from: &reader))
-    }
-
     private static func decodeSeenAt(from reader: inout ByteReader) throws(CodecError) -> PeerAddress? {
         reader.remaining > 0 ? try reader.readAddress() : nil
     }
 
-    private static func type(of kind: MemberClaim.Kind) -> RecordType {
-        switch kind {
-        case .suspect: .suspect
-        case .dead: .dead
-        case .left: .left
-        }
-    }
-
     private static func encode(
-        _ id: PeerID, _ bootID: UInt64, _ incarnation: UInt32, into writer: inout ByteWriter
+        _ id: PeerID, _ bootID: UInt64, _ number: UInt32, into writer: inout ByteWriter
     ) {
         writer.append(id.rawValue)
         writer.append(bootID)
-        writer.append(incarnation)
-    }
-
-    private static func encode(_ status: MemberStatus, into writer: inout ByteWriter) {
-        encode(status.id, status.bootID, status.incarnation, into: &writer)
-        writer.append(status.state.rawValue)
-    }
-
-    private static func encode(_ user: UserRecord, into writer: inout ByteWriter) {
-        writer.append(user.origin.rawValue)
-        writer.append(user.bootID)
-        writer.append(user.sequence)
-        writer.append(contentsOf: user.bytes)
-    }
-
-    private static func encode(_ claim: MemberClaim, into writer: inout ByteWriter) {
-        writer.append(claim.subject.rawValue)
-        writer.append(claim.bootID)
-        writer.append(claim.incarnation)
-        writer.append(claim.accuser.rawValue)
-        writer.append(claim.evidence.rawValue)
-        writer.append(claim.accusers)
+        writer.append(number)
     }
 
     private static func encode(_ accusation: Accusation, into writer: inout ByteWriter) {
-        writer.append(accusation.subject.rawValue)
-        writer.append(accusation.bootID)
-        writer.append(accusation.incarnation)
+        encode(accusation.subject, accusation.bootID, accusation.incarnation, into: &writer)
         writer.append(accusation.evidence.rawValue)
     }
 

@@ -13,14 +13,9 @@ package struct AliveRecord: Hashable, Sendable {
         writer.append(incarnation)
         metadata.encode(into: &writer)
     }
+}
 
-    init(id: PeerID, bootID: UInt64, incarnation: UInt32, metadata: MemberMetadata) {
-        self.id = id
-        self.bootID = bootID
-        self.incarnation = incarnation
-        self.metadata = metadata
-    }
-
+extension AliveRecord {
     init(_ member: Member) {
         self.init(id: member.id, bootID: member.bootID, incarnation: member.incarnation, metadata: member.metadata)
     }
@@ -50,8 +45,6 @@ package struct MemberClaim: Hashable, Sendable {
     var evidence = Suspicion.Evidence.noAnswer
     /// The number of nodes that had failed to reach the subject.
     var accusers: UInt8 = 1
-
-    static let byteCount = 30
 }
 
 extension MemberClaim {
@@ -98,8 +91,6 @@ package struct ProbePayload: Hashable, Sendable {
     var mapRoot: UInt32
     var load: LoadRecord
 
-    static let byteCount = 18 + LoadRecord.byteCount
-
     func encode(into writer: inout ByteWriter) {
         writer.append(number)
         writer.append(stateHash)
@@ -107,15 +98,9 @@ package struct ProbePayload: Hashable, Sendable {
         writer.append(mapRoot)
         load.encode(into: &writer)
     }
+}
 
-    init(number: UInt32, stateHash: UInt64, upCount: UInt16, mapRoot: UInt32, load: LoadRecord) {
-        self.number = number
-        self.stateHash = stateHash
-        self.upCount = upCount
-        self.mapRoot = mapRoot
-        self.load = load
-    }
-
+extension ProbePayload {
     init(from reader: inout ByteReader) throws(CodecError) {
         number = try reader.read()
         stateHash = try reader.read()
@@ -131,8 +116,6 @@ package struct MemberStatus: Hashable, Sendable {
     var bootID: UInt64
     var incarnation: UInt32
     var state: Member.State
-
-    static let byteCount = 21
 }
 
 extension MemberStatus {

@@ -33,13 +33,9 @@ package struct StateMessage: Hashable, Sendable {
     var sender: PeerID
     var bootID: UInt64
     var entries: [Entry]
+}
 
-    init(sender: PeerID, bootID: UInt64, entries: [Entry]) {
-        self.sender = sender
-        self.bootID = bootID
-        self.entries = entries
-    }
-
+extension StateMessage {
     package func encoded() -> [UInt8] {
         var bodies: [[UInt8]] = []
         var total = 0

@@ -91,8 +91,6 @@ package struct LoadRecord: Hashable, Sendable {
 
     // MARK: Codec
 
-    /// Encoded size in bytes, without unplaced steps.
-    static let byteCount = 12
     /// The unit of encoded sizes.
     private static let sizeUnit: UInt64 = 1 << 20
 
