@@ -40,15 +40,6 @@ extension Membership {
         if claim.subject == local.id { accused(claim, at: now) } else { detector.receive(claim, at: now, as: &local) }
     }
 
-    /// Verifies another table's claim that a live member is dead.
-    mutating func challenge(_ claim: MemberClaim, at now: MonotonicInstant) {
-        if claim.subject == local.id {
-            accused(claim, at: now)
-        } else {
-            detector.challenge(claim, at: now, as: &local)
-        }
-    }
-
     // MARK: This node
 
     /// Refutes a claim that this node is suspect, dead or has left.
@@ -90,7 +81,8 @@ extension Membership {
     }
 
     private mutating func reportClone(at address: PeerAddress) {
-        guard identityConflict.report() else { return }
+        guard !identityConflict.isReported else { return }
+        identityConflict.isReported = true
         local.outbox.effects.append(.notice(.identityConflict(address)))
     }
 

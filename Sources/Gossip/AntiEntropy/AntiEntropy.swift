@@ -42,14 +42,6 @@ struct AntiEntropy: Sendable {
     /// Whether a stream repair is in progress.
     var isRepairing: Bool { outgoing.contains { if case .repair = $0.purpose { true } else { false } } }
 
-    /// Whether a datagram from this peer may trigger another repair.
-    ///
-    /// A hanging repair must not block repairs with other peers, each of which has different updates after a partition.
-    func mayRepair(with peer: PeerID) -> Bool {
-        let repairs = outgoing.filter { if case .repair = $0.purpose { true } else { false } }
-        return repairs.count < Self.repairsMax && !repairs.contains { $0.purpose == .repair(peer) }
-    }
-
     mutating func begin(_ purpose: Purpose, at now: MonotonicInstant, period: Duration) -> Membership.ExchangeID {
         lastID += 1
         let id = Membership.ExchangeID(rawValue: lastID)
@@ -102,8 +94,11 @@ struct AntiEntropy: Sendable {
     }
 
     /// Starts an exchange that a datagram triggered, at most one per peer at a time.
+    ///
+    /// A hanging repair must not block repairs with other peers, each of which has different updates after a partition.
     mutating func exchangeOnce(with peer: PeerID, at now: MonotonicInstant, as local: inout LocalNode) {
-        guard mayRepair(with: peer) else { return }
+        let repairs = outgoing.filter { if case .repair = $0.purpose { true } else { false } }
+        guard repairs.count < Self.repairsMax, !repairs.contains(where: { $0.purpose == .repair(peer) }) else { return }
         local.outbox.counters.antiEntropy.byStream += 1
         exchange(with: peer, at: now, as: &local)
     }

@@ -92,14 +92,13 @@ struct JoinSchedule: Sendable {
     func dueSeeds(at now: MonotonicInstant) -> [Contact] { seeds.filter { !$0.isJoining && $0.nextAt <= now } }
 
     mutating func postpone(_ address: PeerAddress, at now: MonotonicInstant) {
-        change(address) { $0.nextAt = now + Self.checkInterval }
+        if let index = index(of: address) { seeds[index].nextAt = now + Self.checkInterval }
     }
 
     mutating func joinStarted(_ address: PeerAddress) {
-        change(address) {
-            precondition(!$0.isJoining, "the seed \(address) is asked twice at once")
-            $0.isJoining = true
-        }
+        guard let index = index(of: address) else { return }
+        precondition(!seeds[index].isJoining, "the seed \(address) is asked twice at once")
+        seeds[index].isJoining = true
     }
 
     /// Records an answer, and returns whether it is the first one or follows failures.
@@ -108,29 +107,25 @@ struct JoinSchedule: Sendable {
     mutating func answered(
         _ address: PeerAddress, by peer: PeerID, isIndirect: Bool = false, at now: MonotonicInstant
     ) -> Bool {
-        guard let before = seeds.first(where: { $0.address == address }) else { return false }
-        change(address) {
-            $0.peer = peer
-            $0.failures = 0
-            $0.isJoining = false
-            $0.indirectAnswers = isIndirect ? $0.indirectAnswers + 1 : 0
-            $0.nextAt =
-                now + ($0.needsRedial ? Self.startupRetryDelay * (1 << before.indirectAnswers) : Self.checkInterval)
+        guard let index = index(of: address) else { return false }
+        let before = seeds[index]
+        seeds[index] = Contact(address: address, peer: peer, nextAt: now + Self.checkInterval)
+        if isIndirect { seeds[index].indirectAnswers = before.indirectAnswers + 1 }
+        if seeds[index].needsRedial {
+            seeds[index].nextAt = now + Self.startupRetryDelay * (1 << before.indirectAnswers)
         }
         return !before.needsRedial && (before.peer != peer || before.failures > 0)
     }
 
     /// Returns whether this is the first failure in a row.
     mutating func failed(_ address: PeerAddress, at now: MonotonicInstant, random: inout SplitMix64) -> Bool {
-        guard let before = seeds.first(where: { $0.address == address }) else { return false }
-        let delay = isStarting ? Self.startupRetryDelay : Self.backoff(failures: before.failures, random: &random)
-        let failures = isStarting ? 1 : before.failures + 1
-        change(address) {
-            $0.failures = failures
-            $0.isJoining = false
-            $0.nextAt = now + delay
-        }
-        return before.failures == 0
+        guard let index = index(of: address) else { return false }
+        let failures = seeds[index].failures
+        let delay = isStarting ? Self.startupRetryDelay : Self.backoff(failures: failures, random: &random)
+        seeds[index].failures = isStarting ? 1 : failures + 1
+        seeds[index].isJoining = false
+        seeds[index].nextAt = now + delay
+        return failures == 0
     }
 
     /// Returns the remembered addresses to contact now; none once this node knows another member.
@@ -159,8 +154,5 @@ struct JoinSchedule: Sendable {
         return base * (0.9 + 0.2 * jitter)
     }
 
-    private mutating func change(_ address: PeerAddress, _ change: (inout Contact) -> Void) {
-        guard let index = seeds.firstIndex(where: { $0.address == address }) else { return }
-        change(&seeds[index])
-    }
+    private func index(of address: PeerAddress) -> Int? { seeds.firstIndex { $0.address == address } }
 }

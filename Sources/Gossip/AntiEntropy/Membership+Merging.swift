@@ -167,7 +167,7 @@ extension Membership {
         guard !hasLeft, alive.id != local.id else { return receive(claim, at: now) }
         guard challenges < Self.challengesMax else { return }
         challenges += 1
-        challenge(claim, at: now)
+        detector.challenge(claim, at: now, as: &local)
     }
 
     /// Stores the tombstone of an unknown member, so that stale updates cannot revive it and a partition can heal.
@@ -175,10 +175,7 @@ extension Membership {
         let age = Duration.seconds(Int64(entry.downAge))
         let known = local.table[entry.alive.id]
         guard known != nil || (age < local.configuration.tombstoneTTL && !local.table.isFull) else { return }
-        var member = Member(
-            id: entry.alive.id, bootID: entry.alive.bootID, incarnation: entry.alive.incarnation, state: entry.state,
-            metadata: entry.alive.metadata, load: LoadRecord())
-        member.load.slots = entry.alive.metadata.slots
+        let member = Member(entry.alive, state: entry.state)
         let downSince = MonotonicInstant(nanoseconds: now.nanoseconds &- age.nanoseconds)
         local.table.set(MemberTable.Entry(member: member, downSince: downSince), at: now)
         if known?.member.isUp == true { local.report(entry.state == .left ? .left : .died, member, at: now) }
@@ -211,7 +208,7 @@ extension Membership {
             case .older: updates.append(GossipRecord(describing: known, by: local.id))
             case .otherBoot: isByStream = true
             case .deadHere: local.pingDeadMember(known, at: known.address)
-            case .deadThere: challenge(MemberClaim(.dead, known, by: local.id), at: now)
+            case .deadThere: detector.challenge(MemberClaim(.dead, known, by: local.id), at: now, as: &local)
             case .leftThere: receive(MemberClaim(.left, known, by: known.id), at: now)
             }
         }

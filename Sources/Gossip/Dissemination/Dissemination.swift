@@ -20,7 +20,6 @@ struct Dissemination: Sendable {
     static let pushRounds = 4
     /// Four copies miss one member in 50; the layer above detects that and fetches the record.
     static let batchedPushRounds = 2
-    static let batchedPiggybacks = 0
     static let pushDelay: Duration = .milliseconds(15)
     static let pushInterval: Duration = .milliseconds(40)
     /// The time for which records that are not urgent are batched.
@@ -71,9 +70,7 @@ struct Dissemination: Sendable {
         case .suspect: queues[0].put(bytes, as: key, pushes: pushes, isExempt: true)
         case .load: queues[1].put(bytes, as: key, pushes: pushes, isExempt: false)
         case .user:
-            queues[2].put(
-                bytes, as: key, pushes: pushes, isExempt: false,
-                limit: isHurried ? .max : pushes + Self.batchedPiggybacks)
+            queues[2].put(bytes, as: key, pushes: pushes, isExempt: false, limit: isHurried ? .max : pushes)
             return queues[2].trim(to: Self.userItemsMax)
         }
         return 0

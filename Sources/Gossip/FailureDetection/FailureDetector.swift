@@ -25,11 +25,12 @@ struct FailureDetector: Sendable {
         // Acks may be unread in the socket, so the running probes prove nothing.
         prober.endAll()
         for id in local.table.accused {
-            guard local.table.suspicions[id]?.isPublic == true else {
+            guard var suspicion = local.table.suspicions[id], suspicion.isPublic else {
                 setSuspicion(nil, of: id, as: &local)
                 continue
             }
-            local.table.updateSuspicion(id) { $0.compensatePause(for: late, at: now) }
+            suspicion.compensatePause(for: late, at: now)
+            local.table.setSuspicion(suspicion, of: id)
         }
         nextSuspicionDeadline = local.table.accused.isEmpty ? nil : now
     }

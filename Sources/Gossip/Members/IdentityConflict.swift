@@ -8,7 +8,7 @@ internal import ClusterModel
 /// its boot ID once; if the conflict persists, the lower address wins.
 struct IdentityConflict: Hashable, Sendable {
     let startedAt: MonotonicInstant
-    private(set) var isReported = false
+    var isReported = false
     private var defendedAt: MonotonicInstant?
     /// The address that peers had for this identity when this process joined.
     private var before: PeerAddress?
@@ -23,12 +23,6 @@ struct IdentityConflict: Hashable, Sendable {
     enum Answer: Hashable, Sendable { case defend, giveUp }
 
     init(startedAt: MonotonicInstant) { self.startedAt = startedAt }
-
-    /// Marks the conflict as reported and returns whether this is the first report.
-    mutating func report() -> Bool {
-        defer { isReported = true }
-        return !isReported
-    }
 
     /// Records that a peer knew this identity at another address, with a lower boot ID.
     mutating func recordPreviousAddress(_ address: PeerAddress) {

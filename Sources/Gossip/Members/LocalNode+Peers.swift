@@ -101,7 +101,7 @@ extension LocalNode {
         guard cacheSummaryVersion > 0, let sentVersion = table[peer]?.cacheSummarySent,
             sentVersion != cacheSummaryVersion
         else { return nil }
-        table.cacheSummarySent(cacheSummaryVersion, to: peer)
+        table.update(peer) { [cacheSummaryVersion] in $0.cacheSummarySent = cacheSummaryVersion }
         return .cacheSummary(own.cacheSummary)
     }
 
@@ -198,7 +198,7 @@ extension LocalNode {
         guard peer != id, let entry = table[peer], entry.member.bootID == bootID,
             entry.member.cacheSummary != cacheSummary
         else { return }
-        table.updateCacheSummary(cacheSummary, of: peer)
+        table.update(peer) { $0.member.cacheSummary = cacheSummary }
         guard let member = table[peer]?.member else { return }
         outbox.effects.append(.report(MemberChange(kind: .cacheSummary, member: member)))
     }

@@ -36,13 +36,9 @@ struct LocalNode: Sendable {
         mapRoots = MapRootComparison(at: now)
         snapshots = PersistSchedule(at: now)
         loadPushAllowedAt = now
-        var load = LoadRecord()
-        load.slots = metadata.slots
-        load.sequence = 1
-        self.table.set(
-            MemberTable.Entry(
-                member: Member(id: id, bootID: bootID, incarnation: 0, state: .alive, metadata: metadata, load: load)),
-            at: now)
+        var member = Member(AliveRecord(id: id, bootID: bootID, incarnation: 0, metadata: metadata))
+        member.load.sequence = 1
+        self.table.set(MemberTable.Entry(member: member), at: now)
     }
 
     /// This node's own member record.
@@ -175,7 +171,7 @@ struct LocalNode: Sendable {
     mutating func updateCacheSummary(_ cacheSummary: CacheSummary) {
         guard cacheSummary != own.cacheSummary else { return }
         cacheSummaryVersion += 1
-        table.updateCacheSummary(cacheSummary, of: id)
+        table.update(id) { $0.member.cacheSummary = cacheSummary }
     }
 
     mutating func changeMetadata(_ metadata: MemberMetadata, at now: MonotonicInstant) {
@@ -202,7 +198,7 @@ struct LocalNode: Sendable {
 }
 
 /// The lifecycle state of this process as a member; it never goes back.
-enum LifecycleState: Int, Hashable, Sendable, Comparable {
+enum LifecycleState: Hashable, Sendable, Comparable {
     /// Before `.join`.
     case waiting
     case running
@@ -210,8 +206,6 @@ enum LifecycleState: Int, Hashable, Sendable, Comparable {
     case leaving
     /// The node sends nothing more.
     case left
-
-    static func < (left: LifecycleState, right: LifecycleState) -> Bool { left.rawValue < right.rawValue }
 }
 
 /// Tracks reports that peers see this node at an address that it does not advertise.

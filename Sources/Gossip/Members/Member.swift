@@ -48,6 +48,14 @@ extension Member {
     package init(id: PeerID, metadata: MemberMetadata, load: LoadRecord) {
         self.init(id: id, bootID: 0, incarnation: 0, state: .alive, metadata: metadata, load: load)
     }
+
+    /// Creates a member of whose load only the advertised slots are known.
+    init(_ alive: AliveRecord, state: State = .alive) {
+        self.init(
+            id: alive.id, bootID: alive.bootID, incarnation: alive.incarnation, state: state, metadata: alive.metadata,
+            load: LoadRecord())
+        load.slots = alive.metadata.slots
+    }
 }
 
 /// A member as it is persisted across restarts, for a rejoin when no seed answers.

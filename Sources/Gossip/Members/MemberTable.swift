@@ -100,12 +100,7 @@ struct MemberTable: Sendable {
                 """)
         }
         store(entry)
-        move(id, from: before?.member.state, to: entry.member.state)
-        let change = Self.term(before?.member) ^ Self.term(entry.member)
-        if change != 0 {
-            stateHash ^= change
-            changedAt = now
-        }
+        reindex(id, from: before?.member, to: entry.member, at: now)
     }
 
     private mutating func store(_ entry: Entry) {
@@ -128,12 +123,7 @@ struct MemberTable: Sendable {
         chunks[Int(place) / Self.chunkSize][Int(place) % Self.chunkSize] = nil
         free.append(place)
         setSuspicion(nil, of: id)
-        move(id, from: gone.member.state, to: nil)
-        let term = Self.term(gone.member)
-        if term != 0 {
-            stateHash ^= term
-            changedAt = now
-        }
+        reindex(id, from: gone.member, to: nil, at: now)
     }
 
     // MARK: Fields outside the lists and the hash
@@ -145,25 +135,12 @@ struct MemberTable: Sendable {
         }
     }
 
-    mutating func updateCacheSummary(_ cacheSummary: CacheSummary, of id: PeerID) {
-        update(id) { $0.member.cacheSummary = cacheSummary }
-    }
-
-    /// Records that this version of the cache summary was sent to the peer.
-    mutating func cacheSummarySent(_ version: UInt32, to id: PeerID) { update(id) { $0.cacheSummarySent = version } }
-
     mutating func setSuspicion(_ suspicion: Suspicion?, of id: PeerID) {
         if let suspicion {
             if suspicions.updateValue(suspicion, forKey: id) == nil { accused.insertSorted(id) }
         } else if suspicions.removeValue(forKey: id) != nil {
             accused.removeSorted(id)
         }
-    }
-
-    mutating func updateSuspicion(_ id: PeerID, _ change: (inout Suspicion) -> Void) {
-        guard var suspicion = suspicions[id] else { return }
-        change(&suspicion)
-        suspicions[id] = suspicion
     }
 
     /// Marks a user record as seen and returns whether it was new.
@@ -193,22 +170,22 @@ struct MemberTable: Sendable {
         for id in dead + left where (self[id]?.downSince ?? now) < instant { forget(id, at: now) }
     }
 
-    private mutating func move(_ id: PeerID, from before: Member.State?, to after: Member.State?) {
-        guard before != after else { return }
-        let wasUp = before == .alive || before == .suspect
-        let isUp = after == .alive || after == .suspect
+    /// Updates the state hash and the sorted lists after a member was added, changed or removed.
+    private mutating func reindex(_ id: PeerID, from before: Member?, to after: Member?, at now: MonotonicInstant) {
+        let change = Self.term(before) ^ Self.term(after)
+        if change != 0 {
+            stateHash ^= change
+            changedAt = now
+        }
+        guard before?.state != after?.state else { return }
+        let wasUp = before?.isUp == true
+        let isUp = after?.isUp == true
         if wasUp, !isUp { up.removeSorted(id) }
         if !wasUp, isUp { up.insertSorted(id) }
-        switch before {
-        case .dead: dead.removeSorted(id)
-        case .left: left.removeSorted(id)
-        case .alive, .suspect, nil: break
-        }
-        switch after {
-        case .dead: dead.insertSorted(id)
-        case .left: left.insertSorted(id)
-        case .alive, .suspect, nil: break
-        }
+        if before?.state == .dead { dead.removeSorted(id) }
+        if before?.state == .left { left.removeSorted(id) }
+        if after?.state == .dead { dead.insertSorted(id) }
+        if after?.state == .left { left.insertSorted(id) }
         precondition(
             up.count + dead.count + left.count == places.count,
             "\(up.count) up, \(dead.count) dead and \(left.count) departed are not \(places.count) members")
@@ -240,11 +217,7 @@ extension MemberTable {
     mutating func admit(_ alive: AliveRecord, at now: MonotonicInstant) -> Arrival {
         guard var entry = self[alive.id] else {
             guard evictTombstoneIfFull(at: now) else { return .refused }
-            var load = LoadRecord()
-            load.slots = alive.metadata.slots
-            let member = Member(
-                id: alive.id, bootID: alive.bootID, incarnation: alive.incarnation, state: .alive,
-                metadata: alive.metadata, load: load)
+            let member = Member(alive)
             set(Entry(member: member), at: now)
             return .joined(member)
         }
@@ -252,8 +225,7 @@ extension MemberTable {
         guard alive.bootID >= before.bootID else { return .notNew }
         if alive.bootID > before.bootID {
             entry = Entry(member: before)
-            entry.member.load = LoadRecord()
-            entry.member.load.slots = alive.metadata.slots
+            entry.member.load = Member(alive).load
             entry.member.loadAt = nil
         } else {
             guard before.state != .left, alive.incarnation > before.incarnation else { return .notNew }
@@ -317,13 +289,8 @@ package struct SharedMemberTable: Sendable {
     package init(_ members: [(id: PeerID, bootID: UInt64, metadata: MemberMetadata)], at now: MonotonicInstant) {
         table = MemberTable(at: now)
         for (id, bootID, metadata) in members {
-            var load = LoadRecord()
-            load.slots = metadata.slots
-            table.set(
-                MemberTable.Entry(
-                    member: Member(
-                        id: id, bootID: bootID, incarnation: 0, state: .alive, metadata: metadata, load: load)),
-                at: now)
+            let alive = AliveRecord(id: id, bootID: bootID, incarnation: 0, metadata: metadata)
+            table.set(MemberTable.Entry(member: Member(alive)), at: now)
         }
     }
 }
